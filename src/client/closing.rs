@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// If what was written to a closed file cannot be committed for this long, the client gives it up.
 pub(super) const GIVEN_UP_AFTER: Duration = Duration::from_secs(60);
+/// For so long closed files are gathered, so that the chunkservers store many of them with one append and one sync.
+const FILES_GATHERED_FOR: Duration = Duration::from_millis(10);
 
 impl Client {
     /// Whether close(2) waits until the data of the file is durable, as fsync(2) does. By default it does so only for
@@ -35,10 +37,32 @@ impl Client {
         if self.commit_early(inode) {
             return;
         }
-        if let Some(file) = &mut inode.lock().file {
+        let is_dirty = inode.lock().file.as_mut().is_some_and(|file| {
             file.closed = file.written;
+            file.is_dirty()
+        });
+        if is_dirty {
+            self.advance_soon(inode);
         }
-        self.advance(inode);
+    }
+
+    /// Starts the flights of a file that no program waits for, together with those of the files that follow it soon.
+    pub(super) fn advance_soon(&self, inode: &Arc<Inode>) {
+        let mut gathered = self.gathered.lock();
+        let is_first = gathered.is_empty();
+        gathered.push(inode.clone());
+        drop(gathered);
+        if !is_first {
+            return;
+        }
+        let (client, session) = (self.me.clone(), self.session.clone());
+        self.runtime.spawn(async move {
+            // An operation that a program waits for may be queued behind a rename that needs this data.
+            session.pause_unless_hurried(FILES_GATHERED_FOR).await;
+            let Some(client) = client.upgrade() else { return };
+            let files = std::mem::take(&mut *client.gathered.lock());
+            files.iter().for_each(|file| client.advance(file));
+        });
     }
 
     /// Must be called when a write-back of the file has failed or succeeded. If the file was closed and nothing can be

@@ -109,7 +109,7 @@ pub struct FileData {
     pub committed: u64,
     /// Writes up to this number must be committed now, because a caller waits for that.
     pub wanted: u64,
-    /// Writes up to this number were there at a close(2) or rename that did not wait, and are committed without delay.
+    /// Writes up to this number were there at a close(2) or rename that did not wait, and are committed soon.
     pub closed: u64,
     /// Number of failed write-backs. Each open file description reports each failure once.
     pub failures: u64,

@@ -109,6 +109,8 @@ pub struct Client {
     inline_accepted: AtomicU64,
     /// Whether close(2) waits for the commit in any case.
     sync_close: AtomicBool,
+    /// Files that were closed or renamed a moment ago, and whose write-back begins soon.
+    gathered: Mutex<Vec<Arc<inode::Inode>>>,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
     cluster: Uuid,
 }
@@ -161,6 +163,7 @@ impl Client {
             naming: early::Naming::default(),
             inline_accepted: AtomicU64::new(0),
             sync_close: AtomicBool::new(false),
+            gathered: Mutex::default(),
             tasks: Mutex::default(),
             cluster: cluster.unwrap_or(Uuid([0; 16])),
         });

@@ -79,7 +79,7 @@ impl State {
 impl Client {
     /// Begins to write the file back for the rename at this place. Must be called without locks.
     pub(super) fn write_back_for(&self, file: &Arc<Inode>, place: u64) {
-        self.advance(file);
+        self.advance_soon(file);
         self.runtime.spawn(follow(self.me.clone(), file.clone(), place));
     }
 

@@ -44,11 +44,18 @@ impl Session {
 
     /// Waits a moment for more operations, unless a program waits for one that is queued.
     pub(super) async fn gather(&self) {
+        if self.state().is_patient() {
+            self.pause_unless_hurried(GATHERED_FOR).await;
+        }
+    }
+
+    /// Waits for this time, or until a program waits for an operation or a batch is full.
+    pub async fn pause_unless_hurried(&self, time: Duration) {
         let hurried = self.hurried.notified();
         let mut hurried = std::pin::pin!(hurried);
         hurried.as_mut().enable();
-        if self.state().is_patient() {
-            _ = tokio::time::timeout(GATHERED_FOR, hurried).await;
+        if !self.state().hurried {
+            _ = tokio::time::timeout(time, hurried).await;
         }
     }
 }
