@@ -10,6 +10,8 @@ const PROCESSES: u64 = 2;
 /// Scenarios with at least so many seeds in the suite are the general ones. Together they use all of the simulator, so
 /// only these are compared between processes, unless `MOOSENG_PROCESSES` is set.
 const GENERAL_SEEDS: u64 = 20;
+/// A bug that may need more seeds than this is left to `mooseng-sim bank`.
+const HUNT_SEEDS_MAX: u64 = 20;
 
 fn main() {
     harness::child_main(scenarios::ALL);
@@ -28,7 +30,7 @@ fn main() {
             continue;
         }
         let mutant = planted.mutants().next().expect("a scenario that must catch it");
-        if mutant.seeds == 0 {
+        if !(1..=HUNT_SEEDS_MAX).contains(&mutant.seeds) {
             continue;
         }
         let name = format!("mutant_{}_{}", mutant.bug.to_lowercase(), mutant.scenario);

@@ -20,6 +20,10 @@ pub const CHILD_ARG: &str = "--child";
 const REPORT: &str = "REPORT ";
 /// Real time after which the parent kills the child and reports that it hung.
 const CHILD_TIME_MAX: Duration = Duration::from_secs(300);
+/// Settings of a child's allocator. A run is short and allocates the same sizes again and again, so the allocator keeps
+/// what is freed.
+const MALLOC: &str = "glibc.malloc.tcache_count=2000:glibc.malloc.mmap_threshold=33554432:\
+                      glibc.malloc.trim_threshold=1000000000:glibc.malloc.top_pad=8000000";
 
 /// If this process was started to run one seed, runs it and exits.
 pub fn child_main(scenarios: &[Scenario]) {
@@ -59,7 +63,7 @@ pub fn spawn_in(program: &Path, job: &Job) -> Outcome {
     let mut command = Command::new(program);
     command.arg(CHILD_ARG);
     // The environment must not influence the run.
-    command.env_clear().env("RUST_BACKTRACE", "1");
+    command.env_clear().env("RUST_BACKTRACE", "1").env("GLIBC_TUNABLES", MALLOC);
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

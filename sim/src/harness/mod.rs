@@ -59,8 +59,8 @@ pub struct Planted {
     pub bug: &'static str,
     /// What the wrong version does.
     pub about: &'static str,
-    /// The scenarios that must catch it. The number with each is how many seeds the test suite may need for that; 0:
-    /// the hunt takes too long for the suite, and only `mooseng-sim bank` runs it.
+    /// The scenarios that must catch it. The number with each is how many seeds a hunt may need for that. With 0 or
+    /// more than 20 the hunt takes too long for the test suite, and only `mooseng-sim bank` runs it.
     pub hunted_in: &'static [(&'static str, u64)],
 }
 

@@ -172,7 +172,9 @@ fn build() -> Result<PathBuf, String> {
         "--profile",
         profile,
     ]);
-    cargo.current_dir(&copy).env("CARGO_TARGET_DIR", &target).env("CARGO_INCREMENTAL", "0");
+    cargo.current_dir(&copy).env("CARGO_TARGET_DIR", &target);
+    // The wrapper matters only for test programs, and its copy is not executable.
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", "");
     let done = cargo.status().map_err(|error| format!("cargo does not start: {error}"))?;
     if !done.success() {
         return Err(format!("the sources with all patches do not build: {done}"));
