@@ -314,7 +314,11 @@ impl Shared {
 
     /// The disk that has this replica.
     fn writer_of(&self, id: ReplicaId) -> Option<&Arc<Writer>> {
-        self.writers.iter().find(|writer| writer.store().status(id).is_some())
+        self.disk_of(id).map(|disk| &self.writers[disk])
+    }
+
+    fn disk_of(&self, id: ReplicaId) -> Option<usize> {
+        self.writers.iter().position(|writer| writer.store().status(id).is_some())
     }
 
     fn found(&self, id: ReplicaId) -> Result<&Arc<Writer>, StoreError> {
@@ -334,8 +338,9 @@ impl Shared {
         }
         let (disk, first) = {
             let mut placing = self.lock_placing();
-            match placing.get(&id) {
-                Some(disk) => (*disk, false),
+            // Another thread may have created the replica since this one looked for it.
+            match placing.get(&id).copied().or_else(|| self.disk_of(id)) {
+                Some(disk) => (disk, false),
                 None if !append.creates() => return Err(StoreError::NoSuchReplica(id)),
                 None => {
                     let disk = self.disk_with_room(id.len_max())?;
