@@ -42,20 +42,25 @@ impl Machine {
     }
 
     /// The client has told a program that an operation succeeded, and the operation fails. So the session ends, and
-    /// nothing after the operation is applied.
+    /// nothing after the operation is applied. An operation before it that fails because its file is gone does not end
+    /// the session.
     pub(super) fn break_promise(&mut self, client: usize) {
         let state = &mut self.clients[client];
-        state.seq += 1;
-        let (session, first_seq, acked_seq) = (state.session, state.seq, state.acked);
+        let (session, first_seq, acked_seq) = (state.session, state.seq + 1, state.acked);
+        state.seq += 2;
         let more_ids = Op::AllocInodes(pb::AllocInodesOp { count: 1 });
         let rmdir = Op::Rmdir(pb::RmdirOp { parent: 1, ..Default::default() });
+        let chmod =
+            Op::Setattr(pb::SetattrOp { inode: 1 << 50, mode: Some(0o600), ..Default::default() });
         let op = |op: &Op, early| pb::Op { op: Some(op.clone()), early, ..pb::Op::default() };
-        let ops = vec![op(&more_ids, true), op(&rmdir, true), op(&more_ids, true)];
+        let ops =
+            vec![op(&more_ids, true), op(&chmod, true), op(&rmdir, true), op(&more_ids, true)];
         let batch = pb::Batch { session, first_seq, acked_seq, ops };
         let reply = batch_reply(self.propose(Proposal::Batch(batch)));
         self.check();
-        let expected = (Errno::ESTALE.get(), first_seq, 2);
+        let expected = (Errno::ESTALE.get(), first_seq + 1, 3);
         assert_eq!((reply.errno, reply.last_seq, reply.results.len()), expected);
-        assert_ne!(reply.results[1].errno, 0);
+        assert_eq!(reply.results[1].errno, Errno::ESTALE.get());
+        assert_ne!(reply.results[2].errno, 0);
     }
 }

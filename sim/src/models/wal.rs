@@ -58,12 +58,24 @@ enum Step {
 }
 
 /// The expected contents of the log.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 struct Model {
     vote: Option<Vote>,
     term: u64,
     purged: Option<LogId>,
     entries: Vec<Entry>,
+}
+
+/// Shows each entry by its id and the CRC of its payload. The payloads themselves would fill many screens.
+impl std::fmt::Debug for Model {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{{vote {:?}, term {}, purged {:?}, entries", self.vote, self.term, self.purged)?;
+        for Entry { id, payload } in &self.entries {
+            let crc = mooseng::checksum::crc32c(payload);
+            write!(f, " {}{}{}:{crc:08x}", id.term, id.node, id.index)?;
+        }
+        f.write_str("}")
+    }
 }
 
 impl Model {

@@ -39,6 +39,12 @@ impl CalmDay {
         self
     }
 
+    /// Sets the number of disks of each chunkserver.
+    pub fn server_disks(mut self, disks: u32) -> CalmDay {
+        self.options.server_disks = disks;
+        self
+    }
+
     pub fn clients(mut self, clients: u32) -> CalmDay {
         self.options.clients = clients;
         self

@@ -1,6 +1,6 @@
 //! A mount has opened a file several times and writes to it, but the write-back fails. Either the mount is frozen until
-//! its session has expired, or all chunkservers are away for longer than an operation may take. In the scenario
-//! `fsync_errors` an fdatasync fails on every disk, or on one.
+//! its session has expired, or all chunkservers are away or cut off for longer than an operation may take. In the
+//! scenario `fsync_errors` an fdatasync fails on every disk, or on one.
 //!
 //! Checked: each open file description reports a failed write-back once (O11). An fsync does not succeed while there is
 //! no chunkserver, nor if the fdatasync failed on every disk. If a disk has failed an fdatasync, its server does not
@@ -35,6 +35,7 @@ pub const SCENARIO: Scenario = Scenario {
         "O11 failures told",
         "sessions lost with dirty data",
         "write-backs without servers",
+        "write-backs that failed under a waiting write",
     ],
     run: |seed| Box::pin(run(seed, Loss::SessionOrServers)),
 };
@@ -170,6 +171,9 @@ impl Writer {
             (_, true) if plan::strikes(FaultClass::ClientFrozen) => {
                 self.lose_session(&mut open, &bytes).await;
             }
+            (_, false) if self.rng.chance(1, 2) && plan::strikes(FaultClass::Partition) => {
+                self.write_on_while_cut_off(&mut open[0], &bytes).await;
+            }
             (_, false) if plan::strikes(FaultClass::Kill) => {
                 self.lose_servers(&name, &mut open, &bytes).await;
             }
@@ -241,6 +245,32 @@ impl Writer {
         stats::count("write-backs without servers");
         open[0].oracle.answered("fsync", outcome, self.failed());
         self.recovers(name, &mut open[0], bytes).await;
+    }
+
+    /// Writes until the mount has no room for more, while it reaches no chunkserver. The write-back fails, and the
+    /// servers are back in time for the write that waits. That write or the next fsync must report the failure.
+    async fn write_on_while_cut_off(&mut self, open: &mut Open, bytes: &[u8]) {
+        let (world, limits) = (self.machine.world(), &self.machine.config.limits);
+        let (mount, servers) = (["c1".to_owned()], world.names(Role::Chunkserver));
+        let before = self.failed();
+        world.cut(&mount, &servers);
+        calm(self.client.write(open.handle, 0, bytes.to_vec().into()).await);
+        tokio::time::sleep(limits.operation_deadline / 2).await;
+        let writes = async {
+            for off in (0..2 * limits.dirty_bytes_max).step_by(bytes.len()) {
+                self.client.write(open.handle, off as u64, bytes.to_vec().into()).await?;
+            }
+            self.client.fsync(open.handle, false).await
+        };
+        let heals = async {
+            while self.failed() == before {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            world.join(&mount, &servers);
+        };
+        let (outcome, ()) = futures_util::future::join(writes, heals).await;
+        stats::count("write-backs that failed under a waiting write");
+        open.oracle.answered("write or fsync", outcome, self.failed());
     }
 
     /// Starts all servers again, and checks that a later fsync stores what was written before.

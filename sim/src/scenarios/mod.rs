@@ -20,6 +20,7 @@ mod damage;
 mod damage_chaos;
 mod deposed_leader;
 mod disk_model;
+mod doubled;
 mod erasure_chaos;
 mod erasure_model;
 mod error_reporting;
@@ -32,6 +33,7 @@ mod fresh;
 mod frozen_close;
 mod given_up;
 mod half_changed;
+mod holder_cut_off;
 mod hung_disk;
 mod journal;
 mod kept_open;
@@ -65,6 +67,7 @@ mod replaced_under_open;
 mod rot_while_away;
 mod rotten_source;
 mod same_address;
+mod scattered;
 mod sealed_short;
 mod servers_fail;
 mod servers_full;
@@ -96,6 +99,7 @@ pub static ALL: &[Scenario] = &[
     namespace_chaos::MEMBERS,
     damage_chaos::SCENARIO,
     frame_chaos::SCENARIO,
+    doubled::SCENARIO,
     members_chaos::SCENARIO,
     erasure_chaos::SCENARIO,
     small_raft::SCENARIO,
@@ -130,6 +134,7 @@ pub static ALL: &[Scenario] = &[
     namespace_model::SCENARIO,
     client_model::SCENARIO,
     client_model::CHAOS,
+    scattered::SCENARIO,
     moved_away::SCENARIO,
     outlived::SCENARIO,
     burnt_down::SCENARIO,
@@ -171,6 +176,7 @@ pub static ALL: &[Scenario] = &[
     sealed_short::SCENARIO,
     locks::SCENARIO,
     leases::SCENARIO,
+    holder_cut_off::SCENARIO,
 ];
 
 /// Every planted bug.

@@ -361,7 +361,7 @@ pub const ALL: &[Planted] = &[
     Planted {
         bug: "RECALLONCE",
         about: "a holder is told only once that others want an inode, and the answer may be lost",
-        hunted_in: &[("leases", 20)],
+        hunted_in: &[("holder_cut_off", 4)],
     },
     Planted {
         bug: "SHORTSEAL",
@@ -491,7 +491,7 @@ pub const ALL: &[Planted] = &[
     Planted {
         bug: "LOOSE",
         about: "a mount gives a file back before it has written back what the file holds",
-        hunted_in: &[("leases", 20)],
+        hunted_in: &[("holder_cut_off", 4)],
     },
     Planted {
         bug: "BLINDEARLY",
@@ -506,7 +506,7 @@ pub const ALL: &[Planted] = &[
     Planted {
         bug: "TOUCHY",
         about: "a session ends because another mount has removed a file that was being changed",
-        hunted_in: &[("programs", 60)],
+        hunted_in: &[("namespace_model", 20)],
     },
     Planted {
         bug: "GATECRASH",
@@ -516,26 +516,26 @@ pub const ALL: &[Planted] = &[
     Planted {
         bug: "CARRIED",
         about: "an operation that was answered early is sent in the next session of the mount",
-        hunted_in: &[("leases", 60)],
+        hunted_in: &[("holder_cut_off", 4)],
     },
     Planted {
         bug: "SEVERED",
         about: "a session ends, and an operation is carried out that followed lost ones",
-        hunted_in: &[("leases", 60)],
+        hunted_in: &[("holder_cut_off", 4)],
     },
     Planted {
         bug: "HASTY",
         about: "fsync of a file without new data does not wait for names that were made before",
-        hunted_in: &[("leases", 60)],
+        hunted_in: &[("holder_cut_off", 4)],
     },
     Planted {
         bug: "HOLLOW",
         about: "a new file gets the name of an old one before its data is stored",
-        hunted_in: &[("leases", 60)],
+        hunted_in: &[("holder_cut_off", 4)],
     },
     Planted {
         bug: "TRUSTING",
         about: "a mount that cannot reach the masters relies on what it holds for minutes",
-        hunted_in: &[("leases", 60)],
+        hunted_in: &[("holder_cut_off", 4)],
     },
 ];

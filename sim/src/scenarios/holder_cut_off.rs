@@ -1,0 +1,203 @@
+//! A mount holds a directory, and is cut off from the masters or the chunkservers just when it has answered early.
+//! Random faults (`leases`) seldom strike within these few milliseconds. Each function below tells one such story.
+//!
+//! Checked: the mount does not wait where it is alone (O7). It loses only the end of its work (O14), and nothing that
+//! fsync has confirmed or another mount must see (O3). Without the leader it soon stops acting as the holder (O16). Not
+//! checked: the kernel's caches; several faults at once.
+
+use super::calm_day::{CalmDay, Machine};
+use super::files::{FILE_BYTES, READ_ONLY, READ_WRITE, calm, names, written};
+use crate::failure::violation;
+use crate::harness::Scenario;
+use crate::stats;
+use crate::world::{Role, World};
+use futures_util::future::join;
+use mooseng::client::{Client, Handle, NewFile, NewNode};
+use mooseng::errno::Errno;
+use mooseng::ids::{InodeId, ROOT};
+use mooseng::limits::Limits;
+use mooseng::pb::FileKind;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+pub const SCENARIO: Scenario = Scenario {
+    name: "holder_cut_off",
+    about: "a mount is cut off just when it has answered before the masters",
+    seeds: 4,
+    limit: Duration::from_secs(300),
+    must_count: &["calls answered without the network", "stories of holders"],
+    run: |seed| Box::pin(run(seed)),
+};
+
+/// Long enough for a call to the masters, and far shorter than a mount relies on its leases.
+const MOMENT: Duration = Duration::from_millis(100);
+/// A mount relies on its leases for 2 s (rule G3), by a clock that may be slow.
+const LEASE_OVER: Duration = Duration::from_millis(2_300);
+/// Within this time lost calls are repeated, and a living holder has given back what another mount wants.
+const GIVEN_BACK: Duration = Duration::from_secs(14);
+const DIRECTORY: NewNode =
+    NewNode { kind: FileKind::Directory, mode: 0o755, uid: 0, gid: 0, rdev: 0 };
+
+async fn run(seed: u64) {
+    let day = CalmDay::new(seed).begin().await;
+    let program = day.program(1, |mut machine| async move {
+        let limits = Limits { inodes_held_max: 1_000, ..(*machine.config.limits).clone() };
+        machine.config.limits = Arc::new(limits);
+        fsync_waits_for_names(Holder::new(&machine, "synced").await).await;
+        only_the_end_is_lost(Holder::new(&machine, "lost").await).await;
+        a_name_never_comes_before_its_data(Holder::new(&machine, "renamed").await).await;
+        another_mount_waits_for_the_data(Holder::new(&machine, "closed").await).await;
+        a_lost_recall_is_repeated(Holder::new(&machine, "recalled").await).await;
+    });
+    program.ends(Duration::from_secs(200), "the stories do not end").await;
+    day.cluster.converge(&day.world).await;
+}
+
+async fn fsync_waits_for_names(holder: Holder) {
+    let file = holder.write("file").await;
+    calm(holder.client.fsync(file, false).await);
+    holder.cut(Role::Master);
+    at_once(holder.client.mkdir(holder.dir, b"new", DIRECTORY)).await;
+    if timeout(MOMENT, holder.client.fsync(file, false)).await.is_ok() {
+        violation("O3", "fsync returns although an earlier mkdir has not reached the masters");
+    }
+    holder.world.no_holes();
+}
+
+async fn only_the_end_is_lost(holder: Holder) {
+    let Holder { client, dir, .. } = &holder;
+    let files = names(4);
+    for name in &files {
+        holder.write_durably(name).await;
+    }
+    holder.cut(Role::Master);
+    // The first removal is sent and lost, and the others wait behind it. So does a call that is never answered early.
+    for name in &files {
+        at_once(client.unlink(*dir, name.as_bytes())).await;
+        sleep(MOMENT).await;
+    }
+    let meanwhile = async {
+        sleep(LEASE_OVER).await;
+        if timeout(MOMENT, client.mkdir(*dir, b"late", DIRECTORY)).await.is_ok() {
+            violation("O16", "a mount acts as the holder long after it has heard the leader");
+        }
+        holder.loses_its_session().await;
+    };
+    _ = join(client.setxattr(ROOT, b"user.last", b"done", 0), meanwhile).await;
+    let mut applied = Vec::new();
+    for name in &files {
+        applied.push(holder.other.lookup(*dir, name.as_bytes()).await == Err(Errno::ENOENT));
+    }
+    applied.push(holder.other.getxattr(ROOT, b"user.last").await.is_ok());
+    if applied.windows(2).any(|pair| pair == [false, true]) {
+        violation("O14", format!("a call was applied after an earlier one was lost: {applied:?}"));
+    }
+}
+
+async fn a_name_never_comes_before_its_data(holder: Holder) {
+    holder.write_durably("old").await;
+    holder.cut(Role::Chunkserver);
+    holder.close(holder.write("new").await).await;
+    at_once(holder.client.rename(holder.dir, b"new", holder.dir, b"old", 0)).await;
+    sleep(MOMENT).await;
+    holder.cut(Role::Master);
+    holder.loses_its_session().await;
+    holder.is_read_elsewhere("old").await;
+}
+
+async fn another_mount_waits_for_the_data(holder: Holder) {
+    holder.cut(Role::Chunkserver);
+    holder.close(holder.write("file").await).await;
+    join(holder.is_read_elsewhere("file"), holder.heals_soon()).await;
+}
+
+async fn a_lost_recall_is_repeated(holder: Holder) {
+    holder.write_durably("file").await;
+    holder.world.hole(&holder.world.names(Role::Master), &["c1".to_owned()]);
+    join(holder.is_read_elsewhere("file"), holder.heals_soon()).await;
+}
+
+/// O7: a call that needs neither masters nor chunkservers.
+async fn at_once<T>(call: impl Future<Output = Result<T, Errno>>) -> T {
+    let Ok(done) = timeout(MOMENT, call).await else {
+        violation("O7", "a call waits in a directory that only its mount uses");
+    };
+    stats::count("calls answered without the network");
+    calm(done)
+}
+
+/// A mount that holds a directory, and another mount on the same machine.
+struct Holder {
+    world: Arc<World>,
+    client: Arc<Client>,
+    dir: InodeId,
+    other: Arc<Client>,
+}
+
+impl Holder {
+    async fn new(machine: &Machine, name: &str) -> Holder {
+        stats::count("stories of holders");
+        let (client, other) = (machine.mount().await, machine.mount().await);
+        client.set_sync_close(false);
+        // The leader must first allow early answers.
+        sleep(Duration::from_millis(machine.rng(name).range(2_000, 3_000))).await;
+        let dir = InodeId(calm(client.mkdir(ROOT, name.as_bytes(), DIRECTORY).await).inode);
+        Holder { world: machine.world(), client, dir, other }
+    }
+
+    async fn write(&self, name: &str) -> Handle {
+        let new = NewFile { mode: 0o644, flags: READ_WRITE, ..NewFile::default() };
+        let (_, file) = calm(self.client.create(self.dir, name.as_bytes(), new).await);
+        calm(self.client.write(file, 0, written(name).into()).await);
+        file
+    }
+
+    async fn write_durably(&self, name: &str) {
+        let file = self.write(name).await;
+        calm(self.client.fsync(file, false).await);
+        self.close(file).await;
+    }
+
+    async fn close(&self, file: Handle) {
+        at_once(self.client.flush(file)).await;
+        self.client.release(file).await;
+    }
+
+    /// All frames between the mounts' machine and those of this role vanish.
+    fn cut(&self, role: Role) {
+        let (here, there) = (["c1".to_owned()], self.world.names(role));
+        self.world.hole(&here, &there);
+        self.world.hole(&there, &here);
+    }
+
+    async fn heals_soon(&self) {
+        sleep(MOMENT * 2).await;
+        self.world.no_holes();
+    }
+
+    /// The cut lasts until the masters have ended the session. Returns when the mount has another one.
+    async fn loses_its_session(&self) {
+        sleep(self.world.limits().session_ttl + Duration::from_secs(2)).await;
+        self.world.no_holes();
+        while self.client.stats().sessions == 1 {
+            sleep(MOMENT).await;
+        }
+        sleep(MOMENT).await;
+    }
+
+    /// O3: the other mount finds what was written under this name.
+    async fn is_read_elsewhere(&self, name: &str) {
+        let read = async {
+            let attr = self.other.lookup(self.dir, name.as_bytes()).await?;
+            let file = self.other.open(InodeId(attr.inode), READ_ONLY).await?;
+            self.other.read(file, 0, FILE_BYTES).await
+        };
+        let Ok(found) = timeout(GIVEN_BACK, read).await else {
+            violation("O7", format!("another mount still waits for {name} after {GIVEN_BACK:?}"));
+        };
+        if calm(found).concat() != written(name) {
+            violation("O3", format!("{name} does not hold what was written and closed"));
+        }
+    }
+}
