@@ -1,8 +1,8 @@
 //! Ends this mount's leases: those that other mounts want (rule G2), and those that are not used any more.
 //!
-//! An inode is given back behind everything that was queued for it. What was written to a file is committed first, so
-//! that the next mount reads it. With a directory the client gives back the files that were made in it and are closed,
-//! so that a listing with attributes on another mount needs only one recall.
+//! The operation that gives an inode back follows all operations on that inode in the stream. The client first commits
+//! a file's dirty bytes, so that the next mount reads them. When the client gives back a directory, it also gives back
+//! the closed files that it created there, so that a listing with attributes on another mount needs only one recall.
 
 use super::Client;
 use super::closing::GIVEN_UP_AFTER;
@@ -18,15 +18,16 @@ use std::time::Duration;
 
 /// Most inodes that one operation gives back.
 const INODES_MAX: usize = 1000;
-/// Most unused inodes that are given back at a time. That is as fast as programs make files, so that the bound of held
-/// inodes does not slow them down.
+/// Maximum number of unused inodes that one call of `release_idle` gives back. It is high enough to keep up with
+/// programs that create files, so that the limit on held inodes does not slow them down.
 const IDLE_MAX: usize = 8 * INODES_MAX;
-/// What this mount has not changed for this long is given back. As long as it is held, the mount opens it without asking
-/// the masters. But another mount that needs it must wait for it, and if this mount is dead, for 10 s.
+/// The client gives back an inode that it has not changed for this long. While it holds the inode, it opens it without
+/// asking the masters. But another mount that needs the inode must wait for a recall, or 10 s if this mount is dead.
 const IDLE_KEPT: Duration = Duration::from_secs(60);
-/// The same while the client holds more than half of what it may, for closed files. Then there is room for new ones.
+/// Replaces `IDLE_KEPT` for closed files while the client holds more than half of the leases that it may hold. This
+/// makes room for new leases.
 const CROWDED_CLOSED_KEPT: Duration = Duration::from_secs(1);
-/// The same for open files and for directories.
+/// Like `CROWDED_CLOSED_KEPT`, but for open files and for directories.
 const CROWDED_KEPT: Duration = Duration::from_secs(5);
 
 /// Gives back what other mounts want, until the client is closed.
@@ -41,11 +42,11 @@ pub(super) async fn run(client: Weak<Client>) {
 }
 
 impl State {
-    /// Whether this mount has not used its lease for a while, and nothing is left to commit. `crowded`: the client holds
-    /// more than half of what it may.
+    /// Whether this mount has not used its lease for a while, and nothing is left to commit. `crowded`: the client
+    /// holds more than half of the leases that it may hold.
     fn is_idle(&self, now: Mono, crowded: bool) -> bool {
         let Some(hold) = self.hold.as_ref().filter(|hold| !hold.leaving) else { return false };
-        // A directory has this part too if it was open for a while.
+        // Check the kind, because `self.file` is also set for a directory that was open for a while.
         let is_file = self.attr.is_some_and(|attr| attr.kind() == FileKind::Regular);
         let closed = is_file && self.file.as_ref().is_some_and(|file| file.opens == 0);
         let kept = match (crowded, closed) {
@@ -126,7 +127,7 @@ impl Client {
 
     /// Commits what was written to a file, and gives the file back.
     async fn give_back_file(self: Arc<Client>, inode: Arc<Inode>) {
-        // From now on close(2) waits: the next mount must read everything that was closed before.
+        // From now on close(2) waits for the commit, because the next mount must see all bytes written before a close.
         if let Some(hold) = &mut inode.lock().hold {
             hold.born = false;
         }
@@ -137,9 +138,10 @@ impl Client {
                 tokio::time::sleep(self.limits.retry_pause_max).await;
             }
         };
-        // The masters would end the whole session after 90 s. A single write-back may take longer than that to fail.
+        // Limit the wait: the masters end the whole session if a recalled inode is not given back within 90 s, and a
+        // single write-back may take longer than that to fail.
         if tokio::time::timeout(GIVEN_UP_AFTER, committed).await.is_err() {
-            tracing::error!(inode = %inode.id, %errno, "a wanted file cannot be written back");
+            tracing::error!(inode = %inode.id, %errno, "write-back of a recalled file failed");
             self.give_up(&inode, errno);
         }
         // What is written from now on is committed without a lease.

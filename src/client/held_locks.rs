@@ -71,7 +71,7 @@ impl HeldLocks {
         }
         self.count.store(files.len(), Ordering::Release);
         drop(files);
-        // Also a new lock may have replaced one for whose end a request waits.
+        // Wake the waiting requests even if a lock was added: it may have replaced the lock that they wait for.
         self.ended.notify_waiters();
     }
 
@@ -85,7 +85,7 @@ impl HeldLocks {
         self.any(op.inode, |held| is_named(op, &held.lock))
     }
 
-    /// The open file descriptions through which the locks were taken that `op` would end.
+    /// Finds the locks that `op` would end, and returns the open file descriptions through which they were taken.
     pub fn handles(&self, op: &UnlockOp) -> BTreeSet<Handle> {
         let mut handles = BTreeSet::new();
         if self.count.load(Ordering::Acquire) > 0
@@ -125,7 +125,7 @@ impl HeldLocks {
         }
     }
 
-    /// Whether a lock that ends with the close of its description is in the way of `lock`.
+    /// Whether `lock` conflicts with a lock whose open file description is being closed.
     pub fn is_closing(&self, lock: &Lock) -> bool {
         let all = UnlockOp { owner: 0, handle: 0, ..unlock_of(lock) };
         self.any(lock.inode, |held| {
@@ -277,8 +277,8 @@ mod tests {
         assert!(!locks.is_closing(&next));
     }
 
-    /// The kernel gives the next open file description the number of the closed one as an owner of locks. So its lock
-    /// may replace the old one before that has ended.
+    /// The kernel reuses the lock owner id of a closed open file description for the next one. So a lock of the new
+    /// description may replace the old lock before the close has ended that lock.
     #[test]
     fn a_request_no_longer_waits_for_a_closed_lock_that_was_replaced() {
         let locks = HeldLocks::default();

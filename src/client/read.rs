@@ -80,7 +80,7 @@ impl Client {
         Some(found)
     }
 
-    /// The bytes of a plan, if all of them are in memory.
+    /// The bytes of the parts that [`plan`] returned, if all of them are in memory.
     pub(super) fn cached(&self, parts: Vec<Part>) -> Option<Vec<Bytes>> {
         let mut found = Vec::with_capacity(parts.len());
         for part in parts {

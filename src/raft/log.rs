@@ -91,8 +91,8 @@ impl Log {
     }
 }
 
-/// Approximate memory of a decoded entry, bytes: twice its encoded length, and the messages of its proposals and
-/// operations with two or three allocations each. Small operations take many times their encoded length.
+/// Estimates the bytes that a decoded entry takes in memory: twice its encoded length, plus a struct and two or three
+/// allocations for each proposal and operation. Small operations take many times their encoded length.
 fn memory(entry: &Entry, encoded: usize) -> usize {
     const ALLOCATION: usize = 32;
     let EntryPayload::Normal(command) = &entry.payload else {
@@ -200,7 +200,7 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (from, to)
 }
 
-/// When the entries of an append call reach this many bytes, no further entry is added to the call.
+/// The leader adds no further entry to an AppendEntries call once its entries reach this many bytes.
 const REPLICATE_BYTES_MAX: usize = 1 << 20;
 
 impl RaftLogReader<Types> for Log {

@@ -32,7 +32,8 @@ type ReadHalf = tokio::io::ReadHalf<TcpStream>;
 #[cfg(feature = "sim")]
 type WriteHalf = tokio::io::WriteHalf<TcpStream>;
 
-/// Most batches of frames that a calling task writes, also for other calls, before the connection's task takes over.
+/// A calling task writes at most this many batches of frames, which may include frames of other calls. Then the
+/// connection's task takes over.
 const ROUNDS_MAX: usize = 4;
 
 type Answer = Result<Frame, CallError>;
@@ -41,7 +42,7 @@ type Answer = Result<Frame, CallError>;
 pub struct Outbound {
     /// The call's id, the same in the request and its reply.
     pub id: u64,
-    /// The call's number.
+    /// The number of the RPC method.
     pub method: u16,
     /// Header and body.
     pub head: Bytes,

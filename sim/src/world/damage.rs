@@ -2,10 +2,10 @@
 //! vanish without an error, clients that freeze for longer than their session lives, machines that come and
 //! go.
 //!
-//! The budget is computed beforehand. Faults that lose data for good (rot, misdirected writes, lost disks)
-//! strike only a fixed set of chunkservers, as many as a stripe has parity shards, and at most one master of
-//! three or more loses its disk. So there are always enough good replicas of acknowledged data on the other
-//! machines.
+//! The budget, which limits how many machines may lose data, is fixed before the run. Faults that lose data for good
+//! (rot, misdirected writes, lost disks) strike only a fixed set of chunkservers, at most as many as a stripe has
+//! parity shards. At most one master loses its disk, and only if there are three or more. So there are always enough
+//! good replicas of acknowledged data on the other machines.
 
 use super::World;
 use super::absence::Why;
@@ -145,7 +145,7 @@ impl DamageKind {
 /// The damage that a run causes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DamageOptions {
-    /// Mean pause between two steps, milliseconds.
+    /// Mean pause between two attempts to cause damage, in milliseconds.
     pub pause_ms: u64,
     /// Kinds that are on.
     pub kinds: Vec<DamageKind>,
@@ -154,9 +154,9 @@ pub struct DamageOptions {
 }
 
 impl DamageOptions {
-    /// Draws the damage of a run; each kind is off in half of the runs. At most one chunkserver may lose data
-    /// if files are copies: a chunk that was opened while few servers were available may have only two
-    /// copies, whatever its layout says.
+    /// Draws the damage of a run; each kind is off in half of the runs. If chunks are stored as copies, at most one
+    /// chunkserver may lose data: a chunk that was opened while few servers were available may have only two copies,
+    /// whatever its layout says.
     pub fn draw(seed: u64, (data, parity): (u32, u32)) -> DamageOptions {
         let parity = if data == 1 { parity.min(1) } else { parity };
         let mut rng = Rng::new(seed).fork("damage options");
@@ -195,7 +195,7 @@ pub fn victims(world: &World) -> Vec<String> {
 pub async fn damage(world: Arc<World>, operator: Arc<dyn Operator>, time: Duration) {
     let options = world.options.damage.clone();
     let (rng, victims) = (world.rng("damage"), victims(&world));
-    trace::line("world", &format!("may lose what they hold: {}", victims.join(",")));
+    trace::line("world", &format!("chunkservers that may lose data: {}", victims.join(",")));
     let end = trace::now_ns() + time.as_nanos() as u64;
     let once = vec![
         DamageKind::LoseMaster,
@@ -252,7 +252,7 @@ struct DamageInjector {
     old: Option<(String, Arc<SimDisk>)>,
     /// Kinds that may strike only once in a run, and have not struck yet.
     once: Vec<DamageKind>,
-    /// When the world heals.
+    /// Simulated time at which the faults end, in nanoseconds.
     end: u64,
 }
 
@@ -319,7 +319,7 @@ impl DamageInjector {
         });
         // The chunkserver stops using the disk at the first failure.
         self.world.absences.begin(&name, Why::Disk);
-        // The restart comes before the world heals, because only a restart brings a disk back into use.
+        // Restart the chunkserver no later than `self.end`, because only a restart brings a disk back into use.
         let left = self.end.saturating_sub(trace::now_ns()) / 1_000_000;
         let (world, ms) = (self.world.clone(), self.rng.range(300, 3_000).min(left));
         later(ms, async move {
@@ -427,8 +427,8 @@ impl DamageInjector {
         };
         self.world.power_loss(&name);
         self.old = Some((name.clone(), self.world.replace_disk(&name, 0, new)));
-        // The masters refuse the machine with its new disk until they have declared the server on the old
-        // disk dead.
+        // With its new disk the machine is a different chunkserver. The masters refuse it until they have declared the
+        // previous chunkserver dead.
         let refused = self.world.limits().server_dead + REFUSED_PAUSE;
         self.world.absences.lasts(&name, Why::Replaced, refused);
         self.back_later(name, 2_000);
@@ -450,7 +450,7 @@ impl DamageInjector {
         true
     }
 
-    /// Whether this kind, which may strike only once in a run, strikes now for the first time. It counts as used then.
+    /// Marks a kind that may strike only once in a run as used. Returns false if it was used already.
     fn first_time(&mut self, kind: DamageKind) -> bool {
         let before = self.once.len();
         self.once.retain(|left| *left != kind);
@@ -484,7 +484,7 @@ impl DamageInjector {
         let victims = self.victims.clone();
         let Some(name) = self.one_up(&victims) else { return false };
         let count = self.rng.range(1, 6) as u32;
-        trace::say(trace::Kind::Disk, &name, &format!("{count} reads give what is elsewhere"));
+        trace::say(trace::Kind::Disk, &name, &format!("{count} reads return misplaced data"));
         self.disk(&name).set_faults(|faults| faults.next_misread = count);
         true
     }

@@ -162,7 +162,7 @@ fn a_replica_that_lost_synced_bytes_is_reported() {
 #[test]
 fn an_end_that_cannot_be_read_at_the_start_is_not_cut_off() {
     let _turn = alone();
-    // How often the start could not read the end of the replica, and how often it could.
+    // Number of seeds in which the store could not read the end of the replica at startup, and in which it could.
     let (mut unread, mut read) = (0, 0);
     for seed in 0..500 {
         let disk = SimDisk::new("store", 64 << 20, seed);
@@ -191,7 +191,8 @@ fn an_end_that_cannot_be_read_at_the_start_is_not_cut_off() {
     assert!(unread > 5 && read > 5, "{unread} not read, {read} read");
 }
 
-/// The start reads the header, the CRC table and the blocks. Each of these reads returns other data once.
+/// At startup the store reads the header, the CRC table and the blocks. In each run one of these reads returns wrong
+/// data.
 #[test]
 fn one_wrong_read_at_the_start_costs_no_synced_bytes() {
     let _turn = alone();
@@ -300,7 +301,7 @@ fn raw_exists(disk: &Arc<SimDisk>, name: &str) -> bool {
     disk.paths().iter().any(|path| path == name)
 }
 
-/// Claims these disks for one chunkserver, as its start does. Returns the error as text.
+/// Claims these disks for one chunkserver, as a chunkserver does at startup. Returns the error as text.
 fn claim(disks: &[&Arc<SimDisk>], cluster: Option<Uuid>) -> Result<Assembled, String> {
     claim_without(disks, cluster, &[])
 }

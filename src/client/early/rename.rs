@@ -21,20 +21,20 @@ struct Moved {
     at_home: bool,
     /// The attributes that the inode has afterwards are known.
     exact: bool,
-    /// What was written to the file must be committed before (rule B5).
+    /// The file has dirty bytes, which must be committed before the rename (rule B5).
     unwritten: bool,
 }
 
 impl State {
-    /// What is known of an inode that leaves a name in the directory `home`. `None` if the client must wait for the
-    /// masters.
+    /// What the client knows of this inode, whose old name is in the directory `home`. `None` if the client cannot
+    /// answer the rename early and must wait for the masters.
     fn vet_moved(&self, home: InodeId, is_dir: bool, now: Mono) -> Option<Moved> {
         if is_dir {
             // Another mount may hold the directory.
             let moved = Moved { at_home: false, exact: true, unwritten: false };
             return self.may_answer(now).map(|_| moved);
         }
-        // A loss of what was written to the file must be reported.
+        // If bytes written to the file were lost, the client must report that, so it gives no early answer.
         let lost = self.file.as_ref().is_some_and(|file| file.lost.is_some());
         let (at_home, unwritten) = (self.is_at_home(home, now), self.is_dirty());
         // A commit that is under way may not be in the stream yet, and must not come after the rename.
@@ -70,8 +70,8 @@ fn lock(inode: Option<&Arc<Inode>>) -> Locked<'_> {
     inode.map(|inode| inode.lock())
 }
 
-/// The inodes that the old name and the new one lead to. `None` if that is not known, if the rename would fail or
-/// change nothing, or if it replaces or moves a directory.
+/// The inodes that the old name and the new one lead to. `None` if they are not known, if the rename would fail or
+/// change nothing, if it replaces a directory, or if it moves a directory to another parent.
 fn find(
     (names, name): (&Dir, &[u8]),
     (new_names, new_name): (&Dir, &[u8]),
@@ -109,7 +109,8 @@ impl Client {
         Some(())
     }
 
-    /// Returns the place of the rename in the stream, and the file if the rename waits for its data.
+    /// Returns the renamed file if its dirty bytes must be committed before the rename, and the position of the rename
+    /// in the stream.
     fn move_early(
         &self,
         old: Entry<'_>,
@@ -131,7 +132,7 @@ impl Client {
             let new_names = new_names.as_ref().map_or(Some(old_names), |dir| dir.dir.as_deref())?;
             find((old_names, old.1), (new_names, new.1), replaces)?
         };
-        // An opening of the file that is under way learns that its name is being removed.
+        // Tell any concurrent open of the replaced file that the file is losing its name.
         let _removal = target.map(|target| self.removals.begin(target.inode));
         let moved = self.meta.table.get(source.inode);
         let victim = target.and_then(|target| self.meta.table.get(target.inode));
