@@ -1,5 +1,5 @@
-//! Compares what a seed costs if its program makes system calls to the kernel model, with what the same seed costs if
-//! the program makes the same calls to the client: `cargo bench --features sim --bench kernel`.
+//! Compares the cost of a seed in two ways: its program makes system calls to the kernel model, or calls the client
+//! directly. Run with `cargo bench --features sim --bench kernel`.
 //!
 //! The program uses six files of a calm cluster. Each seed runs in a process of its own, both ways in turn. The cost is
 //! the processor time of that process, so other work on the machine hardly changes it.

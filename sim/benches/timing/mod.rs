@@ -3,14 +3,14 @@
 
 use std::time::{Duration, Instant};
 
-/// Repetitions of a measurement: at least so many, for at least this long.
+/// A measurement repeats the work at least `TIMES_MIN` times, and for at least `TIME_MIN`.
 const TIMES_MIN: usize = 10;
 const TIME_MIN: Duration = Duration::from_secs(3);
 
 /// Prints how long the work takes: the median, the range of the middle half, and the rate at which it processes its
 /// `amount` of `unit`. Without the argument `--bench`, which `cargo bench` gives, the work runs only once.
 pub fn measure(name: &str, (amount, unit): (u64, &str), mut work: impl FnMut()) {
-    // The first time fills the caches.
+    // A warm-up run fills the caches.
     work();
     if !std::env::args().any(|arg| arg == "--bench") {
         println!("{name}: ran once");

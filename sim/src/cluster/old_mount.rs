@@ -57,7 +57,7 @@ pub struct OldMount {
     session: u64,
     /// Number of the last operation.
     seq: u64,
-    /// The next inode that the mount may make.
+    /// The next unused inode number of the session.
     next_inode: u64,
 }
 
@@ -126,7 +126,7 @@ impl OldMount {
     pub async fn lookup(&self, name: &str) -> Result<pb::Attr, Errno> {
         let query = pb::LookupQuery { parent: ROOT.get(), name: name.to_owned().into() };
         let queries = vec![pb::Query { query: Some(Question::Lookup(query)) }];
-        // Mounts of this version do not say who asks.
+        // Mounts of this version send no session id with a query.
         let request = pb::QueryRequest { session: 0, queries };
         let result = self.masters.call::<Query>(&request).await.results.into_iter().next();
         let result = result.ok_or(Errno::EIO)?;

@@ -1,8 +1,8 @@
 //! Hunts: a hunt runs one seed after another with a planted bug until a run fails.
 //!
-//! Each seed first runs without a bug. That run tells which bugs' places in the code it reaches. A bug whose place is
-//! not reached changes nothing, so its hunt skips the seed. A seed that fails without a bug catches none. All hunts
-//! share these runs.
+//! Each seed first runs without a bug, and all hunts share that run. The run records which sites of planted bugs it
+//! reaches. A bug whose site is not reached changes nothing, so its hunt skips the seed. A seed that fails even without
+//! a bug does not count as catching one.
 
 use super::child::Outcome;
 use super::kept::Kept;
@@ -21,7 +21,7 @@ use std::time::Duration;
 pub struct HuntId {
     /// The planted bug.
     pub bug: String,
-    /// Where it is hunted.
+    /// The scenario in which the bug is hunted.
     pub scenario: String,
     /// Whether the library's own assertions are off, so that only oracles count.
     pub no_asserts: bool,
@@ -36,7 +36,7 @@ pub struct Hunt {
     pub reached: u64,
     /// Seeds tried, including the one that caught the bug.
     pub tried: u64,
-    /// Seeds that failed without an oracle, in a hunt in which only oracles count.
+    /// Seeds whose failure was ignored because no oracle reported it, in a hunt with `no_asserts`.
     pub otherwise: u64,
     /// The oracle, panic or time limit that caught the bug; `None` if nothing did.
     pub oracle: Option<String>,
@@ -75,7 +75,7 @@ impl Without {
         Without { failed: report.failure.is_some(), sites: report.sites }
     }
 
-    /// Whether the bug may change this run. A run that ended without a report does not tell.
+    /// Whether the bug may change this run. True if the run failed without reporting the sites that it reached.
     fn reaches(&self, bug: &str) -> bool {
         self.sites.contains(bug) || (self.failed && self.sites.is_empty())
     }
@@ -90,7 +90,7 @@ type Run<'a> = dyn Fn(&Job) -> Report + Sync + 'a;
 struct Known<'a> {
     run: &'a Run<'a>,
     runs: Mutex<BTreeMap<Seed, Arc<OnceLock<Without>>>>,
-    /// Keeps the runs for the next start.
+    /// Saves the runs, so that a restarted harness need not repeat them.
     kept: Mutex<Kept<(Seed, Without)>>,
 }
 
@@ -101,7 +101,8 @@ impl<'a> Known<'a> {
         Known { run, runs: Mutex::new(runs), kept: Mutex::new(kept) }
     }
 
-    /// The run of this job without a bug. If it passes, it is the same with the library's own assertions off.
+    /// The run of this job without a bug. The library's own assertions are always on: a run that passes with them
+    /// behaves identically without them.
     fn without_bug(&self, job: &Job) -> Result<Without, String> {
         let seed = (job.scenario.clone(), job.seed);
         let place = self.runs.lock().entry(seed.clone()).or_default().clone();
@@ -180,7 +181,8 @@ pub(super) fn carry_out(
     Ok(wanted.iter().map(|id| found[id].clone()).collect())
 }
 
-/// Runs jobs in one program, with and without a bug. If one of the bugs is a patch, that is the patched program.
+/// Returns a function that runs all jobs, with and without a bug, in one executable. If one of the bugs is a patch,
+/// that is the patched executable.
 fn runner(hunts: &[&HuntId]) -> Result<impl Fn(&Job) -> Outcome + Sync + use<>, String> {
     let mut patch = None;
     for id in hunts {

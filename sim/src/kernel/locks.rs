@@ -2,8 +2,8 @@
 //! itself. It passes the calls on to the client, with a number for the lock's owner, and it names that owner again when
 //! the process closes a descriptor of the file (FUSE_FLUSH).
 //!
-//! Not modelled: locks on directories, which Linux keeps by itself on every FUSE mount; that ftruncate(2) names the
-//! open file, so that it fails after the file's lock was lost.
+//! Not modelled: locks on directories, which Linux handles locally on every FUSE mount; the file handle that Linux
+//! passes with ftruncate(2), which makes that call fail after the file's lock was lost.
 
 use super::opening::{OpenFile, Target};
 use super::process::{Fd, Process};
@@ -15,7 +15,7 @@ use mooseng::pb::LockKind;
 use mooseng::seam::Mutex;
 use std::collections::BTreeMap;
 
-/// The call with which a program locks. It decides who owns the lock, and so when the lock ends by itself.
+/// The system call with which a program locks. It determines the lock's owner, and so which close releases the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockCall {
     /// flock(2). The open file description owns the lock until its last descriptor is closed.
@@ -35,7 +35,7 @@ pub struct FileLock {
     pub kind: Option<LockKind>,
     /// The first byte.
     pub start: u64,
-    /// The last byte; `u64::MAX` for all to come. flock(2) always locks the whole file.
+    /// The last byte; `u64::MAX` means to the end of the file, however it grows. flock(2) always locks the whole file.
     pub last: u64,
 }
 
@@ -44,7 +44,7 @@ pub struct FileLock {
 pub struct Signals(Mutex<BTreeMap<u32, bool>>);
 
 impl Signals {
-    /// Whether a signal waits until the thread's system call ends.
+    /// Whether a signal is pending for this thread.
     pub fn has_arrived(&self, thread: u32) -> bool {
         self.0.lock().get(&thread) == Some(&true)
     }
@@ -61,12 +61,13 @@ impl Process {
         owner(self.file(fd)?, self.thread, call)
     }
 
-    /// Locks or unlocks. If another owner is in the way, `waits` decides whether the call waits or fails with EAGAIN.
+    /// Locks or unlocks. If another owner has a conflicting lock, the call blocks if `waits`, or else fails with
+    /// EAGAIN.
     pub async fn lock(&self, fd: Fd, lock: FileLock, waits: bool) -> Result<(), Errno> {
         self.kernel.lock(self.file(fd)?, self.thread, lock, waits).await
     }
 
-    /// A lock of another owner that is in the way of this one.
+    /// Returns a lock of another owner that conflicts with `lock`, if there is one.
     pub async fn test_lock(&self, fd: Fd, lock: FileLock) -> Result<Option<LockFound>, Errno> {
         self.kernel.test_lock(self.file(fd)?, self.thread, lock).await
     }
@@ -91,7 +92,7 @@ impl Kernel {
         if !permits(file, lock) {
             return Err(Errno::EBADF);
         }
-        // Linux names the process that locks, but not the one that unlocks or asks.
+        // Linux passes the pid when a process locks, but not when it unlocks or tests a lock.
         let pid = if lock.kind.is_some() { thread } else { 0 };
         let request = LockRequest { pid, ..request(file, thread, lock)? };
         let call = self.begin(thread, Request::Lock, file.inode.ino);
@@ -114,7 +115,7 @@ impl Kernel {
     }
 }
 
-/// Whether the descriptor is open for what the lock needs. flock(2) needs nothing.
+/// Whether the descriptor's access mode allows this kind of lock. flock(2) accepts any access mode.
 fn permits(file: &OpenFile, lock: FileLock) -> bool {
     let access = file.flags & O_ACCMODE;
     match lock.kind {
@@ -154,7 +155,7 @@ fn description_owner(handle: Handle) -> u64 {
     scrambled(2 * handle.0 + 1)
 }
 
-/// Linux computes an owner's number from an address, so that it may be any. Different numbers stay different here.
+/// Linux derives an owner's number from an address, so the client must expect any value. This mapping is one-to-one.
 fn scrambled(number: u64) -> u64 {
     number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

@@ -1,12 +1,12 @@
-//! O14: what a mount tells programs before the masters have applied an operation is what the masters make of it.
-//! Sources: the attributes that the kernel models get from their mounts, and the commands that the masters apply, with
-//! their results.
+//! O14: a mount's early answer matches the result that the masters compute when they apply the operation. Sources: the
+//! attributes that the kernel models get from their mounts, and the commands that the masters apply, with their
+//! results.
 //!
-//! - Each change of an inode has a number, its change counter. Attributes that a mount shows under a number are those
-//!   that the log gives the inode with this number. It does not matter which of the two comes first.
-//! - An operation whose program already has its answer (`Op.early`) succeeds. If it fails nevertheless, either the file
-//!   has lost its last name meanwhile (ESTALE), or the leader has refused the operation. It may also depend on a commit
-//!   that has failed (ECANCELED); then the client sends it again.
+//! - Each change of an inode has a number, its change counter. For each number, a mount and the masters must report
+//!   equal attributes, whichever of them reports first.
+//! - An operation that was answered early (`Op.early`) succeeds, with three exceptions: the file has lost its last name
+//!   meanwhile (ESTALE); the leader has refused the operation; or the operation depends on a commit that has failed
+//!   (ECANCELED), in which case the client sends the operation again.
 //!
 //! If the session ends before the masters have applied such an operation, the answer is void, and the oracle forgets
 //! it.
@@ -43,12 +43,12 @@ struct Session {
 
 #[derive(Default)]
 struct State {
-    /// The last entry of the log that was taken.
+    /// Index of the last log entry that the oracle has processed.
     index: u64,
     sessions: BTreeMap<u64, Session>,
     /// Attributes in results of the masters.
     applied: BTreeMap<Version, Shown>,
-    /// Attributes that mounts have shown before the masters, with the session of the mount.
+    /// Attributes that a mount has shown and the masters have not yet confirmed, each with the mount's session.
     ahead: BTreeMap<Version, Vec<(u64, Shown)>>,
 }
 
@@ -68,7 +68,7 @@ impl Early {
         self.0.lock()
     }
 
-    /// Watches what the kernel above a mount of this machine gets to see.
+    /// Checks all attributes that this kernel model receives from its mount on `host`.
     pub fn watch_kernel(&self, host: &str, kernel: &Kernel) {
         let (oracle, host) = (self.clone(), host.to_owned());
         kernel.watch_attributes(move |attr| {
@@ -162,7 +162,7 @@ impl State {
         });
     }
 
-    /// Takes the operations of a batch that are not repeated ones.
+    /// Checks the operations of a batch, skipping retransmitted ones.
     fn batch(&mut self, batch: &pb::Batch, reply: &pb::BatchReply) -> Result<(), String> {
         let id = batch.session;
         let mut last_seq = self.sessions.get(&id).map_or(0, |session| session.last_seq);
@@ -189,7 +189,7 @@ impl State {
         Ok(())
     }
 
-    /// Takes in attributes from a result of the masters.
+    /// Records attributes from a result of the masters, and checks the early answers for that version against them.
     fn learn(&mut self, attr: &Attr) -> Result<(), String> {
         let version = (attr.inode, attr.change);
         let Some(right) = Shown::of(attr) else { return Ok(()) };
@@ -207,7 +207,8 @@ impl State {
 #[derive(Clone, Copy, Debug)]
 struct Shown {
     stat: Stat,
-    /// Uncommitted writes of a file do not count. Only a file that is new and empty has none for certain.
+    /// Whether size, mode and times can be compared. Uncommitted writes change them without advancing the change
+    /// counter, so for a regular file this is true only while the file is new and empty.
     is_certain: bool,
 }
 
@@ -219,7 +220,7 @@ impl Shown {
         (attr.nlink > 0).then(|| Shown { stat: Stat::of(attr.inode, attr), is_certain })
     }
 
-    /// Whether both are the same state of the inode, as far as both are certain.
+    /// Whether the attributes are equal. Size, mode and times are ignored unless both sides have `is_certain`.
     fn agrees(&self, other: &Shown) -> bool {
         let lasting = |stat: Stat| Stat { size: 0, mode: 0, mtime: 0, ctime: 0, ..stat };
         let are_certain = self.is_certain && other.is_certain;
@@ -282,7 +283,7 @@ mod tests {
         assert!(state.learn(&attr(6, 61)).is_err());
     }
 
-    /// The mount has shown it with uncommitted bytes.
+    /// The size that the mount shows includes uncommitted bytes, which the masters' result of the create lacks.
     #[test]
     fn a_new_file_may_have_been_written_already() {
         let mut state = state();

@@ -1,14 +1,14 @@
 //! O7, the part about leases: no system call waits longer for another mount than docs/SEMANTICS.md says. Source: the
 //! programs' calls, and the faults that the scenario causes.
 //!
-//! | what is away during the call | the call may take longer by |
+//! | unavailable during the call | the call may take longer by |
 //! |---|---|
-//! | the program's own machine, chunkservers, masters, space on their disks | that time |
+//! | the program's own machine, chunkservers, masters, space on their disks | the duration of the outage |
 //! | a leader | the time of an election |
 //! | a mount, which may hold what the call needs | the time after which the masters end its silent session |
-//! | single frames | the time of some repetitions |
+//! | single frames | the time of a few retries |
 //!
-//! Not checked: calls that are quick and should be quicker.
+//! Not checked: calls that stay within these bounds but are slower than necessary.
 
 use crate::failure::stuck;
 use crate::{stats, trace};
@@ -20,12 +20,13 @@ use std::time::Duration;
 const PROMPT: Duration = Duration::from_secs(3);
 /// The time of an election, and of finding the new leader.
 const ELECTION: Duration = Duration::from_secs(4);
-/// The masters look for silent sessions a few times in each second, and a call that waits for one is repeated.
+/// Extra time for the masters to notice a silent session (they check a few times per second), and for the retry of the
+/// call that waits for that session.
 const NOTICED: Duration = Duration::from_secs(2);
 /// If single frames are lost, a call may have to repeat some of its requests.
 const REPETITIONS: Duration = Duration::from_secs(25);
 
-/// What is away.
+/// The part of the cluster that is unavailable during an outage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Away {
     /// The mounts of this machine.
@@ -63,7 +64,7 @@ impl Waits {
         self.outages.lock()
     }
 
-    /// This goes away now, or it is back.
+    /// Records that an outage of `what` begins now (`is_away`) or ends now.
     pub fn note(&self, what: Away, is_away: bool) {
         let (mut outages, now_ns) = (self.outages(), trace::now_ns());
         if is_away {

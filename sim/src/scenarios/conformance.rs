@@ -35,10 +35,10 @@ pub const SCENARIO: Scenario = Scenario {
 
 /// Programs of each seed. The seeds 1 to 40 run all programs once.
 const PROGRAMS_EACH: u64 = 25;
-/// Simulated time in which each program ends on average.
+/// Limit of simulated time per program. Only the sum over all programs is enforced.
 const PROGRAM_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// A program at its end, and its number.
+/// The number of a program, and the finished program.
 type Ended = (u64, Program);
 
 async fn run(seed: u64) {

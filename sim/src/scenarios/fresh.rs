@@ -1,5 +1,5 @@
-//! One mount changes a file's mode again and again, and another one looks at it all the time. Half of the answers to
-//! its queries are late.
+//! One mount changes a file's mode again and again, while a second mount polls the mode. Half of the answers to queries
+//! are delayed.
 //!
 //! Checked: once the time to live of attributes is over, every mount shows a change (O1). Not checked: what the kernel
 //! caches by itself (`programs`).
@@ -31,7 +31,7 @@ const FILE: &str = "file";
 const CHANGES: u32 = 150;
 /// The longest pause between two changes, milliseconds.
 const PAUSE_MS: u64 = 1_500;
-/// The reader looks so often.
+/// The reader's polling interval.
 const LOOKS_EVERY: Duration = Duration::from_millis(7);
 
 async fn run(seed: u64) {
@@ -64,7 +64,7 @@ async fn change(client: &Arc<Client>, inode: InodeId, done: &RefCell<Vec<u64>>, 
     }
 }
 
-/// O1: the mode is that of the latest change which was complete a time to live ago, or of a later one.
+/// O1: the mode that the reader sees is stale by at most `ttl`.
 async fn look(client: &Arc<Client>, inode: InodeId, done: &RefCell<Vec<u64>>, ttl: Duration) {
     let seen_since = trace::now_ns().saturating_sub(ttl.as_nanos() as u64);
     let least = done.borrow().partition_point(|at| *at <= seen_since) as u32;

@@ -1,9 +1,9 @@
 //! A mount holds a directory, and is cut off from the masters or the chunkservers just when it has answered early.
 //! Random faults (`leases`) seldom strike within these few milliseconds. Each function below tells one such story.
 //!
-//! Checked: the mount does not wait where it is alone (O7). It loses only the end of its work (O14), and nothing that
-//! fsync has confirmed or another mount must see (O3). Without the leader it soon stops acting as the holder (O16). Not
-//! checked: the kernel's caches; several faults at once.
+//! Checked: calls do not wait in a directory that only this mount uses (O7). The mount loses only a suffix of its calls
+//! (O14), and nothing that fsync has confirmed or another mount must see (O3). Without the leader the mount soon stops
+//! acting as the holder (O16). Not checked: the kernel's caches; several faults at once.
 
 use super::calm_day::{CalmDay, Machine};
 use super::files::{FILE_BYTES, READ_ONLY, READ_WRITE, calm, names, written};
@@ -72,7 +72,7 @@ async fn only_the_end_is_lost(holder: Holder) {
         holder.write_durably(name).await;
     }
     holder.cut(Role::Master);
-    // The first removal is sent and lost, and the others wait behind it. So does a call that is never answered early.
+    // The first unlink is sent and lost. The others queue behind it, as does the setxattr, which gets no early answer.
     for name in &files {
         at_once(client.unlink(*dir, name.as_bytes())).await;
         sleep(MOMENT).await;
@@ -118,7 +118,7 @@ async fn a_lost_recall_is_repeated(holder: Holder) {
     join(holder.is_read_elsewhere("file"), holder.heals_soon()).await;
 }
 
-/// O7: a call that needs neither masters nor chunkservers.
+/// O7: the call must return within `MOMENT`, because it needs neither masters nor chunkservers.
 async fn at_once<T>(call: impl Future<Output = Result<T, Errno>>) -> T {
     let Ok(done) = timeout(MOMENT, call).await else {
         violation("O7", "a call waits in a directory that only its mount uses");
@@ -164,7 +164,7 @@ impl Holder {
         self.client.release(file).await;
     }
 
-    /// All frames between the mounts' machine and those of this role vanish.
+    /// Drops all frames between the mounts' machine and the machines of this role.
     fn cut(&self, role: Role) {
         let (here, there) = (["c1".to_owned()], self.world.names(role));
         self.world.hole(&here, &there);

@@ -1,4 +1,4 @@
-//! A mount with open files is frozen until its session has expired, and goes on in the next one. Then another mount
+//! A mount with open files is frozen until its session has expired, and continues in a new session. Then another mount
 //! removes the files.
 //!
 //! Checked: the open files stay readable (O3), because the mount has pinned them anew. Not checked: bytes that were not

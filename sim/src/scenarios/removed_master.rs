@@ -1,9 +1,9 @@
 //! An administrator removes one of three masters while another one is down. After that change no majority would be
 //! left, and the change could not even be taken back. When all masters run again, the same removal succeeds.
 //!
-//! Checked: the leader refuses the first removal, and goes on to lead (O7). After the second one the other two masters
-//! are the group, and the loss of the removed machine changes nothing (O5, O7). Not checked: a removal in the middle of
-//! other changes (`half_changed`).
+//! Checked: the leader refuses the first removal, and stays leader (O7). After the second removal the Raft group
+//! consists of the other two masters, and the loss of the removed machine changes nothing (O5, O7). Not checked: a
+//! removal in the middle of other changes (`half_changed`).
 
 use super::calm_day::{CalmDay, Day};
 use crate::failure::{stuck, violation};
@@ -50,7 +50,7 @@ async fn run(seed: u64) {
     cluster.has_quorum(world, LEADER).await;
 }
 
-/// Removes the master as soon as the leader has heard of all of them.
+/// Retries the removal until it succeeds. The leader refuses it until the restarted master has answered.
 async fn is_removed(day: &Day, node: NodeId) {
     let mut last = Ok(());
     for _ in 0..100 {

@@ -1,9 +1,9 @@
 //! Two mounts take turns with one sparse file. Writes, truncations and reads begin and end at the edges of earlier
 //! writes, or a byte or a block away from them, so that gaps and overlaps are as short as they can be.
 //!
-//! Checked: each read has exactly the bytes of an array that got the same changes (O2), whether the bytes are dirty,
-//! cached or forgotten. A read that the client answers from its caches alone has them too. Not checked: faults; calls
-//! at the same time.
+//! Checked: each read returns exactly the bytes of an array that got the same changes (O2), whether the bytes are
+//! dirty, cached or evicted. This includes reads that the client answers from its caches alone. Not checked: faults;
+//! concurrent calls.
 
 use super::calm_day::{CalmDay, Machine};
 use super::files::{calm, create};

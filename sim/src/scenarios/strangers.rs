@@ -30,11 +30,11 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const OTHER: Uuid = Uuid(*b"another cluster!");
-/// The strangers have asked often enough.
+/// Step of the scenario: the strangers have finished their attempts to join.
 const ASKED: u8 = 1;
 
 async fn run(seed: u64) {
-    // The master gives up after a minute.
+    // The other cluster's master tries to join for a minute before it gives up.
     let day = CalmDay::new(seed).masters(3).patience(2 * CONVERGED).begin().await;
     let Day { world, cluster, steps } = &day;
     let before = members(world, cluster);
@@ -68,7 +68,7 @@ async fn strangers(machine: Machine) {
         cluster: Some(OTHER),
         ..ChunkserverConfig::default()
     };
-    // The chunkserver runs and goes on asking, because an operator may correct its masters' addresses.
+    // The chunkserver starts and keeps trying to register, because an operator may correct its masters' addresses.
     let server = Chunkserver::start(server, vec![disk("other server")]).await;
     let mount = ClientConfig { cluster: Some(OTHER), ..machine.config.clone() };
     if Client::connect(mount).await.is_ok() {

@@ -1,5 +1,5 @@
-//! What the mounts of a machine leave for their successors, as `daemons/src/mount/predecessors.rs` does with files. A
-//! mount that starts ends the sessions of those whose process has died.
+//! Records the session of each mount, as `daemons/src/mount/predecessors.rs` does in files. A new mount uses the
+//! records to end the sessions of mounts on its machine whose process has died.
 
 use mooseng::seam::Mutex;
 use std::collections::BTreeMap;
@@ -25,8 +25,8 @@ impl Mounts {
         dead.map(|(mount, nonce)| (mount.clone(), *nonce)).collect()
     }
 
-    /// The session of this mount has ended. Until then each further process must try to end it: the one before may have
-    /// died meanwhile.
+    /// Drops the record of a mount whose session has ended. The record must stay until then, because a process that
+    /// tries to end the session may die too, and the next process must try again.
     pub fn forget(&self, mount: &Mount) {
         self.0.lock().remove(mount);
     }

@@ -1,4 +1,4 @@
-//! The store starts again after a kill or a power loss, and must have what it promised before.
+//! Restarts the store after a kill or a power loss, and checks that it still has all data that it reported as durable.
 
 use super::{CLUSTER, Known, ModelledStore, inspect_durable, open};
 use crate::disk::Outcome;
@@ -39,8 +39,8 @@ impl ModelledStore {
         if self.bindings.chance(1, 4) { self.bind() } else { Ok(()) }
     }
 
-    /// Records the cluster on the disk, which may fail. If the store reports success, even a power loss does not undo
-    /// it: otherwise another cluster could take over the disk.
+    /// Writes the cluster's id to the disk, which may fail. If the store reports success, the id must survive a power
+    /// loss: otherwise another cluster could take over the disk.
     fn bind(&mut self) -> Result<(), String> {
         let fails = self.bindings.chance(1, 2) && plan::strikes(FaultClass::EioOnWrite);
         self.disk.set_faults(|faults| faults.next_write_eio = u32::from(fails));
@@ -56,13 +56,14 @@ impl ModelledStore {
         }
     }
 
-    /// Opens the store, sometimes while reads fail or the disk is full. Then reads what could not be read before.
+    /// Opens the store, sometimes while reads fail or the disk is full. Then ends these faults, and lets the store
+    /// examine again the replicas that it has marked as corrupt.
     fn start(&mut self) -> Result<(), String> {
         let one_in = self.unreadable_starts.range(1, 8) as u32;
         let fails = self.unreadable_starts.chance(1, 2);
         let full = self.full_starts.chance(1, 3) && plan::strikes(FaultClass::FullDisk);
-        // The first start after a crash does the recovery. If faults are planned for the start below, that start must
-        // do it, so there is no extra start before.
+        // Only the first start after a crash runs the recovery. Read errors and a full disk are meant to hit the
+        // recovery, so skip the extra start if one of them is planned.
         if !fails && !full && self.barred_starts.chance(1, 2) {
             if self.barred_starts.chance(1, 3) {
                 self.start_without_a_dir()?;

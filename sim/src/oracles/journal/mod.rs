@@ -1,12 +1,12 @@
 //! O14: what is left of a program's work after its mount was lost. Source: the program's system calls, and what another
 //! mount shows afterwards.
 //!
-//! - The names and attributes that are left are those after some number of the program's calls: what is lost is the end
-//!   of its work. If several programs used the mount, the same moment ends the work of all of them.
-//! - Each file has the content after some number of its writes. After a rename or a new link that includes all writes
-//!   before it.
-//! - What an fsync has confirmed is there: all earlier calls of the mount, and the content of the file. A close that
-//!   waits confirms the file and its content.
+//! - The surviving names and attributes are the result of a prefix of the program's calls. If several programs used the
+//!   mount, all their prefixes end at the same moment.
+//! - Each file's content is the result of a prefix of its writes. If a rename or a new link of the file survives, so do
+//!   all earlier writes to the file.
+//! - A successful fsync makes the file's content and all earlier calls of the mount durable. A close that waits for the
+//!   commit makes the file and its content durable.
 //!
 //! As long as the mount lives, other mounts see its work with the delay that their caches may have
 //! ([`Journal::may_lead_to`]).
@@ -28,7 +28,7 @@ use std::time::Duration;
 /// A call that changes names or attributes.
 struct Step {
     change: Change,
-    /// The version that the file had then.
+    /// The newest version of the file when the call began.
     version: usize,
     began_ns: u64,
     /// `None` if the program did not hear that the call has succeeded.
@@ -50,7 +50,7 @@ struct State {
     /// Number of inodes that were certainly made before that session.
     old: usize,
     steps: Vec<Step>,
-    /// So many of the first steps are durable.
+    /// Length of the prefix of `steps` that is durable.
     durable: usize,
     /// The tree after all steps that have succeeded.
     now: Tree,
@@ -59,7 +59,7 @@ struct State {
 
 /// What one program has done.
 pub struct Journal {
-    /// All names that the program makes begin with its own one.
+    /// The program's name. It is a prefix of every name that the program creates.
     pub program: String,
     /// The machine of its mount.
     pub host: String,
@@ -69,21 +69,21 @@ pub struct Journal {
 /// Where the work of a program was cut off.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct End {
-    /// When the last call began that is certainly not lost.
+    /// Start time of the last call that has certainly survived.
     pub kept_began_ns: Option<u64>,
-    /// When the first call had ended that is certainly lost.
+    /// End time of the first call that is certainly lost.
     pub lost_ended_ns: Option<u64>,
-    /// The directory in which that call has changed names.
+    /// The directory in which that lost call changed names.
     pub lost_names_in: Option<String>,
 }
 
-/// The ends of the programs' work, by the session that was lost.
+/// For each lost session: where the work of each of its programs was cut off.
 #[derive(Default)]
 pub struct Ends(Mutex<BTreeMap<u64, Vec<End>>>);
 
 impl Ends {
-    /// O14: the work of all programs on a mount ends at the same moment. No call is lost that had ended before another
-    /// one began which is not lost.
+    /// O14: the work of all programs on a mount is cut off at the same moment. If a call survives, so does every call
+    /// that ended before it began.
     pub fn add(&self, session: u64, end: &End) {
         let mut ends = self.0.lock();
         let others = ends.entry(session).or_default();
@@ -96,7 +96,7 @@ impl Ends {
 }
 
 impl End {
-    /// Whether a call is not lost here that began after a lost one of `other` had ended.
+    /// Whether a surviving call of `self` began after a lost call of `other` had ended.
     fn contradicts(&self, other: &End) -> bool {
         let pair = self.kept_began_ns.zip(other.lost_ended_ns);
         pair.is_some_and(|(kept, lost)| kept > lost)
@@ -118,7 +118,7 @@ impl Journal {
         self.state().session = session;
     }
 
-    /// The session in which the program has worked since the journal was last settled.
+    /// The session in which the program has worked since it began, or since the last [`Journal::recovers`].
     pub fn session(&self) -> u64 {
         self.state().session
     }
@@ -162,8 +162,8 @@ impl Journal {
         assert!(is_possible, "{:?} cannot succeed", step.change);
     }
 
-    /// The program is about to write a file, or to truncate it. Afterwards the file has the bytes that `change` makes
-    /// of the present ones. Returns its number and its next version.
+    /// The program is about to write or truncate a file. `change` turns the present content into the new one. Returns
+    /// the file's number and its new version.
     pub fn writes(&self, path: &str, change: impl FnOnce(&mut Vec<u8>)) -> (Number, usize) {
         let mut state = self.state();
         let file = state.now.get(path).expect("the program writes to files that it has made");
@@ -200,7 +200,8 @@ impl Journal {
         state.durable = state.durable.max(steps);
     }
 
-    /// An fsync in this session has succeeded, which a program on the same mount began at `began_ns`.
+    /// A program on this mount began an fsync at `began_ns` in this session, and the fsync has succeeded. Marks the
+    /// calls that had ended before `began_ns` as durable.
     pub fn synced(&self, session: u64, began_ns: u64) {
         let mut state = self.state();
         if state.session == session {
@@ -211,8 +212,8 @@ impl Journal {
 
     // ---- after the mount was lost ----
 
-    /// O14: checks what is left. From now on the program works with that, in this session. `may_be_late` says that the
-    /// mount has survived the end of its session. Then it may have carried out the last call in the next one.
+    /// O14: checks the surviving state, `view`, and restarts the journal from that state in `session`. `may_be_late`
+    /// says that the mount has outlived its old session, and so may have carried out the last call in the new one.
     pub fn recovers(&self, view: &View, session: u64, may_be_late: bool) -> End {
         let mut state = self.state();
         let Some((first, last, mut left)) = state.survivors(view, may_be_late) else {
@@ -222,7 +223,7 @@ impl Journal {
             violation("O14", format!("{what}, of which {durable} are durable; {why}"));
         };
         let (kept, lost) = state.steps.split_at(last);
-        // The program was told that this call had succeeded.
+        // The first lost call, if the program was told that it had succeeded.
         let told = lost.first().filter(|step| step.ended_ns.is_some());
         let end = End {
             kept_began_ns: kept[..first].last().map(|step| step.began_ns),
@@ -256,8 +257,8 @@ impl Journal {
         self.state().contents.all_closed()
     }
 
-    /// Where a path may lead for a call that began at `began_ns` and has ended now; `None` if it may lead nowhere.
-    /// Names may be known from caches that are as old as `age`.
+    /// The inodes to which a path may resolve in a call that began at `began_ns` and ends now. The set contains `None`
+    /// if the path may be absent. Cached names may be stale by up to `age`.
     pub fn may_lead_to(
         &self,
         path: &str,
@@ -290,8 +291,8 @@ impl State {
         self.now.get(path).map_or(0, |file| self.contents.newest(file))
     }
 
-    /// Finds the numbers of calls after which the program's work was as `view` shows it: the lowest and the highest
-    /// one, and the tree.
+    /// Finds the prefixes of the program's calls whose result matches `view`. Returns the lengths of the shortest and
+    /// the longest one, and the tree after the longest.
     fn survivors(&self, view: &View, may_be_late: bool) -> Option<(usize, usize, Tree)> {
         let agrees = |tree: &Tree| tree.agrees(&self.contents, view).is_ok();
         let late = self.steps.last().filter(|_| may_be_late);
@@ -354,7 +355,7 @@ mod tests {
         paths.iter().map(|(path, seen)| ((*path).to_owned(), seen.clone())).collect()
     }
 
-    /// How many calls have survived if this is left.
+    /// How many calls have survived if a mount shows the paths in `left`.
     fn survived(journal: &Journal, left: &[(&str, Seen)]) -> Option<usize> {
         journal.state().survivors(&view(left), false).map(|(_, last, _)| last)
     }

@@ -110,8 +110,8 @@ impl Tree {
         self.names.keys().filter(is_below).cloned().collect()
     }
 
-    /// Carries out a change when the file that it is about has had this version. Returns false if the change is
-    /// impossible.
+    /// Applies a change. `version` is the version of the affected file when the call began. Returns false if the change
+    /// is impossible.
     pub fn apply(&mut self, change: &Change, version: usize) -> bool {
         let new = match change {
             Change::Make(_, path) | Change::Rename(_, path) | Change::Link(_, path) => path,
@@ -214,7 +214,7 @@ impl Tree {
         }
     }
 
-    /// From now on the files have only the versions that `view` shows, which has been compared with the tree.
+    /// Restarts the history of each file: its content in `view` becomes version 0. `view` must agree with the tree.
     pub fn settle(&mut self, view: &View) -> Contents {
         let mut contents = Contents::default();
         for (path, number) in &self.names {
@@ -279,7 +279,7 @@ impl Contents {
         content.closed = content.closed.max(version);
     }
 
-    /// The same versions, of which only the newest one of each file is right now.
+    /// A copy in which the newest version of each file counts as durable, so that no older version is accepted.
     pub fn newest_only(&self) -> Contents {
         let newest =
             |content: &Content| Content { durable: content.versions.len() - 1, ..content.clone() };

@@ -3,9 +3,9 @@
 //!
 //! The log must show that ([`table`])
 //! - two owners never have conflicting locks. A lock counts until it is unlocked or its session has ended;
-//! - a request waits only while a conflicting lock is held, and those that wait get their locks in their order;
-//! - a request is taken back only while it waits;
-//! - EDEADLK comes if owners would wait for each other in a circle, and only then.
+//! - a request waits only while a conflicting lock is held, and waiting requests are granted in order of arrival;
+//! - a request is cancelled only while it waits;
+//! - a request fails with EDEADLK if and only if it would close a cycle of owners that wait for each other.
 //!
 //! Programs must see that
 //! - a call returns only locks that the masters gave ([`Locks::got`]);
@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use table::{Row, Table};
 
-/// A program hears of its lock within this time.
+/// A waiting program must learn within this time that its lock was granted.
 const HEARD: Duration = Duration::from_secs(5);
 /// The masters have removed all locks of an ended session within this time.
 const REMOVED: Duration = Duration::from_secs(10);
@@ -54,12 +54,12 @@ struct Served {
 
 #[derive(Default)]
 struct State {
-    /// The last entry of the log that was taken.
+    /// Index of the last log entry that the oracle has processed.
     index: u64,
     table: Table,
     sessions: BTreeMap<u64, Session>,
     served: Vec<Served>,
-    /// Since when no fault strikes; `None` while faults do.
+    /// When the faults ended; `None` while they may still strike.
     calm_since_ns: Option<u64>,
 }
 
@@ -145,7 +145,7 @@ impl Locks {
         });
     }
 
-    /// Checks what must have happened by now. Call this regularly.
+    /// Checks the deadlines `HEARD` and `REMOVED`, once the faults have ended. Call this regularly.
     pub fn check(&self) {
         let mut state = self.state();
         let Some(calm_ns) = state.calm_since_ns else { return };
@@ -217,7 +217,7 @@ impl State {
         Ok(())
     }
 
-    /// Takes the operations of a batch that are not repeated ones. Returns whether any of them locks or unlocks.
+    /// Checks the operations of a batch, skipping retransmitted ones. Returns whether any of them locks or unlocks.
     fn batch(
         &mut self,
         batch: &pb::Batch,
@@ -232,7 +232,7 @@ impl State {
             }
             last_seq = seq;
             if result.errno == Errno::ECANCELED.get() {
-                // The masters have refused it together with a commit before it. The client sends it again.
+                // The masters have refused this operation together with an earlier commit. The client resends it.
                 continue;
             }
             match &op.op {
@@ -250,7 +250,7 @@ impl State {
         Ok(changes)
     }
 
-    /// Gives the requests in `granted` their locks, as far as these are free.
+    /// Grants the requests in `granted` that can have their locks now, and removes them from the list.
     fn serve(&mut self, granted: &mut Vec<pb::LockGrant>) {
         let since_ns = trace::now_ns();
         for row in self.table.grant(granted) {

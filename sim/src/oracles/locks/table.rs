@@ -1,5 +1,5 @@
-//! The locks and waiting requests of all files, as the log makes them. Each result that the masters computed is judged
-//! by the rules for locks, which are written here a second time.
+//! The locks and waiting requests of all files, rebuilt from the log. This is a second implementation of the rules for
+//! locks, against which each result of the masters is checked.
 
 use mooseng::errno::Errno;
 use mooseng::pb::{Lock, LockGrant, LockKind, LockOp, UnlockOp};
@@ -16,8 +16,8 @@ pub struct Row {
 }
 
 impl Row {
-    /// Whether the same owner asked for both, or the same process through the same open file description. A process has
-    /// two owners if it uses flock(2) and fcntl(2), and must not stand in its own way.
+    /// Whether both rows belong to one owner, or to one process and one open file description. A process that uses
+    /// flock(2) and fcntl(2) has two owners, and must not block itself.
     fn is_own(&self, other: &Row) -> bool {
         let (a, b) = (&self.lock, &other.lock);
         let same_process = a.pid == b.pid && a.pid != 0 && a.handle == b.handle;
@@ -39,12 +39,12 @@ impl Row {
     }
 }
 
-/// All locks and waiting requests, these in the order in which they came.
+/// All locks and waiting requests. The requests are in order of arrival.
 #[derive(Debug, Default)]
 pub struct Table {
     rows: Vec<Row>,
-    /// Sessions that have ended. The masters remove their rows in steps. Until then these rows may be in the way of
-    /// others, or not.
+    /// Sessions that have ended. The masters remove their rows in steps, so meanwhile such a row may or may not block
+    /// other requests.
     ended: BTreeSet<u64>,
 }
 
@@ -54,7 +54,7 @@ impl Table {
         let Some(lock) = op.lock else { return Ok(()) };
         let row = Row { session, lock, request: op.request, waits: false };
         if self.rows.iter().any(|other| other.waits && other.is_request(session, op.request)) {
-            // The client repeats the request, which keeps its place.
+            // The client has repeated a waiting request, which keeps its position in the queue.
             return Ok(());
         }
         let refused = match Errno::check(errno) {
@@ -112,14 +112,14 @@ impl Table {
         self.ended.insert(session);
     }
 
-    /// From now on the masters must have removed everything of a session that has ended.
+    /// Drops the rows of an ended session. Call this when the masters must have removed them too.
     pub fn forget(&mut self, session: u64) {
         self.rows.retain(|row| row.session != session);
         self.ended.remove(&session);
     }
 
-    /// Gives those of the requests in `granted` their lock that can have it now. Takes them out of the list and returns
-    /// them.
+    /// Grants the requests in `granted` that can have their locks now. Removes them from the list, and returns their
+    /// rows.
     pub fn grant(&mut self, granted: &mut Vec<LockGrant>) -> Vec<Row> {
         let mut served = Vec::new();
         while let Some(at) = self.next_granted(granted) {
@@ -149,7 +149,7 @@ impl Table {
         }
     }
 
-    /// Fails if a request waits although no lock is in its way.
+    /// Fails if a request waits although no lock conflicts with it.
     pub fn check(&self) -> Result<(), String> {
         match self.free_requests().next() {
             Some((_, row)) => Err(format!("{row:?} waits, although no lock is in its way")),
@@ -191,13 +191,13 @@ impl Table {
         self.rows.iter().filter(move |other| !other.waits && other.conflicts(row))
     }
 
-    /// The waiting requests of live sessions that have no lock in their way, with their places.
+    /// The waiting requests of live sessions with which no lock conflicts, each with its index in `rows`.
     fn free_requests(&self) -> impl Iterator<Item = (usize, &Row)> {
         let requests = self.rows.iter().enumerate().filter(|(_, row)| row.waits);
         requests.filter(move |(_, row)| self.is_live(row) && self.in_the_way(row).next().is_none())
     }
 
-    /// Fails if the row, a request at this place, must not have its lock now.
+    /// Fails if granting the request `row`, at index `at`, would conflict with a lock or overtake an earlier request.
     fn may_hold(&self, row: &Row, at: usize) -> Result<(), String> {
         if let Some(lock) = self.in_the_way(row).find(|lock| self.is_live(lock)) {
             return Err(format!("{row:?} is granted beside {lock:?}"));
@@ -209,7 +209,7 @@ impl Table {
         }
     }
 
-    /// Whether a new request would make its owner wait for itself, if only those rows exist that `exists` selects.
+    /// Whether the new request `row` would close a cycle in the wait-for graph of the rows that `exists` selects.
     fn closes_circle(&self, row: &Row, exists: impl Fn(&Row) -> bool) -> bool {
         let rows: Vec<&Row> = self.rows.iter().filter(|other| exists(other)).collect();
         let (mut next, mut seen) = (vec![row], BTreeSet::new());
@@ -228,7 +228,7 @@ impl Table {
         false
     }
 
-    /// The owner gets a lock, in place of what it has in this range.
+    /// Adds a lock, which replaces its owner's other locks in this range.
     fn hold(&mut self, row: Row) {
         let lock = row.lock;
         self.cut((lock.inode, lock.start, lock.last), |other| {

@@ -1,9 +1,10 @@
-//! O16: which session holds which inode, as the log makes it. The rules are written here a second time.
+//! O16: which session holds which inode, rebuilt from the log by a second implementation of the rules for leases.
 //!
 //! - A session holds an inode until it gives the inode back or ends. Meanwhile the masters refuse operations and
 //!   queries of other sessions that need the inode's names, content or attributes. They refuse none because of an inode
 //!   that is free.
-//! - While a mount is connected that knows no leases, a session gets only what it makes in directories that it holds.
+//! - While a mount without support for leases is connected, a session gets new leases only on inodes that it creates in
+//!   directories that it already holds.
 
 use crate::failure::violation;
 use crate::stats;
@@ -27,7 +28,7 @@ const EXCHANGE: u32 = 2;
 pub struct Holders {
     /// Open sessions, and whether their clients know leases.
     open: BTreeMap<u64, bool>,
-    /// By inode: the session that holds it, or has held it until it ended.
+    /// The holder of each inode. An entry stays after its session has ended, but no longer counts.
     holders: BTreeMap<u64, u64>,
 }
 
@@ -65,7 +66,7 @@ impl Holders {
         fs: &ModelFs,
         found: &pb::QueryResult,
     ) -> bool {
-        // Session 0 is an administrator, or a mount of an older version, beside which nothing is held.
+        // Session 0 is an administrator or a mount of an older version. No inode is held while such a mount is served.
         if asker == 0 {
             return false;
         }
@@ -98,7 +99,7 @@ impl Holders {
             }
             return true;
         }
-        // The first inode is the one that the masters look at first.
+        // An error in `ON_NAMES` reveals names in the first inode of `needs`, which the masters examine first.
         let tells = ON_NAMES.map(Errno::get).contains(&errno)
             && needs.first().is_some_and(|i| others.contains_key(i));
         if (errno == 0 && !others.is_empty()) || tells {
@@ -109,8 +110,8 @@ impl Holders {
         false
     }
 
-    /// Takes in an operation that has succeeded. `gone` is the inode whose last name it has removed, and which the
-    /// session has not pinned.
+    /// Updates the leases after a successful operation. `gone` is the inode, if any, that the operation has left
+    /// without a name and that the session has not pinned.
     pub fn take(&mut self, session: u64, op: &Op, result: &pb::OpResult, gone: Option<u64>) {
         let wanted = match op {
             Op::Create(op) if op.hold => Some(op.inode),
@@ -151,8 +152,8 @@ fn entry(fs: &ModelFs, dir: u64, name: &[u8]) -> Option<u64> {
     fs.nodes().get(&dir)?.entries.get(name).copied()
 }
 
-/// The inodes whose names, content or attributes an operation needs. A file may lose a name although another session
-/// holds it, but gets another one only when its content is committed.
+/// The inodes whose names, content or attributes an operation needs. Removing a file's name does not need the file.
+/// Giving it a new name does, because its holder must commit its content first.
 pub fn needed(fs: &ModelFs, op: &Op) -> Vec<u64> {
     let all = match op {
         Op::Create(op) => [Some(op.parent), entry(fs, op.parent, &op.name), None, None],

@@ -8,11 +8,11 @@
 //! the runs all mounts are killed at the end.
 //!
 //! Checked:
-//! - Every answer of the masters is the model's (O1), and each early answer is the one that they give later (O14).
-//! - What is left of a mount that was lost is the state at one moment of its work, and not older than the last fsync
-//!   (O14). If the mount lives, fsync tells once that names were lost (O11).
-//! - Programs see their own work at once, and that of others with the delay of a cache. An open finds what was closed
-//!   before (O3).
+//! - The masters' answers match the model (O1), and each early answer matches the masters' later result (O14).
+//! - After a session is lost, a prefix of the mount's work survives, at least up to the last fsync (O14). If the mount
+//!   still runs, fsync reports lost names once (O11).
+//! - Programs see their own work at once, and that of others when caches expire. File content has close-to-open
+//!   consistency (O3).
 //! - No call waits longer for another mount than docs/SEMANTICS.md says (O7).
 //!
 //! Not checked: locks (`locks`); more dirty data than a mount may have; names that several programs use (`programs`).
@@ -92,7 +92,7 @@ const CALLS: [&str; 4] = ["Watch", "Recall", "SubmitBatch", "Query"];
 const ENDED: Duration = Duration::from_secs(60);
 /// A mount of an older version must be served within this time.
 const SERVED: Duration = Duration::from_secs(90);
-/// How long a fault waits for the right moment.
+/// Longest time for which a kill is delayed to wait for [`Shared::next_told`].
 const MOMENT_WITHIN: Duration = Duration::from_secs(1);
 
 /// The faults of a run.
@@ -144,7 +144,7 @@ struct Shared {
     waits: Arc<Waits>,
     /// Programs that have made their directories.
     made: Arc<AtomicUsize>,
-    /// The machine of the program that was last told that something is stored.
+    /// The machine on which a program last completed an fsync, a synchronous close, or a rename over a file.
     told: Arc<watch::Sender<String>>,
     /// The file that was last closed in a directory that always exists, and the journal of its program.
     closed: Arc<watch::Sender<Option<Closed>>>,
@@ -166,7 +166,8 @@ async fn run(seed: u64) {
     let mut rng = Rng::new(seed).fork("leases");
     let (faults, mounts) = (Faults::draw(&mut rng), rng.range(1, 5) as u32);
     let masters = if faults.leaders > 0 { 3 } else { 1 };
-    // The masters set earlier times than a mount has told its programs if their clocks are more than 5 s behind.
+    // Keep the clock skew small. If the masters' clocks were more than 5 s behind, the masters would store earlier
+    // timestamps than a mount has given in its early answers.
     let day = CalmDay::new(seed).masters(masters).clocks_off_ms(1_000);
     let mut day = day.clients(mounts).latency_us(200, 3_000);
     if faults.frames {
@@ -176,7 +177,7 @@ async fn run(seed: u64) {
     let (namespace, _log) = Namespace::watch(&day.world, &day.cluster);
     let shared = Shared::new(&day, mounts, faults, &mut rng);
     if rng.chance(1, 2) {
-        // Others want a file while it is written back.
+        // Delay the commits, so that other mounts ask for a file during its write-back.
         plan::choose_point("client: commit late", Ratio::one_in(1));
     }
     day.form().await;
@@ -236,7 +237,7 @@ async fn strike(day: &Day, faults: Faults, (mounts, shared): (u32, &Shared), rng
     );
 }
 
-/// Kills a chunkserver so many times.
+/// Kills and restarts a random chunkserver, `times` times.
 async fn strike_servers(day: &Day, times: u64, shared: &Shared, rng: &mut Rng) {
     for _ in 0..times {
         tokio::time::sleep(Duration::from_millis(rng.range(500, 4_000))).await;
@@ -253,8 +254,8 @@ async fn strike_servers(day: &Day, times: u64, shared: &Shared, rng: &mut Rng) {
     }
 }
 
-/// Other programs take nearly all space on the masters' disks for a moment, so many times. Then the leader refuses
-/// operations whose programs already have their answer.
+/// Nearly fills the masters' disks for a moment, `times` times. Meanwhile the leader refuses operations that mounts
+/// have already answered early.
 async fn strike_space(day: &Day, times: u64, shared: &Shared, rng: &mut Rng) {
     let world = &day.world;
     let segment = world.limits().wal_segment_bytes;
@@ -275,7 +276,7 @@ async fn strike_space(day: &Day, times: u64, shared: &Shared, rng: &mut Rng) {
     }
 }
 
-/// Kills the mounts of a machine, stops them or cuts them off, so many times.
+/// Kills, freezes or cuts off the mounts of a machine, `times` times.
 async fn strike_mounts(day: &Day, times: u64, (mounts, shared): (u32, &Shared), rng: &mut Rng) {
     let world = &day.world;
     for _ in 0..times {
@@ -346,8 +347,8 @@ impl Shared {
         }
     }
 
-    /// Waits until a program has just been told that something is stored, and returns its machine. If the mount dies at
-    /// that moment, nothing of that may be lost.
+    /// Waits until a program completes one of the calls that set `told`, and returns its machine; `None` on timeout.
+    /// Killing the mount at that moment tests the guarantee that the call has just given.
     async fn next_told(&self) -> Option<String> {
         let mut told = self.told.subscribe();
         let changed = tokio::time::timeout(MOMENT_WITHIN, told.changed()).await;
@@ -359,7 +360,7 @@ impl Mount {
     async fn new(machine: &Machine, shared: Shared) -> (Arc<Mount>, Rng) {
         let host = machine.context.name.clone();
         let mut rng = machine.rng(&format!("leases {host} {}", machine.context.incarnation));
-        // Some mounts reach the bound.
+        // Some mounts get a limit of held inodes that is low enough to be reached.
         let inodes_held_max = *rng.pick(&[8, 1_000, 1_000, 1_000]);
         let limits = Limits { inodes_held_max, ..(*machine.config.limits).clone() };
         let config = ClientConfig { limits: Arc::new(limits), ..machine.config.clone() };
@@ -379,7 +380,7 @@ impl Mount {
     }
 }
 
-/// The programs of a mount work. If the machine was killed before, they go on with what is left.
+/// Runs the programs of a mount. After a restart of the machine they continue with the files that have survived.
 async fn use_files(machine: Machine, shared: Shared) -> Arc<Mount> {
     let (mount, rng) = Mount::new(&machine, shared).await;
     let start = machine.context.incarnation;

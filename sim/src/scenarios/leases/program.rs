@@ -32,9 +32,9 @@ pub struct Program {
     pub(super) rng: Rng,
     /// Sessions that the mount had lost when the process began.
     sessions_lost: u64,
-    /// The last fsync has failed, and so perhaps told of a loss.
+    /// The last fsync has failed, so it may already have reported a loss.
     was_told: bool,
-    /// How the names begin that the program makes.
+    /// Prefix of the names that the program creates.
     prefix: String,
     /// Number of its last name.
     names: u64,
@@ -51,7 +51,7 @@ impl Program {
         Program { mount, journal, process, rng, sessions_lost, was_told, prefix, names }
     }
 
-    /// The directory of its own.
+    /// The program's own directory.
     pub fn top(&self) -> &str {
         &self.journal.program
     }
@@ -209,8 +209,8 @@ impl Program {
         Ok(())
     }
 
-    /// An fsync has succeeded, or a close that does the same. It stores this version of the file, and all that programs
-    /// on this mount had done before the call began in this session.
+    /// Records a successful fsync or synchronous close. This version of the file is now durable, and so are all changes
+    /// of names and attributes that programs on this mount had completed in `session` before `began_ns`.
     fn all_is_stored(&self, version: Option<(Number, usize)>, (session, began_ns): (u64, u64)) {
         version.into_iter().for_each(|version| self.journal.is_durable(version));
         let here = |journal: &&Arc<Journal>| journal.host == self.mount.host;
@@ -219,12 +219,12 @@ impl Program {
         self.tells_moment();
     }
 
-    /// Tells the scenario that nothing may be lost if the mount dies now.
+    /// Tells the scenario that now is a good moment to kill the mount, to test the guarantee of the last call.
     fn tells_moment(&self) {
         self.mount.shared.told.send_replace(self.mount.host.clone());
     }
 
-    /// Lets a program on another mount open the file just now.
+    /// Announces that the file was closed, so that another program can open it at once.
     fn tells_of_close(&self, path: &str) {
         if is_lasting(path) {
             let closed = Some((self.journal.clone(), path.to_owned()));
@@ -273,7 +273,7 @@ impl Program {
                 self.makes_file(&path).await?;
             }
             if self.rng.chance(1, 8) {
-                // The masters may not know it yet.
+                // The listing must show the new name, although the masters may not know the name yet.
                 self.finds_in_listing(&path).await?;
             }
         }
@@ -329,7 +329,7 @@ impl Program {
         let new = self.new_path_in(parent(&old));
         self.makes_file(&new).await?;
         self.changes(Change::Rename(new, old)).await?;
-        // The new name never leads to an empty file.
+        // Even if the mount dies now, the rename must not survive without the new file's content.
         self.tells_moment();
         Ok(())
     }
@@ -357,7 +357,7 @@ impl Program {
         let flags = if truncates { O_WRONLY | O_TRUNC } else { O_WRONLY };
         let opened = self.process.open(&path, flags).await;
         let fd = self.judge("open", began_ns, opened)?;
-        // A change of size waits for the masters.
+        // A truncation waits for the masters, so the truncated version is durable.
         version.into_iter().for_each(|version| self.journal.is_durable(version));
         for _ in 0..self.rng.range(1, 3) {
             version = Some(self.writes(fd, &path).await?);
@@ -406,8 +406,8 @@ impl Program {
         }
     }
 
-    /// O14: finds out what is left of the program's work, and goes on with that. `mount_lives` tells whether this is
-    /// still the mount on which the program has worked.
+    /// O14: checks which part of the program's work has survived, and continues from there. `mount_lives` is false if
+    /// the mount was killed and restarted.
     pub async fn finds_rest(&mut self, mount_lives: bool) -> End {
         loop {
             self.starts_anew().await;
@@ -425,8 +425,8 @@ impl Program {
         }
     }
 
-    /// O11: if names were lost in a directory, one fsync of it fails. The same holds for everything else that was lost,
-    /// so a second fsync of each file and directory succeeds.
+    /// O11: if names were lost in a directory, the next fsync of that directory fails. Each loss is reported only once,
+    /// so no file or directory may fail two fsyncs in a row.
     async fn hears_of_loss(&mut self, end: &End) -> Result<(), Lost> {
         let (was_told, tree) = (std::mem::take(&mut self.was_told), self.journal.tree());
         // A directory of the program may have got another name meanwhile.

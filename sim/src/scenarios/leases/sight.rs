@@ -16,14 +16,14 @@ const ALL_BYTES: usize = 100_000;
 /// How long a program waits for another one to close a file.
 const CLOSED_WITHIN: Duration = Duration::from_millis(300);
 
-/// A look at the work of a program while that program works.
+/// One program's observation of a path of another program, which keeps working meanwhile.
 struct Look {
     journal: Arc<Journal>,
     path: String,
-    /// The program's session when the look began.
+    /// The observed program's session when the look began.
     session: u64,
     began_ns: u64,
-    /// The newest versions of files that were closed then.
+    /// The newest closed version of each file when the look began.
     closed: BTreeMap<Number, usize>,
 }
 
@@ -130,7 +130,7 @@ impl Program {
         Some(Look::new(journal, path))
     }
 
-    /// Waits until another program closes a file. Its mount may still hold what was written.
+    /// Waits until another program closes a file. That program's mount may not have committed the written bytes yet.
     async fn awaits_close(&self) -> Option<Look> {
         let mut closed = self.mount.shared.closed.subscribe();
         let changed = tokio::time::timeout(CLOSED_WITHIN, closed.changed()).await;
@@ -138,8 +138,8 @@ impl Program {
         (journal.program != self.journal.program).then(|| Look::new(journal, path))
     }
 
-    /// Where the path may have led during the look; `None` if the other mount has lost its session, and with it some of
-    /// its work.
+    /// The inodes to which the path may have resolved during the look; `None` if the other mount has lost its session,
+    /// and so perhaps some of its work.
     fn allowed(&self, look: &Look) -> Option<BTreeSet<Option<Number>>> {
         let has_ended = self.mount.shared.early.has_ended(look.session);
         if has_ended || look.journal.session() != look.session {
@@ -148,7 +148,7 @@ impl Program {
         Some(look.journal.may_lead_to(&look.path, look.began_ns, SEEN_AFTER))
     }
 
-    /// O3: a name is as old as a cache may be, and not older.
+    /// O3: the lookup of another program's name is stale by at most `SEEN_AFTER`.
     pub(super) async fn looks_at_name(&mut self) -> Result<(), Lost> {
         let Some(look) = self.begins_look() else { return Ok(()) };
         let found = match self.process.lstat(&look.path).await {

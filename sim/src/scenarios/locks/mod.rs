@@ -3,11 +3,11 @@
 //! two thirds of the runs faults strike meanwhile: the leader is killed or cut off, frames are lost and late, or a
 //! mount is cut off until its session has ended, and then comes back.
 //!
-//! Checked: O15, in the log and by the results of the programs' calls. Each locked range has numbers. A program reads
-//! them, and increases them if its lock is exclusive. They are always exact (O3): a program that gets a lock sees all
-//! that was written before, and a program that has lost its lock writes nothing more. At the end each file can be
-//! locked as a whole (O7). Not checked: locks on directories, which the kernel keeps; masters that do not know locks
-//! yet.
+//! Checked: O15, in the log and by the results of the programs' calls. Each locked range contains counters, called
+//! numbers. A program reads them, and increments them if its lock is exclusive. They are always exact (O3): a program
+//! that gets a lock sees all earlier writes, and a program that has lost its lock writes nothing more. At the end each
+//! file can be locked as a whole (O7). Not checked: locks on directories, which the kernel handles locally; masters
+//! that do not support locks yet.
 
 mod numbers;
 mod program;
@@ -123,7 +123,7 @@ struct Mount {
 async fn run(seed: u64) {
     let mut rng = Rng::new(seed).fork("locks");
     let (faults, mounts) = (Faults::draw(&mut rng), rng.range(2, 5) as u32);
-    // A leader with a wrong clock would hand over, and keep all programs waiting meanwhile.
+    // Keep the clock skew small: a leader with a wrong clock would transfer leadership, which stalls all programs.
     let day = CalmDay::new(seed).masters(3).clocks_off_ms(1_000);
     let mut day = day.clients(mounts).latency_us(200, 5_000);
     if faults.frames {
@@ -233,7 +233,7 @@ async fn use_files(machine: Machine, shared: Shared) -> Arc<Mount> {
     mount
 }
 
-/// A program that has a lock while its mount is cut off. When the mount is connected again, the program has lost it.
+/// A program holds a lock while its mount is cut off. When the mount reconnects, the program has lost the lock.
 async fn outlive_lock(mount: Arc<Mount>, rng: Rng) {
     let mut program = Program::new(&mount, rng);
     let section = loop {

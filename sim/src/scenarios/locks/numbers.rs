@@ -18,15 +18,15 @@ pub const NUMBERS: u64 = 4;
 /// Bytes from one number to the next.
 pub const DISTANCE: u64 = 1_500;
 
-/// A file, and which of its numbers.
+/// The index of a file, and the index of a number in that file.
 pub type Place = (usize, u64);
 
 /// A number, as far as the programs know it.
 #[derive(Clone, Copy, Default)]
 struct Number {
-    /// What a program has read last.
+    /// The value that a program has read last.
     value: u64,
-    /// What a program has written since.
+    /// The latest write since that read.
     written: Option<Written>,
 }
 

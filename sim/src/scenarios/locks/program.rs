@@ -28,7 +28,7 @@ struct Open {
     writes: bool,
 }
 
-/// A lock that the program has, and what it does under it.
+/// A critical section: a lock that the program holds, and the numbers that it uses under that lock.
 pub struct Section {
     open: Open,
     lock: FileLock,
@@ -106,7 +106,7 @@ impl Program {
         self.leaves(section).await
     }
 
-    /// O7: locks each whole file, which nothing may prevent for long, and reads its numbers.
+    /// O7: locks each file as a whole, which must succeed soon, and reads its numbers.
     pub async fn reads_all(mut self) {
         let (call, kind) = (LockCall::Flock, Some(LockKind::Exclusive));
         let whole = FileLock { call, kind, start: 0, last: u64::MAX };
@@ -127,7 +127,7 @@ impl Program {
 
     // ---- calls ----
 
-    /// O7: the result of a call that fails only if the mount has lost its session since the process began.
+    /// O7: checks the result of a call. It may fail only if the mount has lost its session since the process began.
     fn judge<T>(&self, what: &str, outcome: Result<T, Errno>) -> Result<T, Lost> {
         match outcome {
             Ok(value) => Ok(value),
@@ -180,7 +180,7 @@ impl Program {
         FileLock { call, kind, start: first * DISTANCE, last: end * DISTANCE - 1 }
     }
 
-    /// O15: fcntl(2) with F_GETLK names only locks that are in the way.
+    /// O15: fcntl(2) with F_GETLK reports only conflicting locks.
     async fn looks(&mut self, open: Open, lock: FileLock) -> Result<(), Lost> {
         let lock = FileLock { call: LockCall::Process, ..lock };
         let found = self.process.test_lock(open.fd, lock).await;
@@ -266,8 +266,8 @@ impl Program {
         Ok(hold.map(|hold| Section { open, lock, hold, numbers, written, sessions_lost }))
     }
 
-    /// Waits for a lock together with a child. Both use one open file description, so they get one lock. O7: the calls of
-    /// both return.
+    /// Waits for a lock together with a child. Both use one open file description, so they get one lock. O7: the calls
+    /// of both return.
     async fn enters_with_child(
         &mut self,
         open: Open,
@@ -285,7 +285,7 @@ impl Program {
             tokio::join!(self.enter(open, lock, true), child.enter(open, lock, true));
         child.process.exit().await;
         stats::count("locks for which a child waited too");
-        // If a signal has interrupted only this program, the description has the lock all the same.
+        // If a signal has interrupted the parent, the child's call may still have locked their shared description.
         Ok(own?.or(other?))
     }
 
@@ -534,7 +534,7 @@ impl Program {
                 self.files[file] = None;
                 let closed = self.process.close(fd).await;
                 self.judge("close", closed)?;
-                // Other locks end soon after the close, which does not wait for that.
+                // Only an F_SETLK lock through a writable descriptor is certain to be gone when close(2) returns.
                 if writes && section.lock.call == LockCall::Process {
                     self.has_none(&section, "closing the file");
                 }

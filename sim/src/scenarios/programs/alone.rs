@@ -16,7 +16,7 @@ use std::sync::Arc;
 const TOP: &str = "alone";
 const FILE: &str = "alone/file";
 const CAPABILITY: &str = "security.capability";
-/// The mode of a program that runs with the rights of its owner and group, and the same mode without these rights.
+/// The mode of an executable with setuid and setgid, and without them.
 const PRIVILEGED: u32 = 0o6755;
 const PLAIN: u32 = 0o755;
 

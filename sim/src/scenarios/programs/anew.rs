@@ -2,8 +2,8 @@
 //! under the same names, or renames new files over the old ones. Another program has used the names before, on the same
 //! mount or on another one, so its kernel has cached them.
 //!
-//! Checked (O1): the other program's next calls succeed, and act on what has the names now. Not checked: calls while a
-//! name is missing (`names`).
+//! Checked (O1): the other program's next calls succeed, and act on the new inodes. Not checked: calls while a name is
+//! missing (`names`).
 
 use super::SEEN_AFTER;
 use crate::failure::violation;
@@ -30,7 +30,7 @@ const DRAFT: &str = "anew/draft";
 /// Names that the user makes for a moment.
 const OTHER: &str = "anew/other";
 const OTHER_INSIDE: &str = "anew/dir/other";
-/// What the user of the names sets.
+/// Attributes that the process `user` sets on the file.
 const MODE: u32 = 0o600;
 const TIME_NS: i64 = 1_000;
 const XATTR: &str = "user.a";
@@ -76,7 +76,7 @@ const IN_DIRECTORY: [InDirectory; 5] = [
     InDirectory::Unlink,
 ];
 
-/// A process above `making` makes the names, and one above `using` uses them.
+/// A process on the kernel `making` creates the names, and a process on the kernel `using` uses them.
 pub async fn program(making: Arc<Kernel>, using: Arc<Kernel>, mut rng: Rng) {
     let (mut maker, mut user) = (making.process(), using.process());
     calm(maker.mkdir(TOP).await);
@@ -84,7 +84,8 @@ pub async fn program(making: Arc<Kernel>, using: Arc<Kernel>, mut rng: Rng) {
     for version in 1..=VERSIONS {
         tokio::time::sleep(SEEN_AFTER).await;
         use_some(&user, &mut rng).await;
-        // The mount may still read a page of the directory. It must not find the names missing and cache that.
+        // Let the mount finish reading the directory. Otherwise it could cache the names as absent while the maker
+        // recreates them.
         tokio::time::sleep(Duration::from_millis(rng.range(50, 200))).await;
         make_anew(&mut maker, version, &mut rng).await;
         let call = *rng.pick(&IN_DIRECTORY);
@@ -97,8 +98,8 @@ pub async fn program(making: Arc<Kernel>, using: Arc<Kernel>, mut rng: Rng) {
     user.exit().await;
 }
 
-/// O1: checks the outcome of a call on names that were made anew. If it has succeeded, it tells whether the call has
-/// acted on what has the name now.
+/// O1: checks the outcome of a call on a recreated name. The value in `Ok` says whether the call acted on the new
+/// inode.
 fn check(call: impl Debug, outcome: Result<bool, Errno>) {
     stats::count("calls on names made anew");
     match outcome {

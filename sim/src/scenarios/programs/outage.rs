@@ -1,5 +1,5 @@
-//! The masters cannot be reached for a moment. Meanwhile more programs wait for an answer than a mount has places for
-//! queries.
+//! The masters cannot be reached for a moment. Meanwhile more programs wait for an answer than fit into the mount's
+//! queue of queries.
 //!
 //! Checked (O7): each of their calls succeeds when the masters are back. Not checked: longer outages, in which sessions
 //! end.
@@ -15,13 +15,14 @@ use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Programs that wait. A mount has places for 4,096 queries.
+/// Programs that wait. A mount's queue takes 4,096 queries.
 const WAITING: u64 = 4_300;
 const OUTAGE: Duration = Duration::from_millis(300);
 
 /// Cuts the machine off from the masters, while all programs ask for the attributes of a file.
 pub async fn strike(machine: &Machine, kernel: &Arc<Kernel>) {
-    // Otherwise the kernel would answer the calls from its cache, or the mount, which holds a closed file for a while.
+    // Wait until the kernel's cache and the mount's lease on the closed file have expired, so that the calls need the
+    // masters.
     tokio::time::sleep(SEEN_AFTER * 3).await;
     let world = machine.world();
     let (here, masters) = ([machine.context.name.clone()], world.names(Role::Master));

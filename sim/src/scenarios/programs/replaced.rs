@@ -17,9 +17,9 @@ use std::time::Duration;
 
 const PATHS: [&str; 2] = ["replaced", "reopened"];
 const VERSIONS: u8 = 20;
-/// Bytes of the versions in turns: an inline piece, and too many for one.
+/// The versions alternate between these sizes in bytes. The first fits into an inline piece, the second does not.
 const BYTES: [usize; 2] = [100, 6_000];
-/// Behind all versions each program has a byte for itself.
+/// From this offset on, which is past the end of every version, each program writes one byte of its own.
 const OWN_BYTES: u64 = 8_000;
 /// For how long a program has the file open at most, milliseconds. Sometimes that is longer than the masters keep a
 /// removed file that no mount has open.
@@ -68,16 +68,16 @@ impl Replaced {
         }
     }
 
-    /// Opens and closes the file all the time until it has its last version. So some calls of open(2) run while the file
-    /// is replaced, and no other descriptor keeps the old version. O3: a descriptor that was opened just then keeps its
-    /// content for a long time, and can be written.
+    /// Opens and closes the file all the time until it has its last version. So some calls of open(2) run while the
+    /// file is replaced, and no other descriptor keeps the old version. O3: a descriptor that was opened just then
+    /// keeps its content for a long time, and can be written.
     pub async fn reopen(self: Arc<Replaced>, kernel: Arc<Kernel>) {
         let mut process = kernel.process();
         let mut late = Vec::new();
         while self.version() < VERSIONS {
             let fd = calm(process.open(self.path, O_RDWR).await);
             let version = calm(process.pread(fd, 0, 1).await)[0];
-            // The program that replaces the file may not have its answer yet.
+            // The file may have been replaced already: give the rename time to return and update `self.version`.
             tokio::time::sleep(Duration::from_millis(1)).await;
             if version < self.version() {
                 late.push((fd, version));
