@@ -1,5 +1,5 @@
-//! Locks of silent sessions that programs on other mounts want. The leader ends such a session sooner than others
-//! (rule G3).
+//! Finds out whether programs on other mounts want a lock of a silent session. The leader ends such a session sooner
+//! than other silent ones (rule G3).
 
 use super::Shared;
 use crate::errno::Errno;
@@ -11,13 +11,13 @@ use crate::tables::TableError;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A program that does not wait for a lock tries again within this time.
+/// A program that polls for a lock is expected to try again within this time.
 const TRIES_WITHIN: Duration = Duration::from_secs(2);
 /// Most files that are remembered.
 const FILES_MAX: usize = 4096;
 
-/// Files whose locks were refused to programs that do not wait for them, and when that happened last. Requests that
-/// wait stand in the tables.
+/// Files on which a non-blocking lock request was refused, with the time of the last refusal. Blocking requests need no
+/// entry here, because they are queued in the tables.
 #[derive(Default)]
 pub(super) struct Refused(Mutex<BTreeMap<InodeId, Mono>>);
 
@@ -51,7 +51,7 @@ pub(super) fn wanted(ops: &[pb::Op]) -> Vec<(usize, InodeId)> {
     ops.iter().enumerate().filter_map(locked).collect()
 }
 
-/// Remembers which of these files were locked already.
+/// Remembers the files in `wanted` whose lock request was refused with EAGAIN.
 pub(super) fn note(shared: &Shared, wanted: &[(usize, InodeId)], results: &[pb::OpResult]) {
     let is_refused =
         |place: usize| results.get(place).is_some_and(|result| result.errno == Errno::EAGAIN.get());

@@ -22,15 +22,15 @@ use std::time::Duration;
 
 /// Most inodes that one call names.
 const INODES_MAX: usize = 1024;
-/// Most inodes that are recalled from one session at a time. Clients repeat their calls, and so the others follow.
+/// Most inodes that are recalled from one session at a time. Further ones are recalled when clients repeat their calls.
 const RECALLED_MAX: usize = 4096;
 /// Longest wait of a call until the inodes are given back. Then the client repeats its operation, and the call.
 const WAIT_MAX: Duration = Duration::from_millis(250);
-/// A holder that has not given everything back hears of it again after this time.
+/// The leader repeats a recall after this time if the holder has not given the inode back.
 pub(super) const TELL_AGAIN: Duration = Duration::from_millis(250);
 /// A client that waits for an inode calls again within this time.
 const ASKS_WITHIN: Duration = Duration::from_secs(2);
-/// How long one call of an older mount waits until all leases are given back.
+/// Longest wait of one call of a mount without lease support until all leases are given back.
 const CLEAR_MAX: Duration = Duration::from_secs(1);
 /// Time that is left to answer a call before its deadline.
 const ANSWER_TIME: Duration = Duration::from_millis(100);
@@ -39,7 +39,7 @@ const ANSWER_TIME: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(super) struct Recalled {
     inodes: BTreeMap<InodeId, Wanted>,
-    /// Whether no answer has named the latest of them yet.
+    /// Whether an inode was added since the last answer to the holder.
     is_news: bool,
 }
 
@@ -86,7 +86,7 @@ impl Recalled {
         self.inodes.values().filter(waits).map(|wanted| now.since(wanted.since)).max()
     }
 
-    /// Measures all waiting times anew (rule B2).
+    /// Restarts the waiting time of each recalled inode (rule B2).
     pub(super) fn restart_clocks(&mut self, now: Mono) {
         self.inodes.values_mut().for_each(|wanted| wanted.since = now);
     }
@@ -116,8 +116,8 @@ pub(super) async fn recall(
     Ok(Outgoing::new::<calls::Recall>(&pb::RecallReply { errno }))
 }
 
-/// Waits until no session other than `asker` holds one of the inodes, and at the latest until `until`. Returns whether
-/// that is so.
+/// Recalls the inodes and waits until no session other than `asker` holds one of them. Returns `false` if `until` comes
+/// first.
 pub(super) async fn wait(
     shared: &Shared,
     asker: SessionId,
@@ -125,7 +125,7 @@ pub(super) async fn wait(
     until: Mono,
 ) -> Result<bool, Refusal> {
     loop {
-        // Before the tables are read, so that nothing is given back unnoticed between the two.
+        // Subscribe before reading the tables, so that a release between the read and the wait is not missed.
         let given_back = shared.watches.next_given_back();
         if !begin(shared, asker, inodes)? {
             return Ok(true);
@@ -165,8 +165,8 @@ fn held_by_others(
     Ok(held)
 }
 
-/// The inodes that an answer to the session names: others want them, and the session still holds them. It may have lost
-/// some without giving them back, for example by removing a file.
+/// The inodes to recall in an answer to the session: other sessions want them, and this one still holds them. A lease
+/// can also end without a Release, for example when the holder removes the file.
 pub(super) fn to_tell(shared: &Shared, session: SessionId) -> Result<Vec<u64>, Refusal> {
     let recalled = shared.watches.recalled(session);
     if recalled.is_empty() {
@@ -188,7 +188,7 @@ pub(super) fn to_tell(shared: &Shared, session: SessionId) -> Result<Vec<u64>, R
 
 // ---- older mounts ----
 
-/// How far the leader has looked for held inodes, for mounts that know no leases.
+/// Progress of the leader's scan for held inodes, which it runs before it admits a mount without lease support.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Cleared {
     /// Number of leases that had been given when the search began.
@@ -198,8 +198,8 @@ pub(crate) struct Cleared {
 }
 
 impl Cleared {
-    /// The part of the table that comes next, when so many leases have been given. `None` if nothing is held: the
-    /// search has reached the end of the table, and no lease was given since it began.
+    /// Takes the number of leases given so far. Returns that number as of the start of the pass, and the inode at which
+    /// the search goes on. `None` if nothing is held: a pass is complete, and no lease was given since it began.
     fn continues(self, holds: u64) -> Option<(u64, InodeId)> {
         match self.next {
             Some(next) => Some((self.holds, next)),
@@ -209,9 +209,9 @@ impl Cleared {
     }
 }
 
-/// Has all sessions give back everything that they hold (rule G5). The session of a mount that knows no leases must be
-/// open already, because then the masters give leases only for what is made in held directories. Refuses as Busy if
-/// that takes longer than a moment; the next call goes on with the search.
+/// Recalls all leases of all sessions, for a mount without lease support (rule G5). That mount's session must be open
+/// already, because then the masters give leases only for new inodes in held directories. Refuses as Busy after
+/// [`CLEAR_MAX`] or shortly before `deadline`; the next call resumes the search.
 pub(super) async fn clear(shared: &Shared, deadline: Mono) -> Result<(), Refusal> {
     let until = (seam::now() + CLEAR_MAX).min(deadline - ANSWER_TIME);
     loop {

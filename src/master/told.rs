@@ -1,9 +1,9 @@
-//! Which directories the leader has lately told which sessions about.
+//! Records which sessions have recently received names or attributes of each directory from the leader.
 //!
 //! A client must not answer the removal of a file early while another mount may have cached the file's name (rule G6).
-//! So a client that gets the lease of a directory would have to wait until such names have expired. The leader knows
-//! better: most often no other session has heard of the directory. Attributes of a directory count too, because they
-//! renew the names that a client has cached.
+//! So a client that gets the lease of a directory would have to wait until such names have expired. With this record
+//! the leader can mostly spare it the wait, because no other session has heard of the directory. Attributes of a
+//! directory count too, because they revalidate the names that a client has cached.
 
 use super::Shared;
 use crate::ids::{InodeId, SessionId, Term};
@@ -22,13 +22,13 @@ const DIRS_MAX: usize = 100_000;
 enum Hearers {
     One(SessionId),
     Several,
-    /// Only this session, and the leader has said so to it.
+    /// Only this session, and the leader has assured it that no other mount has cached names of the directory.
     Alone(SessionId),
 }
 
 type Dirs = BTreeMap<InodeId, Hearers>;
 
-/// The leader's memory of what it has told.
+/// The leader's record of the sessions that have recently heard of each directory.
 ///
 /// No other lock may be taken while this one is held, because Raft reports each entry while it is being applied.
 pub(super) struct Told {
@@ -39,11 +39,12 @@ pub(super) struct Told {
 
 #[derive(Default)]
 struct State {
-    /// The memory begins anew in each term, because another leader has answered before.
+    /// Raft term of this record. A new term resets it, because it lacks the answers of other leaders.
     term: Term,
-    /// Since when nothing is missing here.
+    /// When the record was last reset. It covers all answers since then.
     complete_since: Mono,
-    /// Directories since `turned`, and those of the time before, which was at least as long as names stay cached.
+    /// Two generations: `latest` has the directories named in answers since `turned`, `before` those of the previous
+    /// period. A period lasts at least as long as names stay cached.
     latest: Dirs,
     before: Dirs,
     turned: Mono,
@@ -64,8 +65,8 @@ impl State {
         }
     }
 
-    /// Records that the session hears of the directory. Returns `false` if the leader has told another session that it
-    /// is the only one.
+    /// Records that the session hears of the directory. Returns `false` if the directory was marked as
+    /// [`Hearers::Alone`] for another session, and removes that mark.
     fn tell(&mut self, session: SessionId, dir: InodeId) -> bool {
         let own = [Hearers::One(session), Hearers::Alone(session)];
         let is_own = |hearers: &Hearers| own.contains(hearers);
@@ -83,7 +84,7 @@ impl State {
         !denied
     }
 
-    /// Whether no other session can have cached names of the directory. If so, remembers that the session knows.
+    /// Whether no other session can have cached names of the directory. If so, marks it as [`Hearers::Alone`].
     fn is_alone(&mut self, session: SessionId, dir: InodeId, now: Mono, cached: Duration) -> bool {
         let own = [Hearers::One(session), Hearers::Alone(session)];
         let only_own = |dirs: &Dirs| dirs.get(&dir).is_none_or(|hearers| own.contains(hearers));
@@ -101,7 +102,7 @@ fn directory(attr: &Attr) -> Option<InodeId> {
 }
 
 impl Told {
-    /// Nothing was told yet.
+    /// An empty record.
     pub(super) fn new(limits: &Limits) -> Told {
         Told { state: Mutex::default(), cached_for: limits.name_use_max() }
     }
@@ -113,7 +114,7 @@ impl Told {
         act(&mut state, now)
     }
 
-    /// Takes in what an applied entry tells the sessions whose operations it has.
+    /// Records the directories whose attributes sessions receive in the results of this applied entry.
     pub(super) fn applied(&self, applied: &Applied<'_>) {
         let Taken::Command(command, outcomes) = applied.what else { return };
         let told =
@@ -139,8 +140,9 @@ impl Told {
     }
 }
 
-/// Must be called before queries are answered. Returns `false` if they must be answered anew from a later view: the
-/// results have a directory that another session has got since this view, and was told to be the only one to know.
+/// Records the directories in query results; must be called before they are sent. Returns `false` if the queries must
+/// be run again on a newer view: since this view, another session may have got the lease of one of the directories,
+/// with the assurance that no other mount has cached its names.
 pub(super) fn tell(shared: &Shared, session: SessionId, results: &[pb::QueryResult]) -> bool {
     shared.told.with(shared.raft.term(), |state, _| {
         let mut holds = true;
@@ -169,7 +171,7 @@ pub(super) fn wanted(ops: &[pb::Op]) -> Vec<u64> {
     ops.iter().filter_map(hold).collect()
 }
 
-/// Of these directories, which the session holds now, those whose names no other mount can have cached.
+/// Returns those directories in `held` whose names only this session can have cached.
 pub(super) fn unknown_to_others(
     shared: &Shared,
     session: SessionId,

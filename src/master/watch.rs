@@ -1,10 +1,10 @@
 //! The call Watch. It keeps a session alive like Keepalive, and waits at the leader until there is news for the client:
-//! requests that have got their lock, and inodes that the client holds and others want.
+//! granted lock requests, and recalls of inodes that the client holds.
 //!
-//! [`Watches`] remembers which requests of a session have got their lock since it began to watch, until the client has
-//! heard of them. All of that memory may be dropped at any time, because each answer names the log index at which it
-//! began: when that changes, the client asks about the requests that it made before (rule F5). Clients that want an
-//! inode ask for it again and again (see `recall`).
+//! [`Watches`] remembers each grant since the session's first Watch, until the client acknowledges it. The leader may
+//! drop this state at any time. Each answer names the log index after which grants are remembered; when that index
+//! changes, the client asks about its earlier lock requests (rule F5). Dropped recalls come back, because clients that
+//! want an inode keep asking for it (see `recall`).
 
 use super::Shared;
 use super::recall::{self, Recalled, TELL_AGAIN};
@@ -23,9 +23,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Most requests that one reply names. The client's next call tells that it has heard of them, and gets more.
+/// Most grants in one reply. The client's next call acknowledges them, and gets more.
 const GRANTS_IN_REPLY: usize = 1024;
-/// Most requests that are remembered for a session. Beyond that all are forgotten, and the client has to ask.
+/// Most unacknowledged grants of a session. Beyond that the leader forgets them all, and the client has to ask.
 const UNHEARD_MAX: usize = 64 << 10;
 
 /// News for the sessions that watch.
@@ -43,7 +43,7 @@ struct State {
     sessions: BTreeMap<SessionId, News>,
     /// Number of the latest call.
     calls: u64,
-    /// Ends the wait of clients for inodes that others hold, when these are dropped.
+    /// One sender for each call that waits for held inodes. Dropping a sender wakes its call.
     askers: Vec<oneshot::Sender<()>>,
     /// This master is stopping, so no call waits any more.
     stopping: bool,
@@ -52,7 +52,7 @@ struct State {
 /// News for one session.
 #[derive(Default)]
 struct News {
-    /// Requests that have got their lock, and of which the client has not said that it knows.
+    /// Granted lock requests that the client has not acknowledged.
     unheard: BTreeSet<u64>,
     /// The last applied entry when the session began to watch; 0 before. `unheard` has all later grants.
     since: LogIndex,
@@ -60,7 +60,7 @@ struct News {
     recalled: Recalled,
     /// The session's latest call.
     call: u64,
-    /// Ends the wait of that call when it is dropped.
+    /// Dropping this sender wakes the session's latest call.
     waiting: Option<oneshot::Sender<()>>,
 }
 
@@ -75,7 +75,7 @@ struct Begun {
 }
 
 impl Watches {
-    /// Takes in each entry that this master applies, and then shows it to `told` and `other`.
+    /// Returns an observer that passes each entry that this master applies to `self`, then to `told` and `other`.
     pub(super) fn observing(
         self: &Arc<Watches>,
         told: Arc<Told>,
@@ -91,7 +91,8 @@ impl Watches {
         })
     }
 
-    /// An entry of another term than the last one shows that this master's lead in that term is over.
+    /// Records the releases and grants of an entry. A new term or a snapshot first drops all news and wakes all calls,
+    /// because this master no longer leads in the term in which they were collected.
     fn applied(&self, applied: &Applied<'_>) {
         let (proposals, outcomes): (&[pb::Proposal], &[pb::Outcome]) = match applied.what {
             Taken::Command(command, outcomes) => (&command.proposals[..], outcomes),
@@ -147,8 +148,8 @@ impl Watches {
         entry.unheard.is_empty() && !entry.recalled.is_news()
     }
 
-    /// For how long the session's call may wait: not for long while others want what the session holds, because the
-    /// answer that named it may have been lost.
+    /// For how long the session's call may wait. The wait is short while a recall is pending, because the answer that
+    /// carried the recall may have been lost.
     fn longest_wait(&self, session: SessionId) -> Duration {
         let state = self.0.lock();
         let recalled = state.sessions.get(&session).is_some_and(|entry| !entry.recalled.is_empty());
@@ -171,7 +172,7 @@ impl Watches {
 
     // ---- recalls ----
 
-    /// Other sessions want these inodes from their holders.
+    /// Records that other sessions want these inodes, and wakes the Watch of each holder that has a new recall.
     pub(super) fn recall(&self, held: &[(SessionId, InodeId)]) {
         let now = clock();
         let mut state = self.0.lock();
@@ -196,7 +197,7 @@ impl Watches {
         self.0.lock().given_back(session, inodes);
     }
 
-    /// Ends when sessions have given inodes back, or have ended.
+    /// Returns a receiver that completes when any session next gives inodes back or ends.
     pub(super) fn next_given_back(&self) -> oneshot::Receiver<()> {
         let (asker, given_back) = oneshot::channel();
         let mut state = self.0.lock();
@@ -211,7 +212,7 @@ impl Watches {
         self.0.lock().sessions.get(&session)?.recalled.wanted_for(now)
     }
 
-    /// Measures anew for how long holders have not given back what others want (rule B2).
+    /// Restarts the waiting time of all pending recalls (rule B2).
     pub(super) fn restart_clocks(&self) {
         let now = clock();
         for entry in self.0.lock().sessions.values_mut() {
@@ -228,7 +229,7 @@ impl Watches {
     }
 }
 
-/// What the operations in these proposals give back, with the session that does so.
+/// The session and the inodes of each Release in these proposals.
 fn released(proposals: &[pb::Proposal]) -> impl Iterator<Item = (SessionId, &[u64])> {
     let batches = proposals.iter().filter_map(|proposal| match &proposal.kind {
         Some(pb::proposal::Kind::Batch(batch)) => Some(batch),
@@ -264,13 +265,13 @@ impl State {
 /// Answers when there is news for the session, and at the latest after `wait_ms`, [`Limits::keepalive`], or shortly
 /// before `deadline`.
 ///
-/// The call is a sign of life twice (rule B2). When it arrives, the leader only notes that it has heard from the
-/// client. That is true even if another master leads by now, and the client learns nothing from it. After the wait a
-/// majority confirms the lead, and only then the leader looks whether the session is alive, renews it and answers. A
-/// confirmation from before the wait would not do: if the leader was deposed meanwhile, the next leader may have ended
-/// the session, and the client would take the session for alive.
+/// The call renews the session twice (rule B2). When it arrives, the leader only notes that it has heard from the
+/// client. That is safe even if another master leads by now, because the client is told nothing yet. After the wait a
+/// majority confirms the leadership, and only then the leader checks that the session is alive, renews it and answers.
+/// A confirmation from before the wait would not do: if the leader was deposed meanwhile, the next leader may have
+/// ended the session, and the client would still believe it alive.
 ///
-/// A client that dies during the wait seems to live for at most that much longer.
+/// If the client dies during the wait, its session expires later by at most the length of the wait.
 ///
 /// [`Limits::keepalive`]: crate::limits::Limits::keepalive
 pub(super) async fn watch(
@@ -326,7 +327,7 @@ mod tests {
 
     const SESSION: SessionId = SessionId(7);
 
-    /// Shows an applied entry of this term, in which these requests of sessions have got their lock.
+    /// Passes `watches` an applied entry of this term that grants these lock requests.
     fn apply(watches: &Watches, term: u64, granted: &[(SessionId, u64)]) {
         let grant = |(session, request): &(SessionId, u64)| pb::LockGrant {
             session: session.get(),
@@ -352,7 +353,7 @@ mod tests {
         LogIndex(watches.0.lock().index.get() + 1)
     }
 
-    /// Shows an applied entry of term 1, in which the session gives this inode back.
+    /// Passes `watches` an applied entry of term 1 in which the session gives this inode back.
     fn release(watches: &Watches, inode: u64) {
         let op = pb::op::Op::Release(pb::ReleaseOp { inodes: vec![inode] });
         let ops = vec![pb::Op { op: Some(op), ..Default::default() }];
@@ -528,7 +529,7 @@ mod lock_tests {
             self.run(Op::Unlock(pb::UnlockOp { inode, owner: 1, last, ..Default::default() })).await
         }
 
-        /// Watches after an earlier call that has told the client since when this leader remembers grants.
+        /// Calls Watch twice: first to learn the leader's `since`, then to wait for news.
         async fn watch(&self, wait_ms: u32, heard: &[u64]) -> pb::WatchReply {
             let (session, heard) = (self.session, heard.to_vec());
             let request = pb::WatchRequest { session, heard, ..Default::default() };

@@ -1,5 +1,5 @@
-//! What an operation makes of the inodes that it changes, computed from their attributes alone. `apply` uses these
-//! functions, and so can a client that wants to know what the masters will answer.
+//! How an operation changes inodes, computed from their attributes alone. `apply` uses these functions, and a client
+//! can use them to predict the masters' answer.
 //!
 //! **Invariant:** nothing here reads a table. The caller has checked that the operation is allowed, except for what
 //! [`new_inode`] checks.
@@ -19,14 +19,14 @@ const GROUP_EXECUTE: u32 = 0o010;
 pub(crate) struct Moment {
     /// Nanoseconds since 1970.
     at_ns: i64,
-    /// If the operation names a later time than this, it counts as this one.
+    /// Timestamps of the operation are clamped to at most this time.
     latest_ns: i64,
     rules: u32,
 }
 
 impl Moment {
-    /// The moment of an operation that names the time `at_ns`, in a command of the time `command_ns`. An operation that
-    /// names no time (0) happens at the command's time. By rules 0 every operation does.
+    /// The moment of an operation with the timestamp `at_ns`, in a command with the timestamp `command_ns`. The
+    /// command's time is used if `at_ns` is 0, and always under rules 0.
     pub(crate) fn new(command_ns: i64, at_ns: i64, rules: u32) -> Moment {
         let latest_ns = command_ns.saturating_add(TIME_AHEAD_NS_MAX);
         let own_time = at_ns > 0 && rules >= RULES_TIMES;
@@ -54,9 +54,9 @@ impl Moment {
     }
 }
 
-/// The mtime for content that changes at `at_ns`. It is later than that of the present content, because a kernel keeps
-/// its pages of a file as long as mtime and size stay the same. But if a program has set mtime into the future, so that
-/// it is later than ctime, the new one is the present time again.
+/// The mtime for content that changes at `at_ns`. It is later than the old mtime, because a kernel keeps its cached
+/// pages of a file as long as mtime and size stay the same. Exception: if a program has set mtime into the future
+/// (later than ctime), mtime goes back to the present, but still differs from its old value.
 fn time_of_new_content(attr: &Attr, at_ns: i64) -> i64 {
     let last_change = attr.mtime_ns.min(attr.ctime_ns);
     let at = at_ns.max(last_change.saturating_add(1));
@@ -133,9 +133,9 @@ pub(crate) fn names_changed(dir: &mut Attr, subdirs: i32, at: Moment) {
     dir.change += 1;
 }
 
-/// How many more subdirectories the old and the new directory of a rename have afterwards; the sum of both if it is the
-/// same directory. `source` and `target` tell whether the inode that is renamed, and the one that had the new name, are
-/// directories.
+/// The change in the number of subdirectories of a rename's old parent and new parent. If they are one directory, the
+/// caller adds both. `source` tells whether the renamed inode is a directory, `target` whether the inode that had the
+/// new name is one.
 pub(crate) fn moved_subdirs((source, target): (bool, bool), exchange: bool) -> (i32, i32) {
     let (source, target) = (i32::from(source), i32::from(target));
     let back = if exchange { target } else { 0 };
@@ -180,7 +180,7 @@ pub(crate) fn commit(attr: &mut Attr, op: &CommitOp, at: Moment) -> bool {
         at.renew(attr);
         attr.mtime_ns = op.mtime_ns.unwrap_or(at.at_ns);
     } else {
-        // The writer's mount has shown this time since the write, and stat(2) must not change by the commit.
+        // The writer's mount has shown `op.mtime_ns` in stat(2) since the write, and the commit must not change that.
         let at_ns = op.mtime_ns.map_or(at.at_ns, |written| written.min(at.latest_ns));
         if op.keep_mtime {
             attr.ctime_ns = attr.ctime_ns.max(at_ns);

@@ -1,7 +1,7 @@
 //! Leases (rules G1 to G5): a session holds an inode. Until it gives the inode back or ends, operations and queries of
 //! other sessions about the inode are refused, and change nothing.
 //!
-//! The holder stands in the inode's row, which every operation reads anyway. So a check reads no other row, unless
+//! The holder is stored in the inode's row, which every operation reads anyway. So a check reads no other row, unless
 //! another session is the holder.
 
 use super::RULES_LEASES;
@@ -32,7 +32,7 @@ pub(super) fn is_held(read: &impl Read, holder: u64, asker: SessionId) -> Result
     Ok(!guard!(DEADLEASE, session.is_none_or(|row| row.ended)))
 }
 
-/// Refuses what only the holder may do, if another session than `asker` holds the inode.
+/// Fails with `Fault::Held` if a session other than `asker` holds the inode.
 pub(super) fn vet_holder(read: &impl Read, inode: &Inode, asker: SessionId) -> Outcome<()> {
     if is_held(read, inode.row.holder, asker)? {
         crate::mark!("held inode refused to another session");
@@ -41,7 +41,7 @@ pub(super) fn vet_holder(read: &impl Read, inode: &Inode, asker: SessionId) -> O
     Ok(())
 }
 
-/// Number of open sessions. When the rules rise to those that have leases, none of them is known to know leases.
+/// Number of open sessions. When the rules rise to `RULES_LEASES`, all of these count as lacking lease support.
 pub(super) fn open_sessions(read: &impl Read) -> Result<u64, TableError> {
     let mut open = 0;
     for row in read.range::<Sessions>(&SessionId(0), None) {
@@ -51,8 +51,8 @@ pub(super) fn open_sessions(read: &impl Read) -> Result<u64, TableError> {
 }
 
 impl Inode {
-    /// The session has removed the inode's last name or closed it. If no name is left, the client forgets the inode,
-    /// and the lease ends without a further operation.
+    /// Called when the session removes a name of the inode without pinning it, or unpins it. If no name is left, the
+    /// client forgets the inode, so the session's lease ends without a Release.
     pub fn forgotten_by(&mut self, session: SessionId) {
         if self.attr.nlink == 0 && self.row.holder == session.get() {
             self.row.holder = 0;
@@ -61,12 +61,12 @@ impl Inode {
 }
 
 impl State<'_> {
-    /// The inode, for an operation that needs its names, content or attributes.
+    /// Loads the inode for an operation that needs its names, content or attributes. Fails if another session holds it.
     pub fn unheld(&self, id: u64) -> Outcome<Inode> {
         let mut inode = self.inode(id)?;
         vet_holder(self.db, &inode, self.session)?;
         if inode.row.holder != self.session.get() {
-            // A void lease goes with the next change of the row, and is not looked up again.
+            // Clear the lease of an ended session, so that once the row is saved, no operation looks that session up.
             inode.row.holder = 0;
         }
         Ok(inode)
@@ -74,9 +74,9 @@ impl State<'_> {
 
     /// Gives the session the lease of the inode. Returns whether the session holds the inode now; the caller saves it.
     ///
-    /// While a mount is connected that knows no leases, a session gets only what it makes in a directory that it still
-    /// holds (`holds_parent`), because its client may have answered programs as the holder already. The older mount has
-    /// to wait until nothing is held any more (rule G5).
+    /// While a mount without lease support is connected, a session gets leases only for inodes that it creates in a
+    /// directory that it still holds (`holds_parent`), because its client may already have given early answers about
+    /// them. The older mount has to wait until nothing is held any more (rule G5).
     pub fn begin_lease(&mut self, inode: &mut Inode, holds_parent: bool) -> bool {
         let are_given = self.counters.old_sessions == 0 || holds_parent;
         let possible = self.rules >= RULES_LEASES && are_given;
@@ -123,9 +123,9 @@ impl State<'_> {
         if self.rules < RULES_LEASES { Err(Errno::EOPNOTSUPP) } else { Ok(()) }
     }
 
-    /// Whether the client has told a program that this operation succeeded, although it has failed (rule G4). If
-    /// another mount has removed a file here, the masters may have freed it: then nothing is lost that a program could
-    /// find.
+    /// Whether the client has answered this operation early, and the operation has failed (rule G4). ESTALE from a
+    /// change of a file does not count: another mount has removed the file and the masters have freed it, so no program
+    /// can notice the loss.
     pub fn is_broken_promise(&self, op: &pb::Op, result: &OpResult) -> bool {
         use pb::op::Op;
         let on_file = matches!(
@@ -136,8 +136,8 @@ impl State<'_> {
         op.early && self.rules >= RULES_LEASES && result.errno != 0 && !file_is_gone
     }
 
-    /// Whether the operation has failed and the rest of its batch depends on it: a commit, and a rename that must not
-    /// come before the data (rule B5).
+    /// Whether the operation has failed and the rest of its batch depends on it. For example, a rename must not be
+    /// applied without the preceding commit of the file's data (rule B5).
     pub fn is_missing(&self, op: &pb::Op, result: &OpResult) -> bool {
         op.needed && self.rules >= RULES_LEASES && result.errno != 0
     }

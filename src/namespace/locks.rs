@@ -41,7 +41,7 @@ fn new_claim(read: &impl Read, session: SessionId, lock: Option<Lock>) -> Outcom
 }
 
 /// The first lock in the file that conflicts with the one in the query. If there is none, the kind of the returned lock
-/// is unspecified. If the query names a request, the answer only says whether this waits: see [`vet_granted`].
+/// is unspecified. If the query names a request, the answer only says whether that request waits: see [`vet_granted`].
 pub(super) fn conflicting(read: &impl Read, q: &pb::LockQuery) -> Outcome<Lock> {
     if q.request > 0 {
         return vet_granted(read, q).map(|()| Lock::default());
@@ -70,8 +70,8 @@ fn vet_granted(read: &impl Read, q: &pb::LockQuery) -> Outcome<()> {
     Ok(())
 }
 
-/// Whether the session has a lock that a request of another session waits for, or any lock in a file that `is_wanted`
-/// names. Looks at the session's first files only, if it has locked very many.
+/// Whether the session has a lock that a request of another session waits for, or any lock in a file for which
+/// `is_wanted` is true. Looks at no more than `FILES_VETTED_MAX` of the session's files.
 pub fn has_wanted_lock(
     read: &impl Read,
     session: SessionId,
@@ -126,7 +126,7 @@ impl State<'_> {
         Ok(queued)
     }
 
-    /// Unlocks a range of a file, or takes a waiting request back.
+    /// Unlocks a range of a file, or cancels a waiting request.
     pub fn unlock(&mut self, session: SessionId, op: &pb::UnlockOp) -> Outcome<OpResult> {
         self.vet_lock_rules()?;
         let id = InodeId(op.inode);
@@ -151,8 +151,8 @@ impl State<'_> {
         Ok(OpResult::default())
     }
 
-    /// Takes a waiting request back. EALREADY if the request does not wait any more: then it has got its lock, even if
-    /// its owner has unlocked the range since (rule F5).
+    /// Cancels a waiting request. EALREADY if the request does not wait any more: then it was granted, even if its
+    /// owner has unlocked the range since (rule F5).
     fn take_back(&mut self, session: SessionId, id: InodeId, request: u64) -> Outcome<OpResult> {
         let mut file = file_locks(self.db, id)?;
         file.remove(|claim| claim.waits && claim.is_request(session, request));
@@ -168,7 +168,7 @@ impl State<'_> {
         if self.rules < RULES_LOCKS { Err(Errno::EOPNOTSUPP) } else { Ok(()) }
     }
 
-    // ---- what ends ----
+    // ---- ended sessions and freed inodes ----
 
     pub fn has_locks(&self, session: SessionId) -> Outcome<bool> {
         Ok(self.first_locked_by(session, InodeId(0))?.is_some())
@@ -219,7 +219,7 @@ impl State<'_> {
 
     // ---- requests that wait ----
 
-    /// Gives their locks to requests that need not wait any more, and writes all changes of the file's locks.
+    /// Grants the requests that are no longer blocked, and writes all changes of the file's locks.
     fn settle_locks(&mut self, id: InodeId, mut file: FileLocks) -> Outcome<()> {
         let granted = file.settle();
         crate::maybe!(!granted.is_empty(), "waiting request granted");

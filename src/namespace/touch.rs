@@ -4,7 +4,7 @@ use crate::ids::InodeId;
 use crate::pb::op::Op;
 use crate::pb::{RmdirOp, UnlinkOp};
 
-/// What an operation does to an inode, from the least to the most.
+/// What an operation does to an inode, ordered from the weakest effect to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Touch {
     /// Reads it, pins it, locks its bytes, holds it or gives it back. Nothing changes that stat(2) shows.
@@ -46,8 +46,8 @@ fn one(touched: Option<Touched<'_>>) -> [Option<Touched<'_>>; 4] {
     [touched, None, None, None]
 }
 
-/// Every inode that the operation may change, and those that it names and only uses. An inode may come twice. A rename
-/// also reads the directories above the two that it names.
+/// Every inode that the operation may change, and those that it names and only uses. An inode may be listed twice. A
+/// rename also reads the ancestors of its two directories, which are not listed.
 pub fn touched(op: &Op) -> impl Iterator<Item = Touched<'_>> {
     let all = match op {
         Op::Create(op) => [

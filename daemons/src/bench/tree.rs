@@ -16,7 +16,7 @@ const ROOT: &str = "tree";
 const DIRS: usize = 60;
 /// Most subdirectories of a directory.
 const SUBDIRS: usize = 4;
-/// Sizes in bytes. A twentieth of the files lies between each two neighbours. The mean is 12 KB, as in source trees.
+/// Quantiles of the file size in bytes, in steps of 5%. The mean is 12 KB, as in source trees.
 const SIZES: [usize; 21] = [
     40, 150, 300, 500, 750, 1_000, 1_300, 1_700, 2_200, 2_800, 3_500, 4_400, 5_500, 7_000, 9_000,
     11_500, 15_000, 20_000, 28_000, 45_000, 160_000,
@@ -35,7 +35,7 @@ pub(super) struct SourceTree {
     files: Vec<Source>,
     /// For tar. It is kept in memory, so that reading it costs the same before and after caches are dropped.
     archive: File,
-    /// Has a copy of the tree for rsync, outside of the measured directories. If there is none, the reason.
+    /// A directory with a copy of the tree for rsync, outside of the measured ones; or the reason why there is none.
     origin: Result<Place, String>,
 }
 
@@ -151,7 +151,7 @@ impl SourceTree {
         for file in &self.files {
             fs::read(from.work.join(&file.path)).map_err(|e| e.to_string())?;
         }
-        // With `-i` rsync prints a line for each difference. Those of transferred files begin with an arrow.
+        // With `-i` rsync prints a line for each difference. The lines of transferred files begin with `>` or `<`.
         let mut rsync = Command::new("rsync");
         let (seconds, output) = succeed(rsync.arg("-ai").arg(from.work.join(ROOT)).arg(to))?;
         let lines = output.stdout.split(|byte| *byte == b'\n');
@@ -214,7 +214,7 @@ fn header(path: &str, kind: char, mode: u32, bytes: usize) -> [u8; 512] {
         (116, format!("{:07o}", 0)),
         (124, format!("{bytes:011o}")),
         (136, format!("{:011o}", 1_700_000_000)),
-        // The place of the checksum, which counts as spaces.
+        // The checksum field is filled with spaces while the checksum is computed.
         (148, " ".repeat(8)),
         (156, kind.to_string()),
         (257, "ustar".to_owned()),

@@ -1,6 +1,5 @@
-//! A file for each running mount of this machine, which names its session and is locked. If the process dies, the
-//! kernel drops the lock, and the next mount ends the session. Other mounts would otherwise wait until the masters do
-//! that.
+//! Each running mount of this machine keeps a lock file that names its session. If the process dies, the kernel drops
+//! the lock, and the next mount to start ends the session. Other mounts would otherwise wait until the session expires.
 
 use mooseng::client::Client;
 use std::fs::{DirBuilder, File};
@@ -9,7 +8,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The file of a running mount. It is removed with this value.
+/// The lock file of a running mount. Dropping this value removes the file.
 #[derive(Debug)]
 struct Entry {
     path: PathBuf,
@@ -21,7 +20,7 @@ impl Entry {
     /// Makes the file for the session with this nonce.
     fn new(dir: &Path, cluster: &str, nonce: u64) -> io::Result<Entry> {
         let path = dir.join(format!("{nonce:016x}"));
-        // Other mounts find the file only when it is locked.
+        // Lock the file under a hidden name first, so that other mounts never find it unlocked and end its session.
         let hidden = dir.join(format!(".{nonce:016x}"));
         let mut file = File::create_new(&hidden)?;
         file.lock()?;
@@ -37,7 +36,7 @@ impl Drop for Entry {
     }
 }
 
-/// The directory of these files: of root, or of the user who has logged in. `None` if there is none.
+/// The directory of the lock files: in `/run` for root, otherwise in `XDG_RUNTIME_DIR`. `None` if it is unavailable.
 fn directory() -> Option<PathBuf> {
     let parent = if rustix::process::geteuid().is_root() {
         PathBuf::from("/run")

@@ -196,7 +196,7 @@ fn with_path(call: &Call) -> io::Result<Answer> {
     Ok(Answer::Done)
 }
 
-/// The flags with the numbers of this machine.
+/// Translates the program's open flags, which have the values of x86-64, to those of this machine.
 fn open_flags(flags: Flags) -> OFlags {
     let access = match flags.0 & O_ACCMODE {
         O_RDONLY => OFlags::RDONLY,

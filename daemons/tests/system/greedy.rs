@@ -1,5 +1,5 @@
-//! A client makes files and holds them all. It confirms no reply, and never asks whether others want something. The
-//! masters' memory stays bounded, and a mount goes on.
+//! A client creates files and keeps the leases of all of them. It acknowledges no reply, and never watches for recalls.
+//! The masters' memory must stay bounded, and a normal mount must keep working.
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::probe::{Peak, rss};
@@ -12,7 +12,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Most bytes by which the master's memory may grow: what it keeps of the tables, the log and its caches.
+/// Most bytes by which the master's memory may grow. This allows for its tables, its log and its caches.
 const GROWTH_MAX: u64 = 600 << 20;
 /// Operations in one call.
 const BATCH: u64 = 200;
@@ -49,7 +49,7 @@ impl Greedy {
         done.expect("the master answers").0
     }
 
-    /// Makes and holds files in this directory, or directories. Returns the inode of the first one.
+    /// Creates and holds files or directories in `parent`. Returns the inode of the first one.
     async fn make(&mut self, parent: u64, kind: pb::FileKind, names: Vec<String>) -> u64 {
         let count = names.len() as u32;
         let granted = self.run(vec![Op::AllocInodes(pb::AllocInodesOp { count })]).await;
@@ -90,7 +90,7 @@ fn a_client_that_keeps_everything_harms_no_other() {
     let grown = peak.end().saturating_sub(before);
     eprintln!("{files} held files: the master has grown by {} MiB", grown >> 20);
     assert!(grown < GROWTH_MAX, "the master has grown by {grown} bytes");
-    // The client never gives anything back, so it loses its session to the mount.
+    // The client ignores recalls, so the masters end its session when the mount wants its directory.
     let began = Instant::now();
     assert_eq!(fs::read_dir(mount.path("greedy")).unwrap().count() as u64, files);
     assert!(began.elapsed() < WAIT_MAX, "the mount had to wait for {:?}", began.elapsed());

@@ -1,5 +1,5 @@
-//! What a mount holds for itself: it does not wait there, loses only the latest changes when it dies, and keeps other
-//! mounts waiting for a bounded time.
+//! Leases. A mount changes the inodes that it holds without waiting for the masters, loses only its latest changes when
+//! it dies, and keeps other mounts waiting only for a bounded time.
 
 use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::{Stop, json, knob, need_fuse, ok, pause, turn, until};
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// A mount goes on for 2 s without an answer of the masters.
+/// Longest time for which the master is stopped. Without an answer of the masters, a mount trusts its leases for 2 s.
 const STOPPED_MAX: Duration = Duration::from_millis(1_500);
 
 /// Everything that tar and rm do: names, modes and small files.
@@ -32,7 +32,7 @@ fn work(dir: &Path) -> io::Result<()> {
     fs::remove_dir(&empty)
 }
 
-/// The only master stands still, so no operation can be committed while the programs work.
+/// The only master is stopped by SIGSTOP, so no operation can be committed while the programs work.
 #[test]
 fn a_mount_that_is_alone_does_not_wait_for_the_masters() {
     let _turn = turn();
@@ -42,9 +42,9 @@ fn a_mount_that_is_alone_does_not_wait_for_the_masters() {
     let home = here.path("home");
     fs::create_dir(&home).unwrap();
     let master = cluster.masters[0].as_ref().unwrap();
-    // Another process may take the processor for too long. Then the next attempt counts.
+    // On a busy machine an attempt may be too slow, so one success in ten attempts is enough.
     let attempt = (0..10).find(|attempt| {
-        // The directory is held, and the mount has inode numbers for new files.
+        // Warm up, so that the mount holds the directory and has inode numbers for new files.
         work(&home.join(format!("warm{attempt}"))).unwrap();
         File::open(&home).unwrap().sync_all().unwrap();
         pause(300);
@@ -71,7 +71,7 @@ fn a_mount_that_is_alone_does_not_wait_for_the_masters() {
     assert_eq!(fs::read(seen.join("link")).unwrap(), b"content of 1");
 }
 
-/// `mooseng` asks the masters, and the mount has not yet told them all that programs did.
+/// `mooseng` queries the masters, while the mount may not yet have sent them the operations that it answered early.
 #[test]
 fn administrators_see_what_programs_have_just_done() {
     let _turn = turn();
@@ -91,7 +91,7 @@ fn administrators_see_what_programs_have_just_done() {
 
 /// The file with this number, as the writer leaves it.
 fn content(number: usize) -> Vec<u8> {
-    // Some are kept by the masters, others by chunkservers.
+    // The small files become inline pieces, the large ones go to chunkservers.
     let bytes = if number.is_multiple_of(3) { 30_000 } else { 100 };
     format!("{number} ").into_bytes().into_iter().cycle().take(bytes).collect()
 }
@@ -147,7 +147,8 @@ fn a_killed_mount_loses_only_its_latest_changes() {
     }
 }
 
-/// The names are a prefix of what was made, every file has the bytes of a moment, and what was synced is whole.
+/// Checks that the remaining files are the earliest ones made, that each has a prefix of its content, and that synced
+/// files are complete.
 fn check_what_is_left(dir: &Path, made: usize, synced: usize) {
     let mut names: Vec<String> =
         fs::read_dir(dir).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
@@ -159,14 +160,14 @@ fn check_what_is_left(dir: &Path, made: usize, synced: usize) {
     for number in 0..names.len() {
         let (found, whole) = (fs::read(dir.join(name(number))).unwrap(), content(number));
         assert!(whole.starts_with(&found), "file {number} has bytes that were not written");
-        // fsync(2) also waits for names, but not for the content of other files.
+        // fsync(2) also commits the names of earlier files, but not their content.
         let is_synced = number % 40 == 39 && number < synced;
         assert!(!is_synced || found == whole, "{} bytes of file {number}", found.len());
     }
 }
 
-/// A mount stands still as if it were cut off, and holds a directory and a lock. At the same moment the leader dies.
-/// `MOOSENG_SILENT_SECONDS` says how long the mount stands still; it does so at least until the others have what it held.
+/// A mount that holds a directory and a lock is stopped, as if it were partitioned. At the same moment the leader dies.
+/// The mount stays stopped until the other mount has got both, and for at least `MOOSENG_SILENT_SECONDS`.
 #[test]
 fn others_wait_for_a_silent_mount_for_seconds_and_it_works_again() {
     let _turn = turn();

@@ -95,7 +95,7 @@ fn open(dir: &Path, name: &str) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).open(dir.join(name))
 }
 
-/// Mounts the cluster when its masters keep locks: a new group begins with that after a moment.
+/// Mounts the cluster, repeatedly until the masters support locks. A new group enables them only after a moment.
 fn mount(cluster: &Cluster, name: &str) -> Mount {
     until("the masters keep locks", 20, || {
         let mount = cluster.mount(name);
@@ -136,7 +136,7 @@ fn locks_exclude_each_other(call: Call, a: &Path, b: &Path) {
     assert!(try_lock(&two, call, NONE) && try_lock(&one, call, EXCLUSIVE));
     assert!(!try_lock(&two, call, SHARED));
     drop(one);
-    // A close does not wait until the other locks have ended.
+    // close(2) may return before the masters have released the lock.
     until("the lock ends with the close", 5, || try_lock(&two, call, EXCLUSIVE).then_some(()));
 }
 
@@ -247,7 +247,7 @@ fn signals_end_a_wait(a: &Path, b: &Path) {
         assert_eq!(program.end(10), -libc::SIGTERM, "{call:?}");
         sent.elapsed()
     });
-    // Other tests may slow one of them down.
+    // Only the fastest exit counts, because other tests may slow a program down.
     assert!(took.iter().min() < Some(&Duration::from_millis(500)), "programs end after {took:?}");
     for (program, call) in interrupted.into_iter().zip(CALLS) {
         assert_eq!(program.end(10), libc::EINTR, "{call:?}");

@@ -30,14 +30,14 @@ pub const RENAME_EXCHANGE: u32 = 2;
 
 /// One system call.
 ///
-/// - Descriptors have numbers of their own (`file`, `copy`), which are given before the call. If the call fails, the
-///   number stays unused.
+/// - The program numbers its descriptors itself (`file`, `copy`), before the call that opens them. If the call fails,
+///   the number stays unused.
 /// - Paths begin at the process' working directory. The path `/` is the program's directory, where all processes begin.
 /// - `Dup` gives the process `to`, which may be the caller, another descriptor for the same open file.
 /// - `Write` and `Pwrite` write the same byte `len` times.
 /// - `Readdir` reads the next `count` entries, or all that are left. One getdents(2) may return fewer, so it may take
 ///   several. No name is longer than four bytes.
-/// - `Seekdir` goes to the position after this part of the listing. Part 0 is its beginning.
+/// - `Seekdir` goes to the position after the descriptor's `part`-th `Readdir`. Part 0 is the directory's beginning.
 /// - `Utimens` sets both times.
 /// - `Wait` is no system call: the process waits for [`super::WAIT`].
 #[derive(Clone, Debug, PartialEq, Eq)]

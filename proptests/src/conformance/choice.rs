@@ -7,7 +7,7 @@ use crate::draw::Draw;
 /// Names for directories, and for everything else.
 const DIRECTORY_NAMES: [&str; 2] = ["a", "b"];
 const FILE_NAMES: [&str; 3] = ["x", "y", "l"];
-/// The same for programs about content. Most of their calls use one file.
+/// File names for programs that mainly read and write. `x` occurs twice, so that most of their calls use one file.
 const CONTENT_FILE_NAMES: [&str; 3] = ["x", "x", "y"];
 
 /// Draws a call of this kind for a process. `None` if the process has no descriptor for it.
@@ -43,7 +43,7 @@ const CHOICES: [(u64, Choice); 27] = [
     (4, Program::utimens),
     (3, Program::chdir),
 ];
-/// The same for programs about content.
+/// Kinds of calls and their weights for programs that mainly read and write.
 const CONTENT_CHOICES: [(u64, Choice); 16] = [
     (10, Program::open),
     (4, Program::close),
@@ -62,10 +62,10 @@ const CONTENT_CHOICES: [(u64, Choice); 16] = [
     (2, Program::rename),
     (2, Program::unlink),
 ];
-/// The same for the first calls of the other programs, which make names.
+/// Kinds and weights of the first calls of a program that is mainly about names. These calls create the names.
 const FIRST_CHOICES: [(u64, Choice); 3] =
     [(2, Program::mkdir), (2, Program::open), (1, Program::symlink)];
-/// Number of first calls.
+/// Number of calls that are drawn from [`FIRST_CHOICES`].
 const FIRST_CALLS: u32 = 6;
 
 impl Program {
@@ -87,15 +87,15 @@ impl Program {
                 break;
             }
         }
-        // The process needs more descriptors.
+        // The process has no descriptor for the drawn call, so it opens one instead.
         let opens_directory = !self.is_about_content && self.draw.chance(1, 2);
         let opening: Choice = if opens_directory { Program::open_directory } else { Program::open };
         opening(self, process).expect("an open needs no descriptor")
     }
 
-    // ---- what calls are about ----
+    // ---- arguments of calls ----
 
-    /// A name that the program has made below the process' working directory: that of a directory or of anything else.
+    /// Draws a path that the program has made below the process' working directory; of a directory if `is_directory`.
     fn made(&mut self, process: usize, is_directory: bool) -> Option<String> {
         let names = self.names.below(process, is_directory);
         self.draw.pick(&names).cloned()

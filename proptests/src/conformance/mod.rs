@@ -1,6 +1,6 @@
 //! Random programs of system calls. Each runs on the model of the Linux kernel in the simulator
 //! (`sim/src/scenarios/conformance.rs`), and on the real kernel above real daemons
-//! (`daemons/tests/system/conformance.rs`). Every call must have the same result in both worlds.
+//! (`daemons/tests/system/conformance.rs`). Every call must have the same result on both.
 //!
 //! A program has three processes, which make their calls one after another. Each call is drawn from the program's
 //! number and from the results of the earlier calls, so most calls use names and descriptors that exist. The calls with
@@ -37,7 +37,7 @@ pub const PROCESSES: usize = 3;
 /// Mode of the program's directory, and of all files and directories that it creates. The usual umasks change nothing
 /// in it.
 pub const CREATION_MODE: u32 = 0o700;
-/// How long [`Call::Wait`] takes: longer than a mount uses names and attributes that another one may have changed.
+/// How long [`Call::Wait`] takes: longer than a mount caches names and attributes.
 pub const WAIT: Duration = Duration::from_millis(1300);
 
 /// Calls that are drawn for each program.
@@ -62,7 +62,7 @@ struct Open {
     is_directory: bool,
     reads: bool,
     writes: bool,
-    /// If this is a directory: its beginning, and the position after each part that was read.
+    /// If this is a directory: position 0, and the position after each `Readdir`.
     positions: Vec<u64>,
 }
 
@@ -177,10 +177,10 @@ impl Program {
         all.filter(|(_, open)| self.mount_of(open.process) == self.mount).collect()
     }
 
-    /// The other mount has its turn after the next calls, and sees all changes.
+    /// Queues the calls that pass the turn to the other mount and let that mount see all changes.
     ///
-    /// Its processes leave their directories and close them: the other mount may have removed them, and what is left of
-    /// a removed directory depends on the time.
+    /// The processes of the next mount leave and close their directories. The previous mount may have removed them, and
+    /// the results of calls on a removed directory depend on timing.
     fn change_mount(&mut self) {
         for (file, open) in self.on_this_mount() {
             // The result of fstat tells whether this is a directory.

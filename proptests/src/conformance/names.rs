@@ -1,4 +1,4 @@
-//! What a program knows of names, so that most of its calls find what they need.
+//! Tracks the names that a program has made, so that most of its calls use paths that exist.
 
 use super::PROCESSES;
 use super::call::{Call, O_CREAT, RENAME_EXCHANGE};
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// symbolic link, or from a directory that was moved, may be wrong.
 #[derive(Default)]
 pub struct Names {
-    /// Whether each is a directory, by its path from the program's directory.
+    /// Maps each path, relative to the program's directory, to whether it names a directory.
     made: BTreeMap<String, bool>,
     /// The working directory of each process, in the same form. An empty path is the program's directory.
     at: [String; PROCESSES],

@@ -1,4 +1,4 @@
-//! The trace of a program: its calls with their results, in a form that does not depend on the world.
+//! The trace of a program: its calls with their results, in a form that is equal on the model and on the real kernel.
 
 use super::call::{Answer, Call, Entry};
 use crate::ops::{Ino, Kind, Stat};
@@ -15,8 +15,8 @@ pub struct Trace {
     text: String,
     /// Number of lines.
     line: usize,
-    /// Inodes in the order in which results showed them. The trace shows an inode's place in this list in place of its
-    /// number.
+    /// Inodes in the order in which they first appeared in results. The trace shows an inode's position in this list
+    /// instead of its number.
     inodes: Vec<Ino>,
 }
 
@@ -98,7 +98,7 @@ fn time(ns: i64) -> String {
     if ns > SET_BY_PROGRAMS_MAX_NS { "now".to_owned() } else { format!("{} s", ns / 1_000_000_000) }
 }
 
-/// The number of bytes, then each value with the number of its repetitions.
+/// The number of bytes, then the bytes in run-length encoding.
 fn bytes(data: &[u8]) -> String {
     let mut text = format!("{} bytes", data.len());
     for part in data.chunk_by(|a, b| a == b) {

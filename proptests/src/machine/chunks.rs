@@ -1,4 +1,4 @@
-//! Opens chunks as the leader does, which has chosen their servers.
+//! Opens chunks as the leader does: chooses their servers, then proposes the command.
 
 use super::{Answer, Machine, Proposal, SERVERS};
 use mooseng::errno::Errno;

@@ -1,5 +1,5 @@
-//! Leases of the clients. Programs must not notice them: a client that meets a held inode has it given back, and
-//! repeats its operation.
+//! Leases of the clients. Programs must not notice them: if a client needs an inode that another one holds, the lease
+//! is recalled and the client repeats its operation.
 
 use super::{CLIENTS, Machine, Op, Proposal, batch_reply};
 use crate::{Draw, ModelFs};
@@ -9,8 +9,8 @@ use mooseng::limits::RULES;
 use mooseng::namespace::{self, tables};
 use mooseng::pb;
 
-/// From now on commands name the newest rules. The clients open new sessions, because the masters' tables do not say of
-/// earlier ones that their clients know leases.
+/// From now on commands name the newest rules. The clients open new sessions, because the masters assume that sessions
+/// opened under the old rules do not support leases.
 pub(super) fn raise_rules(machine: &mut Machine, model: &mut ModelFs) {
     machine.rules = RULES;
     (model.now, model.rules) = (machine.now(), machine.rules);
@@ -21,7 +21,7 @@ pub(super) fn raise_rules(machine: &mut Machine, model: &mut ModelFs) {
 }
 
 impl Machine {
-    /// Has the client that holds the inode give it back.
+    /// Makes the holder of the inode give its lease back.
     pub(super) fn recall(&mut self, inode: u64) {
         let holder = namespace::holder(self.ns.db(), InodeId(inode)).expect("tables");
         let holder = holder.expect("an inode that was refused as held has a holder").get();
@@ -36,14 +36,14 @@ impl Machine {
         let inodes = self.keys::<tables::Inodes, _>(|id| id.get());
         let Some(&inode) = draw.pick(&inodes) else { return };
         let held = self.submit(client, Op::Hold(pb::HoldOp { inode }));
-        // It has no name left, or the rules have no leases yet.
+        // ESTALE: the inode has no name left. EOPNOTSUPP: the rules in use have no leases yet.
         let refused = |errno| matches!(errno, Errno::ESTALE | Errno::EOPNOTSUPP);
         assert!(held.is_ok() || held.is_err_and(refused), "{held:?}");
     }
 
-    /// The client has told a program that an operation succeeded, and the operation fails. So the session ends, and
-    /// nothing after the operation is applied. An operation before it that fails because its file is gone does not end
-    /// the session.
+    /// Sends a batch of operations that were answered early. The rmdir in it fails, so the session must end and nothing
+    /// after the rmdir may be applied. The chmod before it fails because its file is gone, which must not end the
+    /// session.
     pub(super) fn break_promise(&mut self, client: usize) {
         let state = &mut self.clients[client];
         let (session, first_seq, acked_seq) = (state.session, state.seq + 1, state.acked);

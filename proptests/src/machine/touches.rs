@@ -1,4 +1,4 @@
-//! Compares what an operation changes with what [`touched`] says of it.
+//! Checks that an operation changes inodes only as [`touched`] declares.
 
 use super::{Found, Machine, Op, Query};
 use mooseng::ids::InodeId;
@@ -7,7 +7,7 @@ use mooseng::pb::{self, Attr, InodeRow};
 use mooseng::tables::Read;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// All inodes before an operation, and what it may do to some of them.
+/// The rows of all inodes before an operation, and how the operation may touch each inode that it names.
 pub(super) struct Before {
     rows: BTreeMap<u64, InodeRow>,
     touched: BTreeMap<u64, Touch>,
@@ -69,7 +69,7 @@ fn allows(touch: Touch, old: Option<Attr>, new: Option<Attr>) -> bool {
         // An inode without names is freed when the last pin goes.
         return old.is_none() == (touch == Touch::Creates);
     };
-    // The extents of such an inode may be freed in steps.
+    // The extents of an inode without names may be freed in steps.
     let allocated = if new.nlink == 0 { new.allocated } else { old.allocated };
     let old = Attr { allocated, ..old };
     let (nlink, ctime_ns, change) = (new.nlink, new.ctime_ns, new.change);

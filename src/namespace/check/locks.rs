@@ -1,5 +1,5 @@
-//! Checks locks and the requests that wait for them. It states rules F1 and F2 in its own words, so that it notices a
-//! mistake in `namespace::locks`.
+//! Checks locks and the requests that wait for them. This module implements rules F1 and F2 independently of
+//! `namespace::locks`, so that it notices a mistake there.
 
 use super::tree::InodeMap;
 use super::{Verdict, all, hold, same};
@@ -41,7 +41,7 @@ fn lock_of(row: &LockRow) -> Lock {
     row.lock.unwrap_or_default()
 }
 
-/// No two locks of a file exclude each other, and no waiting request could have its lock.
+/// Checks that no two locks of a file conflict, and that a lock blocks each waiting request.
 fn file(id: InodeId, rows: &[LockRow]) -> Verdict {
     let held: Vec<&LockRow> = rows.iter().filter(|row| !row.waits).collect();
     for (at, one) in held.iter().enumerate() {

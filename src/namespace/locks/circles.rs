@@ -1,4 +1,4 @@
-//! The search for programs that would wait for each other in a circle (rule F3).
+//! Deadlock detection: the search for a cycle of programs that wait for each other's locks (rule F3).
 
 use super::claims::{Claim, FileLocks, Owner};
 use super::file_locks;
@@ -9,8 +9,8 @@ use crate::tables::Read;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most requests that the search looks at, and most owners of locks whose requests for other files it looks up. A longer
-/// circle is not found.
+/// Limits both the requests that the search visits and the lock owners whose requests it looks up in other files. The
+/// search misses a longer cycle.
 const STEPS_MAX: usize = 64;
 
 /// What the search has found.
@@ -24,7 +24,7 @@ struct Search {
 
 impl Search {
     fn add(&mut self, request: Claim) {
-        // The numbers are unique over all files.
+        // Row numbers are unique across all files.
         let is_new = self.requests.iter().all(|known| known.number != request.number);
         if is_new && self.requests.len() < STEPS_MAX {
             self.requests.push(request);
@@ -33,8 +33,8 @@ impl Search {
 }
 
 impl State<'_> {
-    /// Whether a program would wait for itself with this new request for a lock of `file`: it waits for programs that
-    /// have locks and wait for others, and so on, over all files.
+    /// Whether this new request for a lock of `file` would deadlock, that is, close a cycle in the wait-for graph of
+    /// programs. The cycle may span several files.
     pub(super) fn closes_circle(&self, file: &FileLocks, request: &Claim) -> Outcome<bool> {
         let mut others: BTreeMap<u64, FileLocks> = BTreeMap::new();
         let (mut search, mut at) = (Search::default(), 0);
@@ -56,8 +56,8 @@ impl State<'_> {
         Ok(false)
     }
 
-    /// Adds the requests of the programs that have these locks of a file. Those for the same file come first, because
-    /// most circles are in one file, and the search is bounded.
+    /// Adds the waiting requests of the programs that own `locks` to the search. Requests for `file` come first,
+    /// because most deadlocks involve only one file, and the search is bounded.
     fn follow(&self, file: &FileLocks, locks: &[&Claim], search: &mut Search) -> Outcome<()> {
         for other in &file.waiting {
             if locks.iter().any(|lock| lock.same_program(other)) {

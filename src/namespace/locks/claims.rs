@@ -4,7 +4,7 @@ use crate::guard;
 use crate::ids::SessionId;
 use crate::pb::{Lock, LockKind, LockRow};
 
-/// To whom a lock belongs: the mount's kernel gives the number to a process or to an open file description.
+/// The owner of a lock. The mount's kernel assigns `number` to a process or to an open file description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Owner {
     pub session: SessionId,
@@ -65,7 +65,7 @@ impl Claim {
         self.session == other.session && (one.owner == two.owner || same_description)
     }
 
-    /// Whether two programs can not have both locks at the same time.
+    /// Whether the two claims overlap, belong to different programs, and at least one is exclusive.
     pub fn conflicts(&self, other: &Claim) -> bool {
         let exclusive = |claim: &Claim| claim.lock.kind() == LockKind::Exclusive;
         let (one, two) = (exclusive(self), exclusive(other));
@@ -74,7 +74,7 @@ impl Claim {
             && ((one && two) || guard!(LOCKTWIN, one != two))
     }
 
-    /// Whether both locks can be one, because they differ only in their ranges, and these overlap or touch.
+    /// Whether the two locks can be merged: they differ only in their ranges, which overlap or are adjacent.
     fn joins(&self, other: &Claim) -> bool {
         let but_range = |claim: &Claim| Lock { start: 0, last: 0, ..claim.lock };
         self.session == other.session
@@ -84,7 +84,7 @@ impl Claim {
     }
 }
 
-/// All claims to one file, and how they differ from its rows.
+/// All claims to one file, with the changes that are still to be written to the table.
 #[derive(Clone, Debug, Default)]
 pub struct FileLocks {
     /// Locks that programs have.
@@ -115,9 +115,9 @@ impl FileLocks {
         self.held.iter().filter(move |held| held.conflicts(request))
     }
 
-    /// Adds a lock. It replaces what its owner had in its range, and is joined with equal locks beside it.
+    /// Adds a lock. It replaces its owner's locks within its range, and is merged with adjacent locks that match it.
     pub fn take(&mut self, mut new: Claim) {
-        // One lock can stand for several requests, so only requests that wait have numbers.
+        // A merged lock can come from several requests, so a lock keeps no request number.
         new.request = 0;
         let joined: Vec<Claim> = self.held.extract_if(.., |held| held.joins(&new)).collect();
         for old in joined {
@@ -154,7 +154,7 @@ impl FileLocks {
         self.gone.extend(self.waiting.extract_if(.., |claim| whose(claim)));
     }
 
-    /// Gives their locks to the requests that have no lock in their way any more, in the order in which they came.
+    /// Grants the waiting requests that no lock blocks any more, in the order of their arrival.
     /// Returns these requests.
     pub fn settle(&mut self) -> Vec<Claim> {
         let (mut granted, mut at) = (Vec::new(), 0);
@@ -168,8 +168,7 @@ impl FileLocks {
             self.take(Claim { number: 0, waits: false, ..request });
             granted.push(request);
             if self.gone.len() > gone {
-                // The new lock may be weaker than the one that it replaces, and no longer be in the way of earlier
-                // requests.
+                // The grant may have downgraded an exclusive lock to a shared one, which can unblock earlier requests.
                 at = 0;
             }
         }

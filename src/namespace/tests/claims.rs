@@ -37,7 +37,7 @@ impl Wish {
     }
 }
 
-/// The same rules without ranges: each program has at most one lock on each byte.
+/// The locking rules without ranges: each program has at most one lock on each byte.
 #[derive(Default)]
 struct Model {
     /// For each program and byte: whether the lock there is exclusive.
@@ -59,7 +59,7 @@ impl Model {
         self.held[who][start..=last].fill(to);
     }
 
-    /// Gives its lock to the first request that need not wait, until there is none. Returns these requests.
+    /// Grants the first request that is not blocked, until there is none. Returns the granted requests.
     fn settle(&mut self) -> Vec<u64> {
         let mut granted = Vec::new();
         while let Some(at) = self.queue.iter().position(|wish| !self.is_taken(wish)) {
@@ -115,7 +115,7 @@ impl Rows {
     }
 }
 
-/// Numbers that follow from a seed.
+/// A seeded pseudo-random number generator.
 pub(super) struct Random(pub u64);
 
 impl Random {
@@ -125,7 +125,7 @@ impl Random {
     }
 }
 
-/// Carries out one random operation on the rows and on the model. Returns how many requests it has let go on.
+/// Carries out one random operation on the rows and on the model. Returns how many waiting requests were granted.
 fn step(rows: &mut Rows, model: &mut Model, random: &mut Random, request: u64) -> usize {
     let (who, start) = (random.below(PROGRAMS.len()), random.below(BYTES));
     let last = start + random.below(BYTES - start);

@@ -7,10 +7,10 @@ use crate::ids::SessionId;
 struct Mount(u64, u64, u64);
 
 impl Rig {
-    /// A mount that knows leases sends the operations of this rig. There is another such mount.
+    /// Returns a rig whose session supports leases, and a second such mount.
     fn with_leases() -> (Rig, Mount) {
         let mut rig = Rig { rules: 1, ..Rig::production() };
-        // By the tables, a session from before rules 1 knows no leases.
+        // The rig's first session was opened under rules 0, so it counts as lacking lease support.
         rig.end_session(rig.session);
         let mut open = |nonce| {
             let opened = rig.open_session(nonce);
@@ -35,7 +35,7 @@ impl Rig {
         self.batch(seq, seq - 1, ops).results[0]
     }
 
-    /// The inode for which an operation is refused, because another session holds it. The operation changes nothing.
+    /// Applies an operation and asserts that no inode changes. Returns the held inode that caused its refusal, or 0.
     fn refused(&mut self, op: Op) -> u64 {
         let inodes = |rig: &Rig| -> Vec<_> {
             rig.ns.db().range::<Inodes>(&InodeId(0), None).map(|row| row.unwrap()).collect()
@@ -65,7 +65,7 @@ impl Rig {
         holder(self.ns.db(), InodeId(inode)).unwrap()
     }
 
-    /// Sends operations whose success the client has told its programs already.
+    /// Sends operations that are marked as answered early.
     fn early(&mut self, ops: Vec<Op>) -> pb::BatchReply {
         self.send(ops.into_iter().map(early).collect())
     }
@@ -150,7 +150,7 @@ fn a_held_directory_is_refused_to_others_until_it_is_given_back() {
     rig.file(d, "x");
 }
 
-/// What the holder has written may not be committed yet, and another name must not lead to the old content.
+/// The holder's writes may not be committed yet, and a new name must not lead to the old content.
 #[test]
 fn a_held_file_can_be_removed_but_gets_no_other_name() {
     let (mut rig, mut other) = Rig::with_leases();

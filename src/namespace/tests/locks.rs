@@ -37,8 +37,8 @@ impl Mounts {
         Mounts::new(Rig::production())
     }
 
-    /// Applies one operation of a mount. Returns the requests that have got their lock by it. If it fails, the locks
-    /// must be as before.
+    /// Applies one operation of a mount. Returns the waiting requests that were granted as a result. Asserts that a
+    /// failed operation leaves the locks unchanged.
     fn op(&mut self, mount: usize, op: Op) -> Result<Vec<u64>, Errno> {
         let before = self.rows();
         let (session, seq) = &mut self.sessions[mount];
@@ -56,7 +56,7 @@ impl Mounts {
         done.map(|()| self.requests(&outcome))
     }
 
-    /// The requests that an outcome names. Those of the tests have the number of their mount in their last digit.
+    /// The requests that an outcome grants. In these tests the last digit of a request's number is its mount.
     fn requests(&self, outcome: &pb::Outcome) -> Vec<u64> {
         let granted = outcome.granted.iter();
         let request = granted.map(|grant| {
@@ -83,7 +83,7 @@ impl Mounts {
         self.op(by.0, Op::Lock(LockOp { lock, request: 0 }))
     }
 
-    /// Asks for a lock that another program has or waits for.
+    /// Asks for a lock, and asserts that the request has to wait.
     fn wait(&mut self, by: Program, kind: LockKind, range: (u64, u64), request: u64) {
         let lock = self.claim(by, kind, range);
         assert_eq!(self.ask(by.0, lock, request), Err(Errno::EINPROGRESS));
@@ -93,14 +93,14 @@ impl Mounts {
         self.op(mount, Op::Lock(LockOp { lock: Some(lock), request }))
     }
 
-    /// Unlocks a range; returns the requests that go on.
+    /// Unlocks a range; returns the requests that were granted as a result.
     fn unlock(&mut self, by: Program, (start, last): (u64, u64)) -> Vec<u64> {
         let (inode, owner) = (self.f, by.1);
         let op = UnlockOp { inode, owner, start, last, ..UnlockOp::default() };
         self.op(by.0, Op::Unlock(op)).unwrap()
     }
 
-    /// Takes a waiting request back.
+    /// Cancels a waiting request.
     fn cancel(&mut self, by: Program, request: u64) -> Result<Vec<u64>, Errno> {
         self.op(by.0, Op::Unlock(UnlockOp { inode: self.f, request, ..UnlockOp::default() }))
     }
@@ -295,8 +295,8 @@ fn a_request_is_taken_back_unless_it_has_its_lock() {
     assert_eq!(m.test(B, WHOLE), Some((Shared, 0, u64::MAX)));
 }
 
-/// Two threads of a process wait for adjacent ranges, and two copies of a descriptor for the same one. In both cases the
-/// requests get one lock.
+/// Two threads of a process wait for adjacent ranges, or two copies of a descriptor wait for one range. In both cases
+/// the two granted requests are merged into one lock.
 #[test]
 fn each_request_is_known_to_have_its_lock() {
     for second in [(10, 19), (0, 9)] {
@@ -371,7 +371,7 @@ fn an_ending_session_loses_its_locks_in_bounded_steps() {
     assert_eq!((m.rows().len(), m.rig.rows::<Tombstones>()), (0, 1));
 }
 
-/// A file that is purged takes its locks with it, and they may be the last ones of an ended session.
+/// Purging a file removes its locks, which may be the last ones of an ended session.
 #[test]
 fn a_session_whose_last_lock_is_purged_has_ended() {
     let mut m = Mounts::new(Rig::tiny());

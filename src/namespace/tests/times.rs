@@ -1,4 +1,4 @@
-//! The times that operations carry, which count from rules 1 on.
+//! The timestamps of operations, which the state machine uses from rules 1 on.
 
 use super::*;
 

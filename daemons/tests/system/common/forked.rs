@@ -1,4 +1,4 @@
-//! Programs that a test forks: for what a process inherits, and for what ends with it.
+//! Child processes that a test forks, to check which locks a process inherits and which are released when it exits.
 
 use super::{text, turn, until};
 use rustix::process::{Pid, Signal, WaitOptions};
@@ -9,8 +9,8 @@ use std::process::{Command, Stdio};
 /// Set for the process that runs only one test.
 const APART: &str = "MOOSENG_TEST_APART";
 
-/// Whether this process runs only the test of this name, which calls this first. If not, such a process is started now,
-/// and must succeed. Programs must not be forked anywhere else: they would keep open what other tests have open.
+/// Whether this process runs only the named test. If not, runs the test in a new process and asserts that it passes. A
+/// test that forks must call this first, or its children would inherit the descriptors of other tests.
 pub fn is_apart(test: &str) -> bool {
     if std::env::var_os(APART).is_some() {
         return true;
@@ -32,7 +32,7 @@ const PANICKED: i32 = 255;
 pub struct Forked(Pid);
 
 impl Forked {
-    /// Forks a program that does this and ends. It inherits all open files.
+    /// Forks a child that calls `run` and exits. The child inherits all open files.
     pub fn start(run: impl FnOnce() -> io::Result<()>) -> Forked {
         // SAFETY: the new process has only this thread. It calls `run`, which uses no locks of other threads, and ends.
         let pid = unsafe { libc::fork() };
@@ -59,7 +59,7 @@ impl Forked {
             let ended = rustix::process::waitpid(Some(self.0), WaitOptions::NOHANG).unwrap();
             ended.map(|(_, status)| status)
         });
-        // The number of the process may belong to another one now.
+        // The pid may have been reused by now, so `drop` must not kill it.
         std::mem::forget(self);
         match (status.exit_status(), status.terminating_signal()) {
             (Some(PANICKED), _) => panic!("the program panicked"),
