@@ -1,4 +1,4 @@
-//! Requests about locks on files.
+//! FUSE requests for file locks.
 
 use crate::convert::errno;
 use crate::filesystem::MooseFilesystem;
@@ -8,7 +8,7 @@ use mooseng::client::Handle;
 use mooseng::client::kernel::{Call, LockFound, LockRequest};
 use mooseng::pb::LockKind;
 
-/// The kernel's name for the last byte of a lock that reaches to the end of the file, however long the file becomes.
+/// The end offset that the kernel uses for a lock that reaches to the end of the file, however long the file becomes.
 const OFFSET_MAX: u64 = i64::MAX.cast_unsigned();
 
 /// A lock as the kernel describes it.

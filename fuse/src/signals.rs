@@ -1,7 +1,7 @@
 //! Finds out whether a signal has interrupted a program that waits for a lock.
 //!
 //! The kernel sends a request for this (FUSE_INTERRUPT), but fuser does not pass it on. Until the mount answers, the
-//! program cannot handle the signal, and not even SIGKILL ends it. So the signals that wait are read from `/proc`.
+//! program cannot handle the signal, and not even SIGKILL ends it. So the mount reads pending signals from `/proc`.
 
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
@@ -28,7 +28,7 @@ fn interrupts(status: &str, status_of: impl FnOnce(&str) -> Option<String>) -> b
     if signals(status, "SigPnd:") & accepted != 0 {
         return true;
     }
-    // A signal for the whole process interrupts its first thread, or another one if the first thread blocks it.
+    // A process-directed signal interrupts the main thread, or another thread if the main thread blocks the signal.
     let for_process = signals(status, "ShdPnd:") & accepted;
     let (first, this) = (field(status, "Tgid:"), field(status, "Pid:"));
     for_process != 0
@@ -49,8 +49,8 @@ fn signals(status: &str, name: &str) -> u64 {
 mod tests {
     use super::*;
 
-    /// The status of thread `this` of process 7 with these sets of signals: its own, those of the process, and those
-    /// that the thread blocks.
+    /// The status of thread `this` of process 7 with these signal sets: pending for the thread, pending for the
+    /// process, and blocked by the thread.
     fn status(this: u32, (own, shared, blocked): (u64, u64, u64)) -> String {
         format!(
             "Name:\tsh\nTgid:\t7\nNgid:\t0\nPid:\t{this}\nPPid:\t1\nSigQ:\t1/63418\nSigPnd:\t{own:016x}\n\

@@ -1,8 +1,9 @@
-//! Operations of this mount that are ahead of the cache: they change an inode and have no answer yet.
+//! Tracks this mount's pending operations: those that change an inode and that the masters have not answered yet.
 //!
-//! Some of them were answered early: the cached attributes already show what they do, and answers of the masters about
-//! the inode are older until the last of them has been applied. The results of the others are not known. While one is
-//! under way, the client can not tell what a further operation on its inodes will do.
+//! The client has answered some of them early. The cached attributes already show their effect, so attributes from the
+//! masters are stale until the masters have applied the last of these operations. The client does not know the results
+//! of the other pending operations. While one of those is under way, it cannot predict the result of a further
+//! operation on the same inodes.
 
 use super::dirs::CachedName;
 use super::inode::{Inode, Pin, State};
@@ -17,19 +18,19 @@ use std::sync::Arc;
 
 /// An operation changes at most this many inodes.
 const INODES_MAX: usize = 4;
-/// Most inodes for which a loss is remembered until a program is told.
+/// Maximum number of inodes for which the client remembers an unreported loss.
 const LOSSES_MAX: usize = 16 << 10;
 
-/// The operations that are ahead of the cached state of one inode.
+/// The pending operations of one inode.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ahead {
-    /// Those that were answered early.
+    /// Number of operations that were answered early.
     pub early: u32,
-    /// Those whose results are not known.
+    /// Number of operations whose results the client does not know.
     pub unknown: u32,
-    /// Place in the session's stream of the latest one that was answered early.
+    /// Position in the session's stream of the latest operation that was answered early.
     pub place: u64,
-    /// Place of the one that has made the inode; 0 if the masters made it before the program was answered.
+    /// Position of the operation that created the inode; 0 if that operation was not answered early.
     pub made: u64,
 }
 
@@ -38,9 +39,9 @@ pub struct Ahead {
 pub struct Changes {
     inodes: [Option<Arc<Inode>>; INODES_MAX],
     /// A file that was renamed before its data was committed. The client cannot tell how many commits come before the
-    /// rename, so the cached attributes do not show it yet.
+    /// rename, so the cached attributes do not show the rename yet.
     pub unwritten: Option<Arc<Inode>>,
-    /// The operation may also change an inode that the client cannot name.
+    /// The operation may also change an inode that the client cannot identify, because a name is not cached.
     pub blind: bool,
 }
 
@@ -57,8 +58,8 @@ impl Changes {
 }
 
 impl State {
-    /// Records an operation that was answered early and stands at this place in the stream. `exact` tells whether the
-    /// cached attributes show what it does; otherwise the client asks for them before it uses them again.
+    /// Records an operation that was answered early and has this position in the stream. `exact` tells whether the
+    /// cached attributes show its effect. If not, the client fetches the attributes before it uses them again.
     pub fn answered_early(&mut self, place: u64, exact: bool, now: Mono) {
         self.ahead.early += 1;
         self.ahead.place = place;
@@ -70,15 +71,15 @@ impl State {
         }
     }
 
-    /// The masters have applied the last operation that was answered early, and these are the attributes after it. If
-    /// the client has expected others, it forgets all that it has cached of the inode.
+    /// Compares the predicted attributes with `real`, which the masters returned for the last operation that was
+    /// answered early. If they differ, the client invalidates its cache of the inode.
     fn compare(&mut self, real: &Attr) {
         let exact = self.hold.as_ref().is_some_and(|hold| hold.exact);
         let Some(expected) = self.attr.filter(|_| exact) else { return };
         // A master whose clock is behind may have set earlier times.
         let comparable = |attr: &Attr| (attr.change, attr.mode, attr.nlink, attr.uid, attr.gid);
         let same = comparable(&expected) == comparable(real);
-        // A mount must survive masters that have learnt other rules meanwhile, so only tests and simulations stop here.
+        // The masters may have switched to newer rules. A mount must survive that, so only tests and simulations panic.
         crate::invariant!(same || cfg!(not(debug_assertions)), "{expected:?}, then {real:?}");
         if !same {
             tracing::error!(?expected, ?real, "an operation was answered early, but differently");
@@ -86,7 +87,7 @@ impl State {
         }
     }
 
-    /// Forgets all that is cached of the inode. The next answer counts, even if its change counter is lower.
+    /// Invalidates the cache of the inode. The client accepts the next attributes even with a lower change counter.
     fn forget_all(&mut self) {
         self.outdate();
         if let Some(attr) = &mut self.attr {
@@ -111,7 +112,7 @@ impl Meta {
             if matches!(touch, Touch::Uses | Touch::Creates) {
                 continue;
             }
-            // The directories come first. From then on no early answer changes what their names lead to.
+            // `touched` yields the directories first. Once they are marked, no early answer changes their entries.
             let found = match target {
                 Target::Inode(inode) => Some(inode),
                 Target::Entry(dir, name) => match self.leads_to(dir, name) {
@@ -136,9 +137,9 @@ impl Meta {
         changes
     }
 
-    /// The place in the stream of the only operation that this one must not overtake. The others may wait for data
-    /// (rule B5), and this operation need not: it gives a chunk back, or it pins a file, which other mounts may remove
-    /// meanwhile. `None` if the operation must not overtake any.
+    /// The position in the stream of the only operation that `op` must not overtake; `None` if it must not overtake
+    /// any. Queued operations may wait for data (rule B5). The seal of a chunk need not wait behind them, nor need the
+    /// pin of a file, which other mounts could remove meanwhile.
     pub fn follows_only(&self, op: &op::Op) -> Option<u64> {
         match op {
             op::Op::SealOwn(_) => Some(0),
@@ -153,8 +154,8 @@ impl Meta {
         }
     }
 
-    /// Where a cached name leads, however old it is. A name that leads to a held directory is never out of date,
-    /// because only this mount can have moved the directory there.
+    /// Looks up a name in the cache and ignores its time to live. A name that leads to a held directory is never out of
+    /// date, because only this mount can have moved the directory there.
     fn leads_to(&self, dir: InodeId, name: &[u8]) -> CachedName {
         self.names_of(dir, |dir| dir.find(name)).unwrap_or(CachedName::Unknown)
     }
@@ -164,8 +165,8 @@ impl Meta {
         changes.iter().for_each(|inode| inode.lock().ahead.unknown -= 1);
     }
 
-    /// The masters have applied an operation that was answered early. Its inodes can be learnt again when no other such
-    /// operation follows.
+    /// The masters have applied an operation that was answered early. The client caches the returned attributes of each
+    /// inode that has no further such operation pending.
     pub fn confirmed(&self, changes: &Changes, op: &op::Op, result: &OpResult, asked: Mono) {
         let attrs = [result.attr, result.parent, result.new_parent, result.victim];
         for inode in changes.iter() {
@@ -195,8 +196,8 @@ impl Meta {
             && !result.holds
             && let Some(inode) = self.table.get(InodeId(op.inode))
         {
-            // While a mount is connected that knows no leases, the masters give them only for what is made in
-            // directories that the session holds (rule G5).
+            // While a mount without lease support is connected, the masters grant leases only on inodes that a session
+            // creates in directories that it holds (rule G5).
             inode.lock().lose_hold();
         }
         self.pins_changed(op, result);
@@ -214,7 +215,7 @@ impl Meta {
                 if let op::Op::Commit(_) = op {
                     file.lost = Some(Errno::EIO);
                 }
-                // Perhaps the operation should have pinned the file.
+                // The lost operation may be the one that requested the pin.
                 file.pin = if file.pin == Pin::Requested { Pin::None } else { file.pin };
             }
             drop(state);
@@ -247,7 +248,7 @@ impl Losses {
         }
     }
 
-    /// Whether changes of the inode were lost and no program has been told. The caller must tell one now.
+    /// Returns whether the inode has an unreported loss, and clears it. The caller must report the loss to a program.
     pub fn take(&self, inode: InodeId) -> bool {
         self.0.lock().remove(&inode)
     }

@@ -1,5 +1,5 @@
-//! Closing files. For a file that this mount has held since it made it, close(2) begins the write-back and does not
-//! wait: another mount that opens the file has it given back first, and so reads what was written.
+//! Closing files. If this mount has held a file since creating it, close(2) starts the write-back and does not wait.
+//! Another mount that opens the file recalls the lease first, and so reads the written data.
 
 use super::Client;
 use super::inode::{Inode, State};
@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// If what was written to a closed file cannot be committed for this long, the client gives it up.
+/// If the client cannot commit the dirty bytes of a closed file for this long, it discards them.
 pub(super) const GIVEN_UP_AFTER: Duration = Duration::from_secs(60);
-/// For so long closed files are gathered, so that the chunkservers store many of them with one append and one sync.
+/// How long the client batches closed files, so that the chunkservers store many with one append and one sync.
 const FILES_GATHERED_FOR: Duration = Duration::from_millis(10);
 
 impl Client {
-    /// Whether close(2) waits until the data of the file is durable, as fsync(2) does. By default it does so only for
-    /// files that existed before, or that another mount has wanted since.
+    /// Sets whether close(2) waits until the data of the file is durable, as fsync(2) does. By default close(2) waits
+    /// only for files that this mount has not held since their creation, or that another mount has recalled.
     pub fn set_sync_close(&self, waits: bool) {
         self.sync_close.store(waits, Ordering::Relaxed);
     }
@@ -46,7 +46,7 @@ impl Client {
         }
     }
 
-    /// Starts the flights of a file that no program waits for, together with those of the files that follow it soon.
+    /// Starts the flights of a file that no program waits for. A short delay batches them with those of other files.
     pub(super) fn advance_soon(&self, inode: &Arc<Inode>) {
         let mut gathered = self.gathered.lock();
         let is_first = gathered.is_empty();
@@ -65,8 +65,8 @@ impl Client {
         });
     }
 
-    /// Must be called when a write-back of the file has failed or succeeded. If the file was closed and nothing can be
-    /// committed for too long, drops its dirty bytes. The next descriptor reports that.
+    /// Must be called when a write-back of the file has failed or succeeded. Drops the dirty bytes of a closed file
+    /// whose write-backs have failed for too long. The next descriptor of the file reports the loss.
     pub(super) fn give_up_closed(&self, state: &mut State, failed: bool) {
         let Some(file) = &mut state.file else { return };
         if !failed {
@@ -81,8 +81,8 @@ impl Client {
         }
     }
 
-    /// Writes everything back before the client ends. While that fails, the client tries again for a minute if programs
-    /// have closed files without waiting for it. Returns the last error.
+    /// Writes all dirty bytes back before the client shuts down. After a failure the client retries for up to a minute
+    /// if close(2) has already returned for some of these bytes. Returns the last error.
     pub(super) async fn commit_at_end(&self) -> Result<(), Errno> {
         let began = seam::now();
         loop {
@@ -96,15 +96,15 @@ impl Client {
         }
     }
 
-    /// Drops what was written to the file and is not committed. Its open file descriptions report the error.
+    /// Discards the file's uncommitted bytes. Its open file descriptions report `errno`.
     pub(super) fn give_up(&self, inode: &Arc<Inode>, errno: Errno) {
         self.meta.give_up(&mut inode.lock(), errno);
         self.meta.dirty.remove(inode);
         inode.changed.notify_waiters();
     }
 
-    /// close(2): everything written to the inode through any descriptor is committed when this succeeds, or is being
-    /// committed if this mount has held the file since it made it.
+    /// close(2): on success, all bytes written to the inode through any descriptor are committed. If this mount has
+    /// held the file since creating it, the write-back may still be under way.
     pub async fn flush(&self, handle: Handle) -> Result<(), Errno> {
         let open = self.handles.get(handle)?;
         if !open.writable() {

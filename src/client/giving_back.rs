@@ -30,7 +30,7 @@ const CROWDED_CLOSED_KEPT: Duration = Duration::from_secs(1);
 /// Like `CROWDED_CLOSED_KEPT`, but for open files and for directories.
 const CROWDED_KEPT: Duration = Duration::from_secs(5);
 
-/// Gives back what other mounts want, until the client is closed.
+/// Gives back recalled inodes until the client is closed.
 pub(super) async fn run(client: Weak<Client>) {
     loop {
         let Some(session) = client.upgrade().map(|client| client.session.clone()) else { return };
@@ -66,7 +66,7 @@ impl Client {
         let (mut clean, mut dirty) = (Vec::new(), Vec::new());
         let mut dirs = BTreeSet::new();
         for id in wanted {
-            // The masters may take this mount for the holder of an inode that the client does not know.
+            // The masters may record this mount as the holder of an inode that the client has not cached.
             let Some(inode) = self.meta.table.get(id) else {
                 clean.push(id.get());
                 continue;
@@ -125,7 +125,7 @@ impl Client {
         found.iter().for_each(closed);
     }
 
-    /// Commits what was written to a file, and gives the file back.
+    /// Commits the dirty bytes of a file, and gives the file back.
     async fn give_back_file(self: Arc<Client>, inode: Arc<Inode>) {
         // From now on close(2) waits for the commit, because the next mount must see all bytes written before a close.
         if let Some(hold) = &mut inode.lock().hold {
@@ -144,13 +144,13 @@ impl Client {
             tracing::error!(inode = %inode.id, %errno, "write-back of a recalled file failed");
             self.give_up(&inode, errno);
         }
-        // What is written from now on is committed without a lease.
+        // The client commits later writes without a lease.
         let now = seam::now();
         inode.lock().leave(now, self.meta.until(now));
         self.submit_release(vec![inode.id.get()]);
     }
 
-    /// Gives back inodes that are ready for it.
+    /// Queues the operations that give back these inodes. The client must have stopped relying on their leases.
     fn submit_release(&self, inodes: Vec<u64>) {
         let session = self.session.writing();
         for inodes in inodes.chunks(INODES_MAX) {

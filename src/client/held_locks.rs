@@ -1,7 +1,7 @@
 //! The locks on files that the masters have given to this mount.
 //!
-//! Because of this list, files without locks are closed without a call to the masters, and the mount knows through
-//! which open file descriptions a program has locks. The list may name a lock that has just ended, but never lacks one.
+//! This list lets the client close files without locks with no call to the masters, and tells through which open file
+//! descriptions a program has locks. It may contain a lock that has just ended, but never omits a lock that is held.
 
 use super::types::Handle;
 use crate::ids::InodeId;
@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 #[derive(Clone, Copy, Debug)]
 struct Held {
     lock: Lock,
-    /// The open file description through which the lock was taken is being closed. The lock ends with that.
+    /// The open file description through which the lock was taken is being closed, which releases the lock.
     closing: bool,
 }
 
@@ -165,7 +165,7 @@ fn is_named(op: &UnlockOp, lock: &Lock) -> bool {
     overlaps && named(op.owner, lock.owner) && named(op.handle, lock.handle)
 }
 
-/// Adds a lock. If it touches locks that differ only in their ranges, all of them become one.
+/// Adds a lock, and merges it with adjacent or overlapping locks that differ from it only in their ranges.
 fn add(locks: &mut Vec<Held>, mut new: Lock) {
     locks.retain(|Held { lock: old, .. }| {
         let touches =

@@ -2,10 +2,10 @@
 //! it, so what the client has cached of the inode is valid without a time to live.
 //!
 //! The masters end the session of a silent client after 10 s at the earliest, and with it the client's leases. So the
-//! client relies on them only for [`RELIED_ON`] after it has sent a call that the leader has answered.
+//! client relies on its leases only for [`RELIED_ON`] after it has sent a call that the leader has answered.
 //!
-//! A mount holds what it creates, and a directory from the second change of its names within a second. `giving_back`
-//! ends the leases that other mounts want, and those that are not used.
+//! A mount holds the inodes that it creates. It also requests the lease of a directory whose entries it changes twice
+//! within a second. `giving_back` ends recalled and idle leases.
 
 use super::inode::{Inode, State};
 use super::meta::Meta;
@@ -20,13 +20,13 @@ use tokio::sync::Notify;
 
 /// The client relies on its leases for this long after it has sent a call that the leader has answered.
 const RELIED_ON: Duration = Duration::from_secs(2);
-/// If the names of a directory change twice within this time, the client asks for the directory.
+/// If this mount changes the entries of a directory twice within this time, the client requests its lease.
 const CHANGES_WITHIN: Duration = Duration::from_secs(1);
-/// After another mount has wanted a directory, the client does not ask for it for this long. Each further time it is
-/// twice as long, up to [`YIELDED_MAX`].
+/// Backoff: after another mount has wanted a directory, the client does not request its lease for this long. The time
+/// doubles with each further conflict, up to [`YIELDED_MAX`].
 const YIELDED_MIN: Duration = Duration::from_secs(2);
 const YIELDED_MAX: Duration = Duration::from_secs(60);
-/// Old wishes are forgotten only if there are more than this.
+/// The client prunes old entries of [`Wishes`] only if there are more than this many.
 const WISHES_PRUNED_ABOVE: usize = 1024;
 
 /// What all leases of one session have in common.
@@ -61,14 +61,14 @@ impl Lease {
         self.roomy.load(Ordering::Relaxed)
     }
 
-    /// Records what the leader said about its room.
+    /// Records whether the leader has reported enough free space for early answers.
     pub fn set_roomy(&self, roomy: bool) {
         self.roomy.store(roomy, Ordering::Relaxed);
         self.full.store(!roomy, Ordering::Relaxed);
     }
 
-    /// Whether the masters have said that they lack room. Leases that begin or end then use up what is left, because
-    /// each of them changes a row, and bring nothing.
+    /// Whether the masters have reported a lack of space. Taking or giving back a lease then gains nothing, and uses up
+    /// the remaining space because it changes a row.
     pub fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
     }
@@ -86,9 +86,9 @@ impl Lease {
 /// This mount's lease of one inode.
 #[derive(Debug)]
 pub struct Hold {
-    /// The session that holds it.
+    /// State shared by all leases of the session that holds the inode.
     pub lease: Arc<Lease>,
-    /// Whether this mount has held the inode since it made it.
+    /// Whether this mount created the inode and has held it ever since.
     pub born: bool,
     /// Until when other mounts may have cached names of this directory.
     pub seen_until: Mono,
@@ -125,34 +125,34 @@ impl State {
         self.is_changed_alone() && self.is_held(now)
     }
 
-    /// Whether no other mount can have changed the size and content of the file since the client last heard of them,
-    /// except within their time to live.
+    /// Whether the cached size and content of the file are valid: this mount holds the file, or their time to live has
+    /// not expired.
     pub fn knows_content(&self, now: Mono) -> bool {
         self.is_held(now) || self.fresh(now).is_some()
     }
 
-    /// The attributes of a file that this mount holds and whose extents are all cached. Nothing of such a file must be
-    /// asked for.
+    /// The attributes of a file that this mount holds and whose extents are all cached. The client need not ask the
+    /// masters about such a file.
     pub fn held_content(&self, now: Mono) -> Option<Attr> {
         let complete = self.file.as_ref().is_some_and(|file| file.extents.is_complete());
         self.attr.filter(|_| complete && self.knows_attr(now))
     }
 
-    /// Until when something cached of this inode is valid whose own time to live ends at `until`.
+    /// When a cache entry of this inode expires whose own time to live ends at `until`. The lease may extend that time.
     pub fn valid_until(&self, until: Mono, now: Mono) -> Mono {
         let held = self.hold.as_ref().filter(|_| self.knows_attr(now));
         held.map_or(until, |hold| until.max(hold.lease.until()))
     }
 
-    /// The masters have given the inode to this mount. Its cached attributes are those of this moment.
+    /// Records that the masters have granted this mount the inode's lease. The cached attributes must be current.
     pub fn begin_hold(&mut self, lease: &Arc<Lease>, born: bool, now: Mono) {
         let lease = lease.clone();
         let (home, exact, leaving, seen_until) = (None, true, false, Mono(0));
         self.hold = Some(Hold { lease, born, seen_until, home, exact, leaving, used: now });
     }
 
-    /// The client is about to give the inode back. What is cached stays valid until `until`, like the answer to a
-    /// question that is sent now.
+    /// The client is about to give the inode back. The cached attributes and names stay valid until `until`, as if the
+    /// client had just fetched them.
     pub fn leave(&mut self, now: Mono, until: Mono) {
         if self.knows_attr(now) {
             self.attr_until = self.attr_until.max(until);
@@ -165,7 +165,8 @@ impl State {
         }
     }
 
-    /// The session that held the inode is over, and other mounts may have changed the file since.
+    /// Drops the lease, because its session is over or the masters did not grant it. Other mounts may have changed the
+    /// file since.
     pub fn lose_hold(&mut self) {
         if self.hold.take().is_some()
             && let Some(file) = &mut self.file
@@ -185,8 +186,8 @@ impl State {
 }
 
 impl Meta {
-    /// The masters have given an inode to this mount by `op`, and it has these attributes. If it is a directory whose
-    /// names other mounts may have cached, `seen` is true.
+    /// Records the lease that the masters have granted in answer to `op`, on the inode with these attributes. `seen` is
+    /// true for a directory whose names other mounts may have cached.
     pub fn held(&self, op: &op::Op, attr: &Attr, seen: bool, leases: &Leases) {
         let (id, lease, now) = (InodeId(attr.inode), leases.current(), seam::now());
         let parent = match op {
@@ -203,7 +204,7 @@ impl Meta {
             return;
         }
         if let Some(names) = &mut state.dir {
-            // Names from before another mount's last change are forgotten.
+            // Drop the cached names if another mount has changed the directory since.
             names.observe(attr.change, self.until(now));
         }
         state.begin_hold(&lease, matches!(op, op::Op::Create(_)), now);
@@ -214,8 +215,8 @@ impl Meta {
             if seen {
                 hold.seen_until = now + self.limits.name_use_max();
             }
-            // If this answer was lost at first, other mounts may have heard of the inode before. Then the client is
-            // already giving it back.
+            // If the first answer to `op` was lost, a recall may have arrived before this one. Then the client is
+            // already giving the inode back.
             hold.leaving = leases.is_wanted(id);
         }
         drop(state);
@@ -233,14 +234,14 @@ impl Meta {
     }
 }
 
-/// Why and when the client asks for a directory.
+/// The history from which the client decides whether to request the lease of a directory.
 #[derive(Clone, Copy, Debug, Default)]
 struct Wish {
     /// When this mount last changed a name in the directory.
     changed: Mono,
     /// The client does not ask before this time.
     not_before: Mono,
-    /// How long the client last refrained from asking, because another mount wanted the directory.
+    /// Length of the latest backoff after another mount wanted the directory.
     yielded: Duration,
 }
 
@@ -317,7 +318,7 @@ impl Leases {
         self.current.lock().clone()
     }
 
-    /// A session begins, which the client has asked for at `asked`.
+    /// Begins the leases of a new session. `asked` is when the client sent the request that opened it.
     pub fn begin_session(&self, session: NthSession, asked: Mono) {
         let lease = Lease::new(session);
         lease.renewed(asked);
@@ -332,7 +333,7 @@ impl Leases {
 
     // ---- held inodes ----
 
-    /// Whether the client may ask for more inodes.
+    /// Whether the client may request more leases.
     pub fn may_grow(&self) -> bool {
         self.count.load(Ordering::Relaxed) < self.held_max && !self.current.lock().is_full()
     }
@@ -360,7 +361,7 @@ impl Leases {
         self.began.notified().await;
     }
 
-    /// Shows each held inode to `stays`, and forgets those for which it returns false. The caller must not have locked
+    /// Calls `stays` for each held inode, and forgets those for which it returns false. The caller must not have locked
     /// an inode.
     pub fn sweep(&self, mut stays: impl FnMut(&Arc<Inode>) -> bool) {
         let _alone = self.sweeping.lock();
@@ -375,8 +376,8 @@ impl Leases {
 
     // ---- directories to ask for ----
 
-    /// This mount changes a name in a directory that it does not hold. Returns whether it should ask for the directory.
-    /// A program that has just listed the directory (`listed`) will most likely change more, as `rm -r` does.
+    /// Records that this mount changes a name in a directory that it does not hold. Returns whether to request the
+    /// lease. A program that has just listed the directory (`listed`) will most likely change more, as `rm -r` does.
     pub fn wants(&self, dir: InodeId, listed: bool, now: Mono) -> bool {
         let mut wishes = self.wishes.lock();
         let wish = wishes.of(dir, now);
@@ -384,13 +385,13 @@ impl Leases {
         wish.changed = now;
         let asks = (again || listed) && now >= wish.not_before;
         if asks {
-            // The answer needs some time.
+            // Do not repeat the request while its answer is on the way.
             wish.not_before = now + CHANGES_WITHIN;
         }
         asks
     }
 
-    /// Another mount wants the directory, or holds it.
+    /// Backs off from requesting the directory's lease, because another mount wants or holds it.
     pub fn yields(&self, dir: InodeId, now: Mono) {
         let mut wishes = self.wishes.lock();
         let wish = wishes.of(dir, now);
@@ -403,7 +404,7 @@ impl Leases {
 
     // ---- recalls ----
 
-    /// Other mounts want these inodes. The leader names them again until they are given back.
+    /// Records a recall of these inodes. The leader repeats the recall until the client has given them back.
     pub fn recall(&self, inodes: &[u64]) {
         if inodes.is_empty() {
             return;
@@ -440,8 +441,8 @@ impl Leases {
         }
     }
 
-    /// The masters have taken these inodes back, or the client could not give them back. If the leader still names
-    /// them, the client begins again.
+    /// The masters have taken these inodes back, or the client could not give them back. If the leader repeats the
+    /// recall, the client tries again.
     pub fn returned(&self, inodes: &[u64]) {
         let mut recalled = self.recalled.lock();
         for inode in inodes {
@@ -508,7 +509,7 @@ mod tests {
         assert!(state.fresh(at(2_000)).is_none());
     }
 
-    /// The answer that brings the lease was lost at first, and comes again after the recall.
+    /// The answer that grants the lease is lost, and the repeated answer arrives after the recall.
     #[test]
     fn the_client_does_not_rely_on_a_lease_that_others_want_already() {
         let (meta, leases) = mount();
@@ -551,7 +552,7 @@ mod tests {
         }
     }
 
-    /// The answer to a question about the file overtakes the answer to a commit of this mount.
+    /// The answer to a query about the file overtakes the answer to a commit of this mount.
     #[test]
     fn own_commits_that_are_under_way_are_not_taken_for_renames() {
         let (meta, leases) = mount();

@@ -1,9 +1,9 @@
 //! Locks on files. The masters keep them, so that programs on different machines lock a file as on one machine.
 //!
-//! - What was written to a file is committed before its lock ends, and fresh attributes are fetched after one is
-//!   granted. So the next owner of the lock reads what this one has written.
-//! - The locks of a session end with it. From then on each open file description that had one fails with EIO. A program
-//!   that only waits asks again in the next session, and does not notice.
+//! - The client commits a file's dirty bytes before it releases a lock, and fetches fresh attributes after a lock is
+//!   granted. So the next owner of the lock reads the previous owner's writes.
+//! - The locks of a session end with it. From then on each open file description that had a lock fails with EIO. The
+//!   client repeats requests that were still waiting in the next session, and their programs do not notice.
 //! - A program that waits is always told that it has got its lock, also if the leader that gave the lock has died
 //!   ([`granted`]).
 
@@ -22,14 +22,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The apply rules from which on the masters keep locks.
+/// The first version of the rules in which the masters support locks.
 pub(super) const RULES: u32 = 1;
 /// While a program waits for a lock, the client checks this often whether a signal has interrupted the program.
 const SIGNALS_CHECKED: Duration = Duration::from_millis(100);
 /// If the masters do not say whether a request has got its lock, the client asks again after this time.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
-/// What a program asks about a lock.
+/// A program's request to take, release or test a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockRequest {
     /// The file.
@@ -44,18 +44,18 @@ pub struct LockRequest {
     pub kind: Option<LockKind>,
     /// The first byte.
     pub start: u64,
-    /// The last byte; 2^64 - 1 for all to come.
+    /// The last byte; 2^64 - 1 means up to the end of the file, however it grows.
     pub last: u64,
 }
 
-/// A lock that is in the way.
+/// A lock that conflicts with a requested one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockFound {
-    /// Whether others may have a shared lock beside it.
+    /// Shared or exclusive.
     pub kind: LockKind,
     /// The first byte.
     pub start: u64,
-    /// The last byte; 2^64 - 1 for all to come.
+    /// The last byte; 2^64 - 1 means up to the end of the file, however it grows.
     pub last: u64,
     /// The process that has the lock; 0 if it is not known, or not on this mount.
     pub pid: u32,
@@ -97,8 +97,8 @@ impl From<Lost> for Refused {
 }
 
 impl Client {
-    /// Locks or unlocks a range of a file. If another owner is in the way, this fails with EAGAIN, or with `waits` it
-    /// waits without a deadline, until `is_interrupted` returns true: then it fails with EINTR.
+    /// Locks or unlocks a range of a file. If another owner has a conflicting lock, this fails with EAGAIN, unless
+    /// `waits` is set. The wait has no deadline, but fails with EINTR when `is_interrupted` returns true.
     pub(super) async fn set_lock(
         &self,
         request: LockRequest,
@@ -109,7 +109,7 @@ impl Client {
         open.check_lock(|| self.session.writing())?;
         let lock = request.lock();
         if request.kind.is_none() {
-            // A process has its locks through any of its descriptors of the file.
+            // An unlock applies to the owner's locks, whichever descriptor of the file they were taken through.
             let op = UnlockOp { handle: 0, ..unlock_of(&lock) };
             self.end_locks(&open.inode, op).await?;
             // The session may have ended before the unlock, and the lock with it.
@@ -128,10 +128,10 @@ impl Client {
             let op = LockOp { lock: Some(lock), request: if waits { number } else { 0 } };
             let replaced = self.meta.locks.handles(&UnlockOp { handle: 0, ..unlock_of(&lock) });
             match self.take_lock(session, op, &is_interrupted).await {
-                // The lock has just ended with its session, but the program does not know of it yet.
+                // The session has just ended, and the new lock with it. The program has no answer yet, so retry.
                 Ok(_) if self.session.writing() != session => {}
                 Err(Refused::SessionOver) => {}
-                // The kernel does not wait for the end of a close. So a program that has closed a file may lock it
+                // close(2) does not wait for the answer to RELEASE. So a program that has closed a file may lock it
                 // again while the masters still have its old lock.
                 Err(Refused::With(Errno::EAGAIN)) if self.meta.locks.is_closing(&lock) => {}
                 Err(Refused::With(errno)) => return Err(errno),
@@ -206,8 +206,8 @@ impl Client {
         Ok(result)
     }
 
-    /// Gives up a lock that the program will not hear of. The masters may have granted it, or may still do so. If the
-    /// program had a lock in this range before, it may lose that too.
+    /// Cancels a lock request whose outcome is unknown. The masters may have granted the lock, or may still do so. If
+    /// the program had a lock in this range before, it may lose that too.
     fn forsake(&self, open: &OpenFile, session: NthSession, op: &LockOp) {
         let unlock = unlock_of(&op.lock.unwrap_or_default());
         if self.meta.locks.has(&unlock) {
@@ -219,7 +219,7 @@ impl Client {
         self.session.submit_lazy(Operation::of(session, Op::Unlock(unlock)));
     }
 
-    /// The lock in the way of the requested one that the masters find first.
+    /// The first lock that the masters find to conflict with the requested one.
     pub(super) async fn find_lock(&self, request: LockRequest) -> Result<Option<LockFound>, Errno> {
         if request.kind.is_none() {
             return Err(Errno::EINVAL);
@@ -242,8 +242,8 @@ impl Client {
 
     // ---- the end of locks ----
 
-    /// close(2) of a descriptor by the owner of locks: [`Client::flush`], and the owner's locks on the file end. The
-    /// owner may lock the file again as soon as this returns, so it returns only when the masters have answered.
+    /// close(2) of a descriptor: calls [`Client::flush`], then releases the locks of `owner` on the file. The owner may
+    /// lock the file again as soon as this function returns, so the function waits for the masters' answer.
     pub(super) async fn flush_of(&self, handle: Handle, owner: u64) -> Result<(), Errno> {
         let flushed = self.flush(handle).await;
         let inode = self.handles.get(handle)?.inode.clone();
@@ -265,12 +265,12 @@ impl Client {
             // A later commit would replace what the next owner of the lock writes.
             self.give_up(inode, errno);
         }
-        // Other programs may have written to the file since. That must not keep the lock.
+        // Unlock even if other programs have made the file dirty again since the commit.
         let _ = self.unlock(inode, all).await;
         self.meta.locks.end(&all);
     }
 
-    /// Commits what was written to the file, and then ends the locks that `op` names, if this mount has any.
+    /// If this mount has locks that `op` names, commits the file's dirty bytes and then releases these locks.
     async fn end_locks(&self, inode: &Arc<Inode>, op: UnlockOp) -> Result<(), Errno> {
         if !self.meta.locks.has(&op) {
             return Ok(());
@@ -308,8 +308,8 @@ impl Client {
         }
     }
 
-    /// Commits what was written to a file, before its lock ends. If that fails and the bytes were dropped, this
-    /// succeeds: fsync and close report the loss.
+    /// Commits the dirty bytes of a file before its lock ends. If the commit fails and the bytes were dropped, this
+    /// function still succeeds: fsync and close report the loss.
     async fn commit_locked(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         if !crate::guard!(EARLYFREE, is_dirty(inode)) {
             return Ok(());
@@ -321,8 +321,8 @@ impl Client {
 
 /// Waits until a request that the masters have queued has got its lock.
 ///
-/// The leader names the request in an answer to Watch. But a new leader names only requests that got their lock since
-/// this client has watched it. So this function asks it about the request (rule F5).
+/// The leader reports the grant in an answer to Watch. But a new leader reports only grants made since this client
+/// began to watch it. So this function also queries each new leader about the request (rule F5).
 pub(super) async fn granted(
     session: &Session,
     queries: &Arc<Queries>,
@@ -339,7 +339,7 @@ pub(super) async fn granted(
             match queries.ask(Query::Lock(query)).await {
                 Ok(_) => return,
                 Err(Errno::EINPROGRESS) => known = anew,
-                // The program waits on, however long the masters do not answer.
+                // The program keeps waiting, however long the masters take to answer.
                 Err(_) => tokio::time::sleep(ASK_AGAIN).await,
             }
         }
@@ -363,7 +363,7 @@ fn unlock_all(inode: &Inode) -> UnlockOp {
     UnlockOp { inode: inode.id.get(), last: u64::MAX, ..UnlockOp::default() }
 }
 
-/// The operation that takes back a request which waits for its lock.
+/// The operation that cancels a waiting lock request.
 fn take_back(op: &LockOp) -> UnlockOp {
     let inode = op.lock.unwrap_or_default().inode;
     UnlockOp { inode, request: op.request, ..UnlockOp::default() }

@@ -1,8 +1,8 @@
 //! The directories that are open on this mount.
 //!
-//! Programs can change the attributes of an open directory after its name was removed. For this the client pins a
-//! directory that stays open, as it pins files: the directory counts as an open inode. Until then it needs no pin,
-//! because a removed directory lingers for a few seconds.
+//! Programs can change the attributes of an open directory after its name was removed. So the client counts a directory
+//! that stays open for a while as an open inode, and pins it like a file. A directory that was just opened needs no
+//! pin, because a removed directory lingers for a few seconds.
 
 use super::inode::Inode;
 use crate::seam::{Mono, Mutex};
@@ -19,8 +19,8 @@ struct Opened {
 }
 
 impl Opened {
-    /// Counts the directory as an open inode if it has been open since `before`, and until it is closed. Returns
-    /// whether it is open.
+    /// Counts the directory as an open inode if it was opened no later than `before`, and stops counting it once it is
+    /// closed. Returns whether it is open.
     fn recount(&mut self, before: Mono) -> bool {
         let is_open = self.open.strong_count() > 0;
         if is_open && !self.counted && self.since <= before {
@@ -51,8 +51,8 @@ impl OpenDirs {
         open
     }
 
-    /// Must be called again and again. Counts the directories that have been open since `before` as open inodes.
-    /// Returns these, and those that have counted and were closed since the last call.
+    /// Must be called periodically. Counts the directories that have been open since `before` as open inodes. Returns
+    /// all counted directories, including those that were closed since the last call.
     pub fn recount(&self, before: Mono) -> Vec<Arc<Inode>> {
         let mut found = Vec::new();
         self.0.lock().retain_mut(|dir| {

@@ -1,5 +1,5 @@
-//! The session of an earlier process that has died. Other mounts wait for 10 s and more for what it held, unless the
-//! next process on the same machine ends it.
+//! Ends the session of a mount process that has died. Other mounts wait 10 s or more for that session's leases and
+//! locks, unless the next mount process on the same machine ends the session.
 
 use super::Client;
 use super::masters::MasterError;
@@ -13,25 +13,26 @@ use std::time::Duration;
 const DEADLINE: Duration = Duration::from_secs(10);
 
 impl Client {
-    /// The number by which a later process can end this client's session. Another session has another number.
+    /// The nonce with which a later process can end this client's session. Each session has its own.
     pub fn session_nonce(&self) -> u64 {
         self.session.nonce()
     }
 
-    /// Waits until the client has another session than the one with this nonce. Returns the nonce of the new one.
+    /// Waits until the client has a session whose nonce differs from `known`, and returns that nonce.
     pub async fn next_session_nonce(&self, known: u64) -> u64 {
         self.session.next_nonce(known).await
     }
 
-    /// Ends the session of a client whose process is dead. What it had not committed is lost anyway. Fails with EIO if
-    /// the masters do not answer within 10 s.
+    /// Ends the session of a client whose process is dead. That client's uncommitted changes are lost anyway. Fails
+    /// with EIO if the masters do not answer within 10 s.
     pub async fn end_dead_session(&self, nonce: u64) -> Result<(), Errno> {
         let until = seam::now() + DEADLINE;
         let failed = |error: MasterError| {
             tracing::debug!(%error, "cannot end the session of a dead mount");
             Errno::EIO
         };
-        // The masters find the session by its nonce. If they have forgotten it, they open a new one, which also ends.
+        // The masters find the session by its nonce. If they have forgotten the session, they open a new one, and this
+        // function closes that instead.
         let host = "a dead mount".to_owned();
         let request = pb::OpenSessionRequest { client_nonce: nonce, host, leases: true };
         let found = self.masters.call::<calls::OpenSession>(&request, until).await;

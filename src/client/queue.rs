@@ -29,9 +29,9 @@ pub struct Queued {
     pub changes: Changes,
     /// The program has its answer already.
     pub early: bool,
-    /// It renames a file whose data is not committed yet. Neither it nor what follows it is sent before.
+    /// The operation renames a file whose data is not committed yet. It blocks the queue until that commit is sent.
     pub waits: bool,
-    /// It commits the last data that the rename behind it waits for.
+    /// The operation commits the last of the data that the following rename waits for.
     pub needed: bool,
     /// Its place in the stream, from 1. Requests for inode ids have none (0), because they go ahead of the others.
     pub place: u64,
@@ -42,7 +42,7 @@ pub struct Queued {
 pub struct WaitingRename {
     /// Its place in the stream.
     pub place: u64,
-    /// No other data is missing.
+    /// This is the last commit that the rename waits for.
     pub is_last: bool,
 }
 
@@ -62,8 +62,8 @@ impl Queued {
         self.waits && !comes
     }
 
-    /// Whether the operation is lost with those before it in the queue: a program has its answer already, or its result
-    /// depends on names and attributes.
+    /// Whether the operation must be dropped if an earlier one in the queue is lost: it was answered early, or its
+    /// result depends on names and attributes.
     fn follows(&self) -> bool {
         let changes_more = || touched(&self.op).any(|(_, touch)| touch != Touch::Uses);
         let is_commit = matches!(self.op, op::Op::Commit(_));
@@ -76,7 +76,7 @@ pub struct State {
     pub current: Current,
     /// The session is over, and another one is to be opened.
     pub ended: bool,
-    /// The number of the request that has opened the session.
+    /// The nonce of the request that opened the session.
     pub nonce: u64,
     pub next_seq: u64,
     /// Inode ids that the masters have granted for creates: ranges, each with its next id and its end.
@@ -88,7 +88,7 @@ pub struct State {
     pub queue: VecDeque<Queued>,
     /// Whether the queue is to be sent now, because a caller waits for an operation in it.
     pub urgent: bool,
-    /// Whether the queue must not wait for more operations, because a program waits for one.
+    /// Whether to skip the batching delay, because a program waits for a queued operation or a batch is full.
     pub hurried: bool,
     /// Whether the stream is running.
     pub streaming: bool,
@@ -98,7 +98,7 @@ pub struct State {
     pub last_early: u64,
     /// Place of the first operation in the batch that is under way.
     pub sending: Option<u64>,
-    /// Place of the first of the operations that end with their session just now.
+    /// Place of the first operation that was dropped from the queue and whose loss is not recorded yet.
     pub losing: Option<u64>,
     /// Number of operations that have ended so far, with or without a result.
     pub done: u64,
@@ -106,11 +106,11 @@ pub struct State {
     pub batches: u64,
     /// Number of the apply rules that the masters used when they opened the session.
     pub rules: u32,
-    /// Number of operations in the stream that may change inodes which the client cannot name.
+    /// Number of operations in the stream that may change inodes which the client cannot identify.
     pub blind: u32,
     /// Number of operations that were answered early.
     pub early: u64,
-    /// Number of those of them that were lost with their session.
+    /// Number of operations that were answered early and then lost.
     pub broken: u64,
 }
 
@@ -203,8 +203,8 @@ impl State {
         self.last
     }
 
-    /// Queues an operation that must not overtake the one at this place, and may overtake all others. If that one still
-    /// waits, the operation gets the last place.
+    /// Queues an operation that may overtake all others except the one at `place`. It goes to the front of the queue,
+    /// or to the back if the operation at `place` is still queued.
     pub fn push_behind(&mut self, place: u64, mut entry: Queued) {
         match self.queue.front() {
             Some(first) if place < first.place => {
@@ -217,8 +217,8 @@ impl State {
 
     // ---- renames that wait for data ----
 
-    /// The position in the queue of the rename at this place, unless it has been sent. What was queued for it has the
-    /// same place, and comes before it.
+    /// The queue index of the rename at this place, unless the rename has been sent. The commits of its data have the
+    /// same place and come before it.
     fn find_rename(&self, place: u64) -> Option<usize> {
         let end = self.queue.partition_point(|entry| entry.place <= place);
         end.checked_sub(1).filter(|at| self.queue[*at].place == place)
@@ -241,8 +241,8 @@ impl State {
         }
     }
 
-    /// The data is lost that the rename at this place waits for. Takes the rename out of the queue, and all that
-    /// follows from it; `None` if the rename has been sent.
+    /// Removes and returns the rename at this place, whose data is lost, and the operations that depend on it. `None`
+    /// if the rename has been sent.
     pub fn drop_from(&mut self, place: u64) -> Option<Vec<Queued>> {
         let rename = self.find_rename(place)?;
         let behind = self.queue.split_off(rename);
@@ -277,8 +277,8 @@ impl State {
 
     // ---- inode ids ----
 
-    /// How many operations may wait before a create that is answered early, if `most` may wait in all. The masters keep
-    /// only the latest ranges of ids, so an id must not wait while many further ranges are granted.
+    /// Lowers the queue length limit `most` for a create that is answered early. The masters keep only the latest
+    /// ranges of ids, so a create must not wait in the queue with its id while they grant many further ranges.
     pub fn most_before_create(&self, most: usize) -> usize {
         most.min(self.range as usize)
     }
@@ -412,8 +412,8 @@ mod tests {
         Queued { early: true, ..Queued::new(Operation::of(NthSession(1), op), None, 0) }
     }
 
-    /// A program has renamed a file with uncommitted data, and then made another one. Also returns the place of the
-    /// rename.
+    /// The queue after a program has renamed a file with uncommitted data and then created another file. Also returns
+    /// the place of the rename.
     fn renamed() -> (State, u64) {
         let mut state = State::new();
         let opened = pb::OpenSessionReply { first_inode: 5, inode_count: 9, ..Default::default() };

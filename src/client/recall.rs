@@ -1,5 +1,5 @@
-//! Inodes that other mounts hold (rule G1). The masters have refused to use or change them. So the client has the other
-//! mounts give them back, and then repeats its operation or question.
+//! Recalls inodes that other mounts hold (rule G1). When the masters refuse an operation or query on such an inode, the
+//! client asks the leader to recall the lease, and then retries.
 
 use super::masters::{Masters, jitter};
 use crate::pb;
@@ -13,8 +13,8 @@ const INODES_MAX: usize = 1024;
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 
 impl Masters {
-    /// Has other mounts give back these inodes. Returns when they have, or after a short while. Either way the caller
-    /// repeats what it wanted to do.
+    /// Asks the leader to recall these inodes. Returns when their holders have given them back, or after a short while.
+    /// Either way the caller retries its operation or query.
     pub async fn recall(&self, mut inodes: Vec<u64>) {
         inodes.truncate(INODES_MAX);
         let request = pb::RecallRequest { session: self.session().get(), inodes };

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
-/// Operations wait for at most so many batches.
+/// Limit on the number of waiting operations, in full batches.
 const WAITING_BATCHES: usize = 16;
 
 /// Why an operation has no result.
@@ -167,12 +167,12 @@ impl Session {
         self.state().current
     }
 
-    /// The number by which the masters know the request that has opened the session.
+    /// The nonce by which the masters recognise the request that opened the session.
     pub fn nonce(&self) -> u64 {
         self.state().nonce
     }
 
-    /// Waits for another nonce than this, and returns it.
+    /// Waits until the session's nonce differs from `known`, and returns the new nonce.
     pub async fn next_nonce(&self, known: u64) -> u64 {
         loop {
             let opened = self.opened.notified();
@@ -252,8 +252,8 @@ impl Session {
             if result.held == 0 {
                 return Ok(result);
             }
-            // The operation has changed nothing. The client waits for the other mount outside of the stream, where that
-            // holds up no other operation.
+            // Another mount holds an inode, so the operation has changed nothing. The client waits for the recall
+            // outside the stream, so as not to block other operations.
             crate::mark!("operation repeated after a recall");
             self.leases.yields(InodeId(result.held), seam::now());
             self.masters.recall(vec![result.held]).await;
@@ -263,7 +263,7 @@ impl Session {
     async fn attempt(self: &Arc<Session>, op: Operation) -> Result<pb::OpResult, Lost> {
         let _permit = match op.rename {
             None => Some(self.room.acquire().await.map_err(|_| Lost::Closed)?),
-            // The operations that have permits may wait behind the rename.
+            // A commit that a rename needs takes no permit: operations queued behind the rename may hold all permits.
             Some(_) => None,
         };
         self.submit(op)?.await.unwrap_or(Err(Lost::Closed))
@@ -303,8 +303,8 @@ impl Session {
         Ok(outcome)
     }
 
-    /// Makes this mount hold what the operation creates. Returns the directories that the client must ask for, because
-    /// this mount keeps changing their names.
+    /// If `op` is a create, makes it request the lease of the new inode. Returns the directories whose leases the
+    /// client should request, because this mount keeps changing their entries.
     fn lease_with(&self, op: &mut op::Op) -> [Option<InodeId>; 2] {
         let dirs = match op {
             op::Op::Create(op) => [op.parent, 0],
@@ -360,13 +360,13 @@ impl Session {
         if state.takes_early(session, most) { state.take_id() } else { None }
     }
 
-    /// Whether so many operations wait that none should be answered early which brings content.
+    /// Whether the queue is too long to take an early commit of inline content.
     pub fn is_busy(&self) -> bool {
         self.state().queue.len() >= self.waiting_max / 4
     }
 
-    /// Queues an operation that changes these inodes, which the caller has locked. The caller answers it now. Returns
-    /// its place in the stream; `None` if the operation must wait for the masters instead.
+    /// Queues an operation that the caller answers early. The caller must have locked the inodes in `changes`. Returns
+    /// the operation's place in the stream; `None` if the operation must wait for the masters instead.
     pub fn submit_early(
         self: &Arc<Session>,
         lease: &Lease,
@@ -391,7 +391,7 @@ impl Session {
         let idle = !state.is_stuck() && !std::mem::replace(&mut state.streaming, true);
         drop(state);
         if idle {
-            // Another thread sends the operation, because the program waits for this one.
+            // Send from another thread, because the program is waiting for this thread's answer.
             self.runtime.spawn(self.clone().stream());
         }
         Some(place)
@@ -470,8 +470,8 @@ impl Session {
 
     // ---- the stream ----
 
-    /// Starts the stream unless it is running. It begins on the caller's thread, so that a new operation leaves
-    /// before any other thread wakes.
+    /// Starts the stream unless it is running. The stream begins on the caller's thread, so that a new operation is
+    /// sent without waiting for another thread to wake.
     fn start_stream(self: &Arc<Session>) {
         if !std::mem::replace(&mut self.state().streaming, true) {
             let _runtime = self.runtime.enter();
@@ -603,7 +603,7 @@ impl Session {
                 tracing::error!(%error, "the masters refused a batch; opening another session");
                 self.expire(batch.nth);
                 self.lose(batch.entries, Lost::Expired);
-                // Otherwise what the session holds would be closed to the next one for a while.
+                // End the session now, or its leases and locks would block the next session for a while.
                 let _ = self.end(seam::now() + self.limits.retry_pause_max).await;
             }
         }
@@ -645,7 +645,7 @@ impl Session {
         self.state().done += count;
     }
 
-    /// An operation has ended whose result was not known.
+    /// Records the end of an operation that was not answered early.
     fn settled(&self, entry: &Queued) {
         if entry.changes.blind {
             self.state().blind -= 1;
@@ -702,7 +702,7 @@ impl Session {
             }
             crate::mark!("client session expired");
             state.ended = true;
-            // While the state is locked, so that a request and the operation that sends it belong to the same session.
+            // Do this under the state lock, so that a lock request and its operation belong to the same session.
             self.grants.end_session();
             self.leases.end_session();
             let (bound, rest): (Vec<_>, Vec<_>) =
@@ -743,7 +743,7 @@ impl Session {
         }
     }
 
-    /// The masters have answered that the session is over. Nothing is lost with it if the client has closed it.
+    /// The masters have answered that the session is over. Treats that as an expiry unless the client itself is closed.
     pub fn found_over(self: &Arc<Session>, nth: NthSession) {
         if !self.state().closed {
             self.expire(nth);

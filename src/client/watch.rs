@@ -1,6 +1,6 @@
-//! The client always has one call waiting at the leader, [`calls::Watch`]. The call keeps the session alive, and its
-//! answer names the waiting requests that have got their lock. [`Grants`] wakes the programs that made them. It also
-//! names the inodes that this mount holds and others want ([`Leases`]).
+//! The client always has one long poll open at the leader, [`calls::Watch`]. The call keeps the session alive. Its
+//! answer lists the lock requests that were granted, and [`Grants`] wakes the programs that made them. The answer also
+//! lists the inodes that the leader recalls from this mount ([`Leases`]).
 //!
 //! [`Leases`]: super::leases::Leases
 //!
@@ -25,8 +25,8 @@ const WATCH_RULES: u32 = 1;
 /// How long a call waits at the leader while this mount holds inodes. The answers keep its leases usable, and tell
 /// whether there is room for early answers.
 const WAIT_HOLDING: Duration = Duration::from_millis(250);
-/// A grant can arrive before its request is expected, because the answer to the request comes by another call. Such a
-/// grant is kept until this many newer requests have been numbered. That is many more than can be under way at once.
+/// A grant can arrive before [`Grants::expect`] is called, because the answer to the request comes by another call. The
+/// client keeps such a grant until it has numbered this many newer requests, far more than can be under way at once.
 const EARLY_KEPT: u64 = 1 << 16;
 
 /// The requests of this client that wait for a lock.
@@ -41,8 +41,8 @@ struct State {
     first: u64,
     /// Requests that are expected to get their lock.
     waiting: BTreeMap<u64, oneshot::Sender<()>>,
-    /// Requests that got their lock before they were expected. Also some that are not expected any more, because the
-    /// client has asked about them, or has taken them back.
+    /// Requests that were granted before [`Grants::expect`] was called. Also some that no task waits for any more,
+    /// because the client has learnt of the grant by a query, or has cancelled the request.
     early: BTreeSet<u64>,
     /// Number of the latest [`Grants::begin_anew`].
     anew: tokio::sync::watch::Sender<u64>,
@@ -78,8 +78,8 @@ impl Grants {
         (state.session, state.next - 1)
     }
 
-    /// Waits until the leader names a request that has got its lock. Call this once for each number, before or after the
-    /// request is sent.
+    /// Waits until the leader reports that this request was granted. Call this once for each number, before or after
+    /// the request is sent.
     pub fn expect(&self, request: u64) -> Waiting {
         let (grant, granted) = oneshot::channel();
         let mut state = self.0.lock();
@@ -92,14 +92,14 @@ impl Grants {
         Waiting { request, granted, grants: self.0.clone() }
     }
 
-    /// These requests have got their locks. A leader names a request again until it knows that the client has heard.
+    /// Records that these requests were granted. The leader repeats a grant until the client acknowledges it.
     pub fn heard(&self, granted: &[u64]) {
         let mut state = self.0.lock();
         granted.iter().for_each(|request| state.grant(*request));
     }
 
-    /// The leader names only requests that get their lock from now on. Older ones may have got it unnoticed. This moment
-    /// has a number among those of the requests, so older requests have lower ones.
+    /// Records that the leader reports only grants made from now on, so the client may have missed grants of older
+    /// requests. This event takes the next request number, so older requests have lower numbers.
     pub fn begin_anew(&self) {
         let mut state = self.0.lock();
         state.anew.send_replace(state.next);
@@ -165,9 +165,9 @@ impl Drop for Waiting {
 
 /// How a call ended.
 enum Ended {
-    /// There was news, or the call waited as long as it should.
+    /// The answer had grants or recalls, or the call waited as long as it should.
     InOrder,
-    /// The call was answered or given up early, and there was no news.
+    /// The call was answered or abandoned too soon, without grants or recalls.
     Early,
     /// The master does not know the call.
     Unknown,
@@ -179,13 +179,13 @@ enum Ended {
 struct Watcher {
     masters: Arc<Masters>,
     session: Arc<Session>,
-    /// What the last answer named. The next call tells the leader that the client has heard of it.
+    /// The granted requests in the last answer. The next call acknowledges them to the leader.
     heard: Vec<u64>,
-    /// The last answer said that the leader names all grants after this log index.
+    /// According to its last answer, the leader reports all grants made after this log index.
     since: u64,
 }
 
-/// Keeps the client's sessions alive and takes in the leader's news, until the client is closed.
+/// Keeps the client's sessions alive and receives grants and recalls from the leader, until the client is closed.
 pub async fn run(masters: Arc<Masters>, session: Arc<Session>) {
     let limits = masters.limits.clone();
     let mut watcher = Watcher { masters, session, heard: Vec::new(), since: 0 };
@@ -218,8 +218,8 @@ pub async fn run(masters: Arc<Masters>, session: Arc<Session>) {
 impl Watcher {
     /// Makes one call to the master at this address.
     ///
-    /// [`Masters::call`] would take a leader that waits for news for one that hangs, and ask the other masters again
-    /// and again.
+    /// Does not use [`Masters::call`], which would mistake the long poll for a hung leader and keep trying the other
+    /// masters.
     async fn watch(&mut self, master: &str, limits: &Limits) -> Ended {
         let session = self.session.current();
         if self.session.is_over(session.nth) {
@@ -342,7 +342,7 @@ mod tests {
         assert_eq!(grants.anew_after(grants.draw().1).now_or_never(), None);
     }
 
-    /// No program expects them any more.
+    /// No program waits for these grants any more.
     #[test]
     fn old_grants_are_not_kept_for_ever() {
         let grants = Grants::default();

@@ -13,7 +13,7 @@ use std::sync::Arc;
 const SETID: u32 = libc::S_ISUID | libc::S_ISGID;
 
 impl State {
-    /// Whether the client can compute what this change makes of the attributes, and no commit that follows undoes it.
+    /// Whether the client can predict the attributes after this change, and no later commit undoes the change.
     fn may_set(&self, set: &SetAttr) -> bool {
         let kills = self.file.as_ref().is_some_and(|file| file.kill_priv || file.kills_priv());
         let clears_setid = kills && set.mode.is_some_and(|mode| mode & SETID != 0);

@@ -1,6 +1,6 @@
-//! Committing the content of small new files. The masters keep it with the file's attributes, so no chunkserver can
-//! fail, and they are certain to accept it. So nothing needs to wait for it: neither close(2), nor a change of times,
-//! nor a rename.
+//! Committing the content of small new files. The masters store such content inline, so no chunkserver is involved and
+//! the commit is certain to succeed. Neither close(2), nor a change of times, nor a rename needs to wait for the
+//! commit.
 
 use super::super::Client;
 use super::super::carry::{commit_op, inline_extents};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Client {
-    /// Commits what was written to a small new file that this mount holds. Returns false if the caller must write it
+    /// Commits the dirty bytes of a small new file that this mount holds. Returns false if the caller must write them
     /// back in the usual way.
     pub(in crate::client) fn commit_early(&self, inode: &Arc<Inode>) -> bool {
         let committed = self.submit_content(inode, &mut inode.lock());

@@ -1,8 +1,7 @@
-//! Renames of files whose data is not committed yet. The program gets its answer at once. The rename waits in the
-//! session's stream, and with it all that programs do afterwards, until it can leave behind the commit of the data
-//! (rule B5).
+//! Renames of files whose data is not committed yet. The program gets its answer at once. The rename and the operations
+//! after it wait in the session's stream until the client can send them after the commit of the data (rule B5).
 //!
-//! If the data cannot be committed for too long, the client gives it up, and drops the rename and what follows from it.
+//! If the client cannot commit the data for too long, it discards the data, the rename and the dependent operations.
 
 use super::super::Client;
 use super::super::closing::GIVEN_UP_AFTER;
@@ -13,7 +12,7 @@ use crate::seam;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// While a rename waits for data, the client looks this often whether it should give the data up.
+/// While a rename waits for data, the client checks at this interval whether to discard the data.
 const LOOKED_AT_EVERY: Duration = Duration::from_secs(2);
 
 /// What has become of the data that a rename waits for.
@@ -34,8 +33,8 @@ impl FileData {
         (!self.is_awaited()).then(|| self.frozen += 1)
     }
 
-    /// The rename that waits for this flight, if there is one. `is_all` tells whether the commit has all of the flight
-    /// that is not committed yet.
+    /// The rename that waits for this flight, if there is one. `is_all` tells whether the commit covers all remaining
+    /// bytes of the flight.
     pub(in crate::client) fn waiting_rename(
         &self,
         flight: &Flight,
@@ -51,7 +50,7 @@ impl FileData {
         match self.renamed.filter(|renamed| renamed.place == place) {
             Some(renamed) if renamed.lost => Some(Fate::Lost),
             Some(renamed) if self.committed < renamed.upto => None,
-            // The file is not renamed again before that.
+            // This includes a file that was renamed again, which happens only after the data is committed.
             _ => Some(Fate::Committed),
         }
     }
@@ -83,15 +82,15 @@ impl Client {
         self.runtime.spawn(follow(self.me.clone(), file.clone(), place));
     }
 
-    /// Whether data that holds up the stream for long should be given up: it cannot be committed now, or other mounts
-    /// want something that this one gives back only afterwards.
+    /// Whether to discard data that has blocked the stream for a long time: its write-back is failing, or other mounts
+    /// have recalled a lease that this mount cannot give back while the stream is blocked.
     fn is_hopeless(&self, file: &Inode) -> bool {
         let fails = |data: &FileData| data.failing_since.is_some();
         file.lock().file.as_deref().is_some_and(fails) || self.session.leases.any_wanted()
     }
 }
 
-/// Lets the rename at this place go when the data is committed. If the data is lost, drops the rename.
+/// Unblocks the rename at this place when the data is committed. If the data is lost, drops the rename.
 async fn follow(client: Weak<Client>, file: Arc<Inode>, place: u64) {
     let mut held_up_since = seam::now();
     loop {

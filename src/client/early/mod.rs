@@ -12,9 +12,9 @@
 //! of mtime does not wait for the data either: the commit that follows leaves that time as it is. A rename waits for
 //! the data in the stream, but the program does not.
 //!
-//! In all other cases the operation waits for the masters, which is always right. So do operations that fail, changes
-//! of a file's size, new links, exchanges of names, and moves of directories into other directories: two of these could
-//! form a circle.
+//! In all other cases the operation waits for the masters, which is always safe. So do operations that fail, changes of
+//! a file's size, new links, exchanges of names, and moves of directories into other directories (two such moves could
+//! form a cycle).
 //!
 //! **Lock order:** [`Naming`], then directories, then the inodes in them, then the state of the session. All other code
 //! locks one inode at a time, or a directory and then a file in it.
@@ -47,9 +47,9 @@ struct When {
     now: Mono,
     /// By the leader's clock, nanoseconds since 1970.
     at_ns: i64,
-    /// The same for the computation of its result.
+    /// `at_ns` in the form needed to compute the operation's result.
     moment: Moment,
-    /// Until when its result may be used if the lease ends.
+    /// When the cached result expires if the lease ends.
     until: Mono,
 }
 
@@ -64,15 +64,15 @@ impl State {
         may.then(|| lease.clone())
     }
 
-    /// Whether this mount holds the file and the directory `home`, which has its only name. Then nothing about the file
-    /// changes without this mount.
+    /// Whether this mount holds the file and the directory `home`, which has its only name. Then no other mount can
+    /// change the file in any way.
     fn is_at_home(&self, home: InodeId, now: Mono) -> bool {
         let there = self.hold.as_ref().is_some_and(|hold| hold.home == Some(home));
         there && self.is_held(now) && self.attr.is_some_and(|attr| attr.nlink == 1)
     }
 
-    /// Whether only this mount can change the attributes. Of a file, another mount can change the link count and ctime
-    /// if it reaches one of the names.
+    /// Whether only this mount can change the attributes. Another mount can change the link count and ctime of a held
+    /// file if it can reach one of the file's names.
     pub(super) fn is_changed_alone(&self) -> bool {
         let is_dir = |attr: &Attr| attr.kind() == FileKind::Directory;
         let has_home = self.hold.as_ref().is_some_and(|hold| hold.home.is_some());
@@ -90,7 +90,7 @@ impl State {
 }
 
 impl Client {
-    /// Must be called without locks when so many bytes of a file need no write-back any more.
+    /// Records that `bytes` dirty bytes of the file no longer need a write-back. Must be called without locks.
     fn not_dirty(&self, inode: Option<&Arc<Inode>>, bytes: usize) {
         if let Some(inode) = inode.filter(|_| bytes > 0) {
             self.meta.dirty.changed(bytes, 0);
@@ -99,10 +99,10 @@ impl Client {
         }
     }
 
-    /// Whether another mount may have cached a name in this directory that leads to `file`. It would go on using the
-    /// file until the masters know that the file was removed. So the client must not answer a removal before they do.
+    /// Whether another mount may have cached a name in this directory that leads to `file`. That mount would go on
+    /// using the file until the masters apply the removal, so the client must not answer the removal early.
     fn is_known_elsewhere(&self, dir: &State, file: Option<&State>, now: Mono) -> bool {
-        // This mount gives a file back before another one can find it.
+        // No other mount has looked up a file that this mount still holds: the lookup would have recalled the lease.
         let is_unseen = file.is_some_and(|file| file.is_held(now));
         !is_unseen && dir.hold.as_ref().is_none_or(|hold| now < hold.seen_until)
     }
@@ -114,8 +114,8 @@ impl Client {
         When { now, at_ns, moment, until: self.meta.until(now) }
     }
 
-    /// Waits until the masters have applied everything that was answered early. Fails with EIO if some of that was lost
-    /// meanwhile, or if changes of this inode were lost before and no program has been told.
+    /// Waits until the masters have applied all operations that were answered early. Fails with EIO if any of them was
+    /// lost meanwhile, or if this inode has an earlier, unreported loss.
     pub(super) async fn settle(&self, ino: InodeId) -> Result<(), Errno> {
         let applied = self.session.early_applied().await;
         if self.meta.losses.take(ino) { Err(Errno::EIO) } else { applied }

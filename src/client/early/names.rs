@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// What the client knows of a file that loses a name.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Victim {
-    /// It was the file's last name.
+    /// The file loses its last name.
     last: bool,
     /// The attributes that the file has afterwards are known.
     exact: bool,
@@ -28,16 +28,16 @@ pub(super) struct Victim {
 }
 
 impl State {
-    /// The lease under which a name in this directory may be changed early, and the directory's attributes. Its cached
-    /// names are right then.
+    /// The lease under which a name in this directory may be changed early, and the directory's attributes. `Some` also
+    /// means that the directory's cached names are current.
     pub(super) fn may_change_names(&self, now: Mono) -> Option<(Arc<Lease>, Attr)> {
         let attr = self.attr.filter(|attr| attr.nlink > 0)?;
         let current = self.dir.as_ref().is_some_and(|names| names.is_of(attr.change));
         Some((self.may_answer(now).filter(|_| current)?, attr))
     }
 
-    /// Records that these names of the directory lead to these inodes now (`None`: that they were removed), and that it
-    /// has so many more subdirectories.
+    /// Records that these names of the directory lead to these inodes now (`None`: that they were removed), and that
+    /// the number of subdirectories has changed by `subdirs`.
     pub(super) fn change_names(
         &mut self,
         names: &[(&[u8], Option<Target>)],
@@ -52,8 +52,8 @@ impl State {
         self.answered_early(place, true, when.now);
     }
 
-    /// What is known of a file that loses its name in the directory `home`. `None` if a program may look at the file
-    /// afterwards, and only the masters know what it has to see.
+    /// What the client knows of a file that loses its name in the directory `home`. `None` if a program may use the
+    /// file afterwards and the client cannot predict the file's state.
     pub(super) fn vet_victim(&self, home: InodeId, now: Mono) -> Option<Victim> {
         if self.file.as_ref().is_some_and(|file| file.is_awaited()) {
             // An earlier rename needs the data that would be dropped.
@@ -76,7 +76,7 @@ impl State {
         }
         self.answered_early(place, victim.exact, when.now);
         if victim.last && !victim.open {
-            // The masters forget the lease with the name.
+            // The masters drop the lease when they remove the last name.
             self.hold = None;
         } else if let Some(hold) = &mut self.hold {
             hold.home = None;
@@ -160,7 +160,7 @@ impl Client {
         let (lease, _) = names.may_change_names(when.now)?;
         let target =
             names.dir().target(name).filter(|target| target.kind != FileKind::Directory)?;
-        // An opening of the file that is under way learns that the name is being removed.
+        // Tell any concurrent open of the file that the file is losing its name.
         let _removal = self.removals.begin(target.inode);
         let inode = self.meta.table.get(target.inode);
         let mut state = inode.as_ref().map(|inode| inode.lock());
@@ -217,7 +217,7 @@ impl Client {
 }
 
 impl State {
-    /// Begins as a new inode that this mount holds, in the directory `home`.
+    /// Initializes the state of a new inode that this mount holds, in the directory `home`.
     fn begin(&mut self, attr: Attr, home: InodeId, lease: &Arc<Lease>, when: When) {
         self.attr = Some(attr);
         self.attr_until = when.until;

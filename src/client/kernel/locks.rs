@@ -1,5 +1,5 @@
-//! Locks of flock(2) and fcntl(2), and the two requests by which the kernel tells that a file is closed. The kernel ends
-//! no lock by itself: it leaves that to the mount.
+//! Locks of flock(2) and fcntl(2), and the requests FLUSH and RELEASE, by which the kernel reports a close. The kernel
+//! releases no lock by itself: it leaves that to the mount.
 
 use super::{Call, Frontend};
 use crate::client::{Handle, LockFound, LockRequest, SetAttr};
@@ -7,8 +7,8 @@ use crate::errno::Errno;
 use crate::ids::InodeId;
 
 impl Frontend {
-    /// Locks or unlocks a range of a file. If another owner is in the way, this waits or fails with EAGAIN. The wait has
-    /// no deadline, but a signal for the program ends it with EINTR.
+    /// Locks or unlocks a range of a file. If another owner has a conflicting lock, this waits or fails with EAGAIN.
+    /// The wait has no deadline, but a signal for the program ends it with EINTR.
     pub async fn lock(&self, call: Call, request: LockRequest, waits: bool) -> Result<(), Errno> {
         let is_interrupted = || self.cache.is_interrupted(call.caller.thread);
         let outcome = self.client.set_lock(request, waits, is_interrupted).await;
@@ -20,8 +20,9 @@ impl Frontend {
 
     /// Makes the kernel drop its attributes and pages of a file if they may be older than those of the client.
     ///
-    /// To drop only the attributes is not enough. The next read(2) asks for them and compares them, but the kernel may
-    /// ignore the answer, because it is told to drop them again for another program. That read would find old pages.
+    /// Invalidating only the attributes is not enough. The next read(2) fetches and compares them, but the kernel
+    /// ignores the answer if the mount invalidates them again meanwhile for another program. That read would return
+    /// stale pages.
     async fn drop_older_version(&self, ino: InodeId) {
         let change = self.client.getattr_cached(ino).map(|attr| attr.change);
         if crate::guard!(STALELOCK, self.view.drops_attributes(ino, change)) {
@@ -43,20 +44,20 @@ impl Frontend {
         }
     }
 
-    /// A lock in the way of the requested one.
+    /// Finds a lock that conflicts with the requested one.
     pub async fn test_lock(
         &self,
         call: Call,
         request: LockRequest,
     ) -> Result<Option<LockFound>, Errno> {
-        // The kernel does not name the process here. In a program with one thread, its id is that of the thread.
+        // The kernel sends no pid here. In a single-threaded program the pid equals the thread id.
         let pid = if request.pid == 0 { call.caller.thread } else { request.pid };
         let found = self.client.find_lock(LockRequest { pid, ..request }).await;
         self.settle(call, found)
     }
 
     /// A process closes one of its descriptors of a file. Its locks on the file end, even those that it took through
-    /// other descriptors. `owner` is the process as an owner of locks.
+    /// other descriptors. `owner` is the lock owner id of the process.
     pub async fn flush(&self, call: Call, handle: Handle, owner: u64) -> Result<(), Errno> {
         let flushed = self.client.flush_of(handle, owner).await;
         self.settle(call, flushed)

@@ -1,12 +1,12 @@
-//! How long operations wait for others, so that one batch carries many of them.
+//! The batching delay: operations wait briefly, so that one batch carries many of them.
 
 use super::Session;
 use crate::client::queue::State;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For so long operations that no program waits for are gathered into one batch. Programs make many small changes in a
-/// row, and the masters need half the time for them if they come in large batches.
+/// How long the client gathers operations that no program waits for into one batch. Programs make many small changes in
+/// a row, and the masters apply them in half the time if they come in large batches.
 const GATHERED_FOR: Duration = Duration::from_millis(3);
 
 impl Session {
@@ -26,7 +26,7 @@ impl Session {
         }
     }
 
-    /// A program waits for an operation in the queue, which must not be held back any more.
+    /// Ends the batching delay, because a program waits for an operation in the queue.
     pub fn hurry_on(&self) {
         self.hurry(&mut self.state());
     }

@@ -8,7 +8,7 @@ use crate::limits::Limits;
 use crate::seam::now;
 use std::time::Duration;
 
-/// A kernel that drops at once what it must drop.
+/// A fake kernel whose cache invalidations complete at once.
 struct Kernel;
 
 impl KernelCache for Kernel {
@@ -23,7 +23,7 @@ impl KernelCache for Kernel {
     }
 }
 
-/// A cluster whose clients use attributes for longer than a test takes.
+/// A cluster whose clients cache attributes for longer than a test takes.
 pub fn cluster(name: &str) -> Cluster {
     let limits = Limits { attr_ttl: Duration::from_secs(60), ..Limits::tiny() };
     Cluster::with(name, 1, 2, (1, 1), limits)

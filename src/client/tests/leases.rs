@@ -54,7 +54,7 @@ fn a_mount_need_not_ask_about_what_it_holds() {
     });
 }
 
-/// Each of them wants again and again what the other holds.
+/// Each mount repeatedly needs inodes that the other holds.
 #[test]
 fn two_mounts_work_in_one_directory() {
     let cluster = start("shared");
@@ -121,7 +121,7 @@ fn what_a_dead_mount_held_is_free_after_a_while() {
     let cluster = start("dead-holder");
     let (a, b) = mounts(&cluster);
     let dir = cluster.block_on(mkdir(&a, "d"));
-    // The masters hear nothing from this mount any more, and have not been told that it ends.
+    // The mount goes silent without closing its session.
     drop(a);
     cluster.block_on(async {
         let began = seam::now();
@@ -215,7 +215,7 @@ fn close_waits_while_another_mount_wants_the_file() {
     assert!(cluster.block_on(reading).unwrap().unwrap() == data);
 }
 
-/// The chunkservers are away for a while when the mount ends.
+/// The chunkservers are down for a while during the unmount.
 #[test]
 fn what_was_closed_before_an_unmount_is_stored() {
     let mut cluster = start("early-unmount");
@@ -247,7 +247,7 @@ fn what_was_closed_before_an_unmount_is_stored() {
     });
 }
 
-/// Does something of everything that is answered early, in a directory that the mount holds: ten operations.
+/// Runs ten operations of the kinds that are answered early, in a directory that the mount holds.
 async fn work(client: &Arc<Client>, dir: InodeId) {
     let new = NewFile { mode: 0o644, flags: libc::O_RDWR, ..NewFile::default() };
     let mode = SetAttr { mode: Some(0o600), ..SetAttr::default() };
@@ -287,7 +287,7 @@ fn a_mount_does_not_wait_where_it_is_alone() {
     });
 }
 
-/// The other mount has cached the file's name before this one got the directory for itself.
+/// Mount `b` caches the file's name before mount `a` gets the lease of the directory.
 #[test]
 fn a_file_that_another_mount_may_know_is_removed_at_once() {
     let cluster = start("known-elsewhere");
@@ -321,7 +321,7 @@ fn times_and_names_of_new_files_do_not_wait_for_chunkservers() {
     let dir = cluster.block_on(async {
         let dir = mkdir(&a, "d").await;
         wait_for_room(&a).await;
-        // So the client learns that the masters keep files of this length.
+        // From this first file the client learns that the masters store content of this length inline.
         let (_, handle) = a.create(dir, b"first", new).await.unwrap();
         write(&a, handle, 0, &small).await.unwrap();
         a.fsync(handle, false).await.unwrap();

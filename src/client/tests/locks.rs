@@ -14,7 +14,7 @@ const SHARED: Option<LockKind> = Some(LockKind::Shared);
 const EXCLUSIVE: Option<LockKind> = Some(LockKind::Exclusive);
 const NONE: Option<LockKind> = None;
 
-/// Two mounts, made when the masters keep locks. A new group begins with that after a moment.
+/// Two mounts with lock support. A new cluster enables locks only after a moment, so this retries until then.
 pub(super) fn mounts(cluster: &Cluster) -> (Arc<Client>, Arc<Client>) {
     let until = seam::now() + Duration::from_secs(20);
     loop {
@@ -27,13 +27,13 @@ pub(super) fn mounts(cluster: &Cluster) -> (Arc<Client>, Arc<Client>) {
     }
 }
 
-/// The lock that a program wants which alone uses this handle.
+/// A request to lock the whole file, with the handle as the lock owner.
 fn request(client: &Client, handle: Handle, kind: Option<LockKind>) -> LockRequest {
     let inode = client.handles.get(handle).unwrap().inode.id;
     LockRequest { inode, handle, owner: handle.0, pid: 1, kind, start: 0, last: u64::MAX }
 }
 
-/// Waits until the lock is free.
+/// Sets the lock, and waits if another lock conflicts.
 async fn lock(client: &Client, handle: Handle, kind: Option<LockKind>) -> Result<(), Errno> {
     client.set_lock(request(client, handle, kind), true, || false).await
 }
@@ -107,8 +107,8 @@ fn the_next_owner_of_a_lock_reads_what_the_last_one_wrote() {
     });
 }
 
-/// Two programs wait with copies of one descriptor, and so get one lock. Then a signal comes before their mount has heard
-/// of the lock.
+/// Two programs wait with duplicates of one descriptor, and so share one lock. A signal arrives after the masters have
+/// granted the lock, but before the mount has learnt of the grant.
 #[test]
 fn a_signal_takes_no_lock_that_a_program_has() {
     let cluster = Cluster::start("locks-signal", 1, 2, (1, 1));

@@ -1,4 +1,4 @@
-//! The client's waiting call: what it does with news, with an old master and with a new leader.
+//! The client's long poll, Watch: how it handles lock grants, a master of an old version, and a new leader.
 
 use super::cluster::Cluster;
 use super::*;
@@ -20,12 +20,12 @@ use std::time::Duration;
 
 const LONG: Duration = Duration::from_secs(10);
 
-/// An imitated master. It answers the first call with the news that requests 1 and 2 have got their lock.
+/// A fake master. Its answer to the first Watch reports that lock requests 1 and 2 were granted.
 #[derive(Default)]
 struct Master {
     watches: Mutex<Vec<pb::WatchRequest>>,
     keepalives: Mutex<usize>,
-    /// The log index after which it names all grants.
+    /// The master reports all grants made after this log index.
     since: Mutex<u64>,
     /// Requests that wait for their lock.
     waiting: Mutex<BTreeSet<u64>>,
@@ -87,7 +87,7 @@ impl Handler for Master {
     }
 }
 
-/// Opens a session with an imitated master that knows these apply rules.
+/// Opens a session with a fake master that knows these apply rules.
 async fn session(rules_known: u32) -> (Arc<Master>, Server, Arc<Masters>, Arc<Session>) {
     let keepalive = Duration::from_millis(200);
     let limits = Arc::new(Limits { rules_known, keepalive, ..Limits::production() });
@@ -125,13 +125,13 @@ async fn a_client_tells_the_leader_what_it_has_heard() {
     assert_eq!(*master.keepalives.lock(), 0);
 }
 
-/// Two programs have one owner, and so one lock. The leader that gave it to them has died before it told the client.
+/// Two programs share a lock owner, and so one lock. The leader that granted the lock died before it told the client.
 #[tokio::test]
 async fn a_client_asks_about_requests_that_the_next_leader_does_not_name() {
     let (master, _server, masters, session) = session(1).await;
     let queries = Queries::new(masters.clone());
     let requests = [(); 4].map(|()| session.grants.draw().1);
-    // The master names requests 1 and 2 by itself.
+    // The fake master reports requests 1 and 2 as granted without being asked.
     let [_, _, one, two] = requests;
     master.waiting.lock().extend(requests);
     let wait = |request| {
@@ -169,8 +169,8 @@ async fn an_old_master_gets_keepalives() {
     assert!((2..=6).contains(&keepalives), "{keepalives} keepalives in five intervals");
 }
 
-/// Carries out an operation on locks and returns its errno. A new cluster refuses these until all masters have said
-/// that they know them.
+/// Executes a lock operation and returns its errno. Retries at first, because a new cluster refuses lock operations
+/// until all masters have announced support for them.
 async fn run(client: &Arc<Client>, op: Op) -> i32 {
     let until = seam::now() + LONG;
     loop {

@@ -1,7 +1,7 @@
-//! When the kernel must be shown another mtime than the file has.
+//! Decides when the mount must report an altered mtime, so that the kernel drops stale pages.
 //!
-//! The kernel keeps its pages of an open file until an answer shows another size or mtime than the one before. Two
-//! things can hide new content from it:
+//! The kernel keeps its pages of an open file until an answer shows a different size or mtime than the previous answer.
+//! Two things can hide new content from the kernel:
 //! - A program writes to a file and then sets its old mtime again, as `rsync -t` does.
 //! - The answer to a change of attributes shows the mtime of new content. The kernel records the mtime, but drops pages
 //!   only if the size differs.
@@ -30,8 +30,8 @@ impl Shown {
         (self.change, self.size, self.mtime_ns) = (attr.change, attr.size, attr.mtime_ns);
     }
 
-    /// Whether `attr` looks as before to the kernel, although the content may have changed. One operation cannot change
-    /// the content and leave size and mtime as they were.
+    /// Whether `attr` has the size and mtime that the kernel knows, although the content may have changed. That takes
+    /// at least two operations: a single one cannot change the content and preserve both size and mtime.
     fn hides(&self, attr: &Attr) -> bool {
         let looks_same = (self.size, self.mtime_ns) == (attr.size, attr.mtime_ns);
         self.has_pages && looks_same && attr.change > self.change + 1
@@ -46,8 +46,8 @@ impl KernelView {
         }
     }
 
-    /// [`KernelView::sends_attributes`] for attributes that answer a question of the kernel, which began at the moment
-    /// `asked`. Returns the version of the file that the kernel knew, if the answer hides what has changed since.
+    /// [`KernelView::sends_attributes`] for the answer to a kernel request such as LOOKUP or GETATTR, which began at
+    /// `asked`. If the answer hides a change from the kernel, returns the version of the file that the kernel knew.
     pub fn answers_question(&self, ino: InodeId, attr: &Attr, asked: u64) -> Option<u64> {
         let mut shard = self.shard(ino);
         let known = self.known(&mut shard, ino);
@@ -69,8 +69,8 @@ impl KernelView {
         self.shard(ino).get(&ino).is_some_and(|known| known.shown.hides(attr))
     }
 
-    /// Records attributes that answer a change by the kernel. Returns whether the content may have changed since the
-    /// answer before, and the kernel would not notice.
+    /// Records the attributes in an answer to SETATTR. Returns whether the content may have changed since the previous
+    /// answer without the kernel noticing.
     pub fn answers_change(&self, ino: InodeId, attr: &Attr, set: &SetAttr) -> bool {
         let mut shard = self.shard(ino);
         let Some(known) = shard.get_mut(&ino) else { return false };
