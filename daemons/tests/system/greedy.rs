@@ -83,7 +83,7 @@ fn a_client_that_keeps_everything_harms_no_other() {
     for first in (0..files).step_by(BATCH as usize) {
         let names = (first..files.min(first + BATCH)).map(|number| format!("f{number}")).collect();
         runtime.block_on(greedy.make(dir, pb::FileKind::Regular, names));
-        let path = mount.path(&format!("file{}", first % 100));
+        let path = mount.path(&format!("file{}", first / BATCH % 100));
         fs::write(&path, format!("{first}")).unwrap();
         assert_eq!(fs::read(&path).unwrap(), format!("{first}").as_bytes());
     }

@@ -70,7 +70,7 @@ async fn look(client: &Arc<Client>, inode: InodeId, done: &RefCell<Vec<u64>>, tt
     let least = done.borrow().partition_point(|at| *at <= seen_since) as u32;
     let found = calm(client.getattr(inode).await).mode & 0o7777;
     // Before the first change the mode is that of a new file.
-    if least > 0 && found < least {
+    if least > 0 && !(least..=CHANGES).contains(&found) {
         violation("O1", format!("mode {found} is shown {ttl:?} after it became {least}"));
     }
     if least > 0 {
