@@ -38,8 +38,7 @@ pub struct Cut {
     end: u64,
     /// From this time on the kernel must have the new size; [`UNDER_WAY`] until the masters have answered.
     until: Mono,
-    /// The thread that cut the file on this mount; 0 if that is not known. When it reads again, the kernel has the new
-    /// size.
+    /// The thread that cut the file on this mount; 0 if that is not known. See [`Cut::is_applied_for`].
     thread: u32,
     /// Whether another mount cut the file.
     foreign: bool,
@@ -48,6 +47,15 @@ pub struct Cut {
 }
 
 impl Cut {
+    /// Whether this read proves that the kernel has applied the new size: the thread that cut the file reads again. The
+    /// kernel reads ahead on behalf of that thread too, so a read proves nothing if it began before the cut ended, or if
+    /// it asks for pages behind the new end.
+    fn is_applied_for(&self, read: PageRead, size: u64) -> bool {
+        let is_later = self.until <= read.began + APPLIED_AFTER;
+        let is_within = read.to <= size.max(1).next_multiple_of(BLOCK_BYTES as u64);
+        self.thread != 0 && self.thread == read.thread && is_later && is_within
+    }
+
     /// Where the old bytes from `from` to `to` come from.
     fn parts(&self, from: u64, to: u64) -> Vec<Part> {
         let ends = self.parts.iter().skip(1).map(|(at, _)| *at).chain([self.end]);
@@ -65,6 +73,13 @@ struct PageRead {
     from: u64,
     to: u64,
     thread: u32,
+    began: Mono,
+}
+
+impl PageRead {
+    fn begin(from: u64, len: usize, thread: u32) -> PageRead {
+        PageRead { from, to: from.saturating_add(len as u64), thread, began: seam::now() }
+    }
 }
 
 impl State {
@@ -154,8 +169,7 @@ impl State {
         let size = self.size();
         let slot = &mut self.file().cut;
         let cut = slot.as_ref()?;
-        let size_applied = cut.thread != 0 && cut.thread == read.thread;
-        if size_applied || cut.until <= seam::now() {
+        if cut.is_applied_for(read, size) || cut.until <= seam::now() {
             *slot = None;
             return None;
         }
@@ -197,7 +211,7 @@ impl Client {
         thread: u32,
     ) -> Result<Pages, Errno> {
         let open = self.handles.get(handle)?;
-        let read = PageRead { from: off, to: off.saturating_add(len as u64), thread };
+        let read = PageRead::begin(off, len, thread);
         loop {
             match plan_old(&open, read) {
                 None => {
@@ -237,7 +251,7 @@ impl Client {
         thread: u32,
     ) -> Option<Pages> {
         let open = self.handles.get(handle).ok()?;
-        let read = PageRead { from: off, to: off.saturating_add(len as u64), thread };
+        let read = PageRead::begin(off, len, thread);
         if let Some((parts, _)) = plan_old(&open, read) {
             let pieces = self.cached(parts)?;
             return Some(Pages { pieces, old: open.inode.lock().old_pages() });
@@ -295,7 +309,7 @@ mod tests {
 
     /// What the kernel gets for the first page.
     fn page(state: &mut State, thread: u32) -> Vec<u8> {
-        let read = PageRead { from: 0, to: 4096, thread };
+        let read = PageRead::begin(0, 4096, thread);
         let parts = state.plan_old(read).map_or_else(|| plan(state, 0, 4096), |(parts, _)| parts);
         let bytes = parts.into_iter().flat_map(|part| match part {
             Part::Memory(data) => data.to_vec(),
@@ -323,6 +337,18 @@ mod tests {
     }
 
     #[test]
+    fn read_ahead_from_before_a_cut_does_not_end_the_old_bytes() {
+        let mut state = log();
+        let under_way = PageRead { began: Mono(0), ..PageRead::begin(0, 4096, 7) };
+        state.file().resizing = 1;
+        cut(&mut state, 20);
+        assert!(state.resize_ended(7));
+        let delivered_late = PageRead::begin(0, 8192, 7);
+        assert!(state.plan_old(under_way).is_some() && state.plan_old(delivered_late).is_some());
+        assert_eq!(page(&mut state, 8), [b'r'; 64]);
+    }
+
+    #[test]
     fn bytes_written_after_a_cut_are_not_mixed_with_old_ones() {
         let mut state = log();
         state.file().resizing = 1;
@@ -346,6 +372,6 @@ mod tests {
         state.end_own_cut();
         assert_eq!(page(&mut state, 8).len(), 54, "the kernel does not know the other mount's cut");
         state.file().cut.as_mut().unwrap().until = Mono(0);
-        assert!(state.plan_old(PageRead { from: 0, to: 4096, thread: 8 }).is_none());
+        assert!(state.plan_old(PageRead::begin(0, 4096, 8)).is_none());
     }
 }
