@@ -210,10 +210,22 @@ fn programs_hear_only_errors_that_ext4_gives() {
 fn what_another_mount_makes_anew_is_used_at_once() {
     let _turn = turn();
     need_fuse();
+    // Each call waits for seconds until caches have expired, so several clusters share the calls.
+    std::thread::scope(|scope| {
+        for calls in CALLS_ON_REPLACED.chunks(6) {
+            scope.spawn(|| calls_reach_the_new_files(calls));
+        }
+        let cluster = Cluster::start("replaced", Options::new(1, 2));
+        let (a, b) = (cluster.mount("a"), cluster.mount("b"));
+        open_files_are_read_though_they_are_replaced(&a.dir, &b.dir);
+    });
+}
+
+fn calls_reach_the_new_files(calls: &[(&str, Call, &str, Check)]) {
     let cluster = Cluster::start("anew", Options::new(1, 2));
     let (a, b) = (cluster.mount("a"), cluster.mount("b"));
     let mut failed = Vec::new();
-    for (name, call, used, done) in CALLS_ON_REPLACED {
+    for &(name, call, used, done) in calls {
         make_all(&a.dir);
         until("the other mount sees all names", 5, || b.path("s").symlink_metadata().ok());
         // The cached names of mount b have expired. The next calls fetch them again, so that they count as valid
@@ -232,7 +244,6 @@ fn what_another_mount_makes_anew_is_used_at_once() {
         remove_all(&a.dir);
     }
     assert!(failed.is_empty(), "{failed:#?}");
-    open_files_are_read_though_they_are_replaced(&a.dir, &b.dir);
 }
 
 /// Whether the check succeeds within three seconds, after which the mount's cached attributes have expired.
