@@ -88,7 +88,9 @@ impl Cache {
     /// The inode of an answer, which is added to the cache if it is not there.
     pub async fn inode(&self, found: &Cacheable, asked: u64) -> Arc<Inode> {
         let ino = InodeId(found.attr.inode);
-        if let Some(inode) = self.get(ino) {
+        // Linux drops a removed directory as soon as no call uses it. It comes back if the mount loses the removal.
+        let is_kept = |inode: &Arc<Inode>| !inode.state().removed || Arc::strong_count(inode) > 2;
+        if let Some(inode) = self.get(ino).filter(is_kept) {
             self.learn(&inode, found, asked).await;
             return inode;
         }

@@ -102,6 +102,8 @@ impl Sizes {
 const OPEN_MAX: usize = 4;
 /// Operations that need an answer of the masters, or a lease.
 const MASTERS_ANSWER: [&str; 3] = ["create", "reopen", "unlink"];
+/// After the faults a client begins one of these operations at least so often.
+const ASKS_EVERY_NS: u64 = 1_000_000_000;
 /// Open flags.
 const READ_WRITE: i32 = 2;
 const READ_ONLY: i32 = 0;
@@ -242,6 +244,7 @@ fn add_clients(world: &Arc<World>, program: &Program) {
                     files,
                     failures,
                     proven: false,
+                    asked_ns: 0,
                 };
                 worker.run().await
             })
@@ -375,6 +378,8 @@ struct Worker {
     /// Whether it has shown, after everything was fully redundant again, that it can write, sync and read a
     /// new file.
     proven: bool,
+    /// When it last began one of [`MASTERS_ANSWER`].
+    asked_ns: u64,
 }
 
 impl Worker {
@@ -399,6 +404,9 @@ impl Worker {
             } else {
                 self.step().await
             };
+            if MASTERS_ANSWER.contains(&what) {
+                self.asked_ns = since;
+            }
             self.note(what, since, ended);
         }
     }
@@ -461,9 +469,17 @@ impl Worker {
         Failed { errno, about, name: name.to_owned(), since, removed }
     }
 
+    /// Whether the faults have ended and the client has drawn none of [`MASTERS_ANSWER`] for long. O7 waits for such
+    /// an operation, and could not tell a client that asks nothing from one that is not served.
+    fn owes_a_call(&self) -> bool {
+        let world = self.context.world.upgrade().expect("the world outlives its machines");
+        world.frames.is_quiet() && trace::now_ns() - self.asked_ns > ASKS_EVERY_NS
+    }
+
     async fn step(&mut self) -> (&'static str, Ended) {
         match self.rng.below(100) {
             _ if self.open.is_empty() => ("create", self.create().await),
+            _ if self.owes_a_call() => ("reopen", self.reopen().await),
             0..10 if self.open.len() < OPEN_MAX => ("create", self.create().await),
             0..45 => ("write", self.write().await),
             45..65 => ("fsync", self.fsync().await),

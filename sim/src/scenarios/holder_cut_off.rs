@@ -49,6 +49,7 @@ async fn run(seed: u64) {
         a_name_never_comes_before_its_data(Holder::new(&machine, "renamed").await).await;
         another_mount_waits_for_the_data(Holder::new(&machine, "closed").await).await;
         a_lost_recall_is_repeated(Holder::new(&machine, "recalled").await).await;
+        the_next_descriptor_reports_a_loss(Holder::new(&machine, "reported").await).await;
     });
     program.ends(Duration::from_secs(200), "the stories do not end").await;
     day.cluster.converge(&day.world).await;
@@ -116,6 +117,24 @@ async fn a_lost_recall_is_repeated(holder: Holder) {
     holder.write_durably("file").await;
     holder.world.hole(&holder.world.names(Role::Master), &["c1".to_owned()]);
     join(holder.is_read_elsewhere("file"), holder.heals_soon()).await;
+}
+
+/// O11: the descriptor that wrote the lost bytes is closed, so the next one reports the loss, and only that one.
+async fn the_next_descriptor_reports_a_loss(holder: Holder) {
+    holder.cut(Role::Chunkserver);
+    holder.close(holder.write("file").await).await;
+    calm(holder.client.fsync_dir(holder.dir).await);
+    holder.cut(Role::Master);
+    holder.loses_its_session().await;
+    let inode = InodeId(calm(holder.client.lookup(holder.dir, b"file").await).inode);
+    for expected in [Err(Errno::EIO), Ok(())] {
+        let file = calm(holder.client.open(inode, READ_WRITE).await);
+        let synced = holder.client.fsync(file, false).await;
+        if synced != expected {
+            violation("O11", format!("fsync after a loss gives {synced:?}, not {expected:?}"));
+        }
+        holder.client.release(file).await;
+    }
 }
 
 /// O7: the call must return within `MOMENT`, because it needs neither masters nor chunkservers.

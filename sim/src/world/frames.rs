@@ -47,6 +47,8 @@ pub struct Frames {
     dial_timeout: Duration,
     /// Runs of lost requests, by sending machine.
     runs: Mutex<BTreeMap<String, Run>>,
+    /// Frames lost since the last reply that arrived, by the incarnation of the caller and the kind of call.
+    losses: Mutex<BTreeMap<(u64, u16), u32>>,
 }
 
 /// How far a machine is in a run of requests that are lost one after another (`NetOptions::lost_in_a_row`).
@@ -80,6 +82,7 @@ impl Frames {
             dark: Mutex::default(),
             dial_timeout: limits.connect_deadline,
             runs: Mutex::default(),
+            losses: Mutex::default(),
         });
         hook::install(Box::new(FrameHook(frames.clone())));
         frames
@@ -180,7 +183,7 @@ impl Frames {
     fn draw_for(&self, node: &str, frame: &FrameInfo<'_>) -> Option<Fate> {
         let most = self.options.lost_in_a_row;
         if most == 0 {
-            return self.draw();
+            return self.within_budget(frame, self.draw());
         }
         if !frame.is_request {
             return None;
@@ -200,6 +203,21 @@ impl Frames {
         }
         run.spared -= 1;
         None
+    }
+
+    /// The drawn fate of a frame, unless that is one loss more than [`NetOptions::losses_max`] allows.
+    fn within_budget(&self, frame: &FrameInfo<'_>, drawn: Option<Fate>) -> Option<Fate> {
+        let caller = if frame.is_request { Some(frame.from) } else { frame.to };
+        let Some(caller) = caller.filter(|_| self.options.losses_max > 0) else { return drawn };
+        let mut losses = self.losses.lock();
+        let lost = losses.entry((caller.incarnation, frame.method)).or_default();
+        match drawn {
+            Some(Fate::Lost) if *lost == self.options.losses_max => return None,
+            Some(Fate::Lost) => *lost += 1,
+            None if frame.kind == Kind::Reply => *lost = 0,
+            _ => {}
+        }
+        drawn
     }
 
     /// Draws a fate by the ratios of the options.

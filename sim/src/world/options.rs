@@ -65,6 +65,10 @@ pub struct NetOptions {
     /// many in all. The few requests after a run arrive, and all replies do.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub lost_in_a_row: u32,
+    /// If not 0, a process loses at most this many frames of one kind of call until a reply to such a call arrives.
+    /// Without this budget no bound on the duration of a call holds for all seeds.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub losses_max: u32,
     /// Share of requests and replies that arrive twice.
     pub duplicate: Ratio,
     /// Share of requests and replies that arrive late.
@@ -290,6 +294,7 @@ impl NetOptions {
             latency_us_max: 1000,
             lose: Ratio::NEVER,
             lost_in_a_row: 0,
+            losses_max: 0,
             duplicate: Ratio::NEVER,
             delay: Ratio::NEVER,
             delay_ms_max: 0,
@@ -314,6 +319,7 @@ impl NetOptions {
             latency_us_max: latency_us_min + rng.range(100, 4_000),
             lose,
             lost_in_a_row: 0,
+            losses_max: 0,
             duplicate,
             delay,
             delay_ms_max: rng.range(10, 800),

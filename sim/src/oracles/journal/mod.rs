@@ -45,6 +45,10 @@ impl Step {
 struct State {
     /// The session that the mount had when the first of the steps began.
     session: u64,
+    /// The mount had a later session when it was killed.
+    outlived: bool,
+    /// How often the journal was restarted. Each restart numbers the versions of files anew.
+    restarts: u64,
     /// The tree before these steps.
     before: Tree,
     /// Number of inodes that were certainly made before that session.
@@ -121,6 +125,18 @@ impl Journal {
     /// The session in which the program has worked since it began, or since the last [`Journal::recovers`].
     pub fn session(&self) -> u64 {
         self.state().session
+    }
+
+    /// How often [`Journal::recovers`] was called. That also happens within a session, after ENOSPC.
+    pub fn restarts(&self) -> u64 {
+        self.state().restarts
+    }
+
+    /// The mount is killed in this session. If the program has not recovered from the end of an earlier one yet, the
+    /// mount may have carried out its last call in this session.
+    pub fn is_killed_in(&self, session: u64) {
+        let mut state = self.state();
+        state.outlived |= state.session != session;
     }
 
     /// The tree after all calls that have succeeded.
@@ -220,7 +236,7 @@ impl Journal {
             let (program, durable, steps) = (&self.program, state.durable, state.steps.len());
             let why = state.difference(view);
             let what = format!("{program}: what is left is the state after none of {steps} calls");
-            violation("O14", format!("{what}, of which {durable} are durable; {why}"));
+            violation("O14", format!("{what}, of which {durable} are durable:{why}"));
         };
         let (kept, lost) = state.steps.split_at(last);
         // The first lost call, if the program was told that it had succeeded.
@@ -233,9 +249,12 @@ impl Journal {
         stats::count("O14 programs cut off");
         stats::add("O14 calls lost with their session", lost.len() as u64);
         let is_old = |step: &&Step| step.is_make() && step.ended_ns.is_some();
-        let old = state.before.made() + kept.iter().filter(is_old).count();
+        let made = state.before.made() + kept.iter().filter(is_old).count();
+        // After ENOSPC the session goes on, and still holds the files that it has made.
+        let old = if session == state.session { state.old } else { made };
         let (contents, before) = (left.settle(view), left.clone());
-        *state = State { session, before, old, now: left, contents, ..State::default() };
+        let restarts = state.restarts + 1;
+        *state = State { session, restarts, before, old, now: left, contents, ..State::default() };
         end
     }
 
@@ -295,7 +314,7 @@ impl State {
     /// the longest one, and the tree after the longest.
     fn survivors(&self, view: &View, may_be_late: bool) -> Option<(usize, usize, Tree)> {
         let agrees = |tree: &Tree| tree.agrees(&self.contents, view).is_ok();
-        let late = self.steps.last().filter(|_| may_be_late);
+        let late = self.steps.last().filter(|_| may_be_late || self.outlived);
         let mut tree = self.before.clone();
         let mut found: Option<(usize, usize, Tree)> = None;
         for count in 0..=self.steps.len() {
@@ -318,10 +337,15 @@ impl State {
         found
     }
 
-    /// How the state after all calls differs from `view`.
+    /// How the state after each call that may be the last one differs from `view`, one line each.
     fn difference(&self, view: &View) -> String {
-        let why = self.now.agrees(&self.contents, view).err();
-        why.map_or_else(String::new, |why| format!("after all of them: {why}"))
+        let mut tree = self.before.clone();
+        let lines = self.steps.iter().map(|Step { change, version, began_ns, .. }| {
+            tree.apply(change, *version);
+            let why = tree.agrees(&self.contents, view).err().unwrap_or_default();
+            format!("\n  after {change:?} at {} ms: {why}", began_ns / 1_000_000)
+        });
+        lines.collect::<Vec<_>>()[self.durable.saturating_sub(1)..].concat()
     }
 }
 
@@ -373,6 +397,17 @@ mod tests {
         assert_eq!(survived(&journal, &[dir.clone(), ("t/a3", old.1)]), None, "an empty file");
         journal.synced(0, u64::MAX);
         assert_eq!(survived(&journal, &[dir]), None, "the file was synced");
+    }
+
+    #[test]
+    fn only_a_mount_with_a_later_session_may_have_carried_out_the_last_call_alone() {
+        let journal = journal();
+        journal.begins(make(Directory, "t/a4"));
+        let left = [("t/a4", seen(3, Directory, b""))];
+        journal.is_killed_in(0);
+        assert_eq!(survived(&journal, &left), None);
+        journal.is_killed_in(1);
+        assert_eq!(survived(&journal, &left), Some(0));
     }
 
     #[test]

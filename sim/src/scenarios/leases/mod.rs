@@ -299,7 +299,7 @@ async fn strike_mounts(day: &Day, times: u64, (mounts, shared): (u32, &Shared), 
         stats::count(counter);
         shared.waits.note(Away::Mount(host.clone()), true);
         match class {
-            FaultClass::Kill => world.kill(&host),
+            FaultClass::Kill => kill_mount(day, shared, &host),
             FaultClass::ClientFrozen => world.pause(&host),
             _ => silence(world, &host),
         }
@@ -318,8 +318,14 @@ fn kill_mounts(day: &Day, shared: &Shared) {
     let hosts: BTreeSet<&String> = shared.journals.iter().map(|journal| &journal.host).collect();
     for host in hosts {
         shared.waits.note(Away::Mount(host.clone()), true);
-        day.world.kill(host);
+        kill_mount(day, shared, host);
     }
+}
+
+fn kill_mount(day: &Day, shared: &Shared, host: &str) {
+    let here = shared.journals.iter().filter(|journal| journal.host == host);
+    here.for_each(|journal| journal.is_killed_in(shared.early.session_of(host)));
+    day.world.kill(host);
 }
 
 // ---- mounts ----

@@ -22,6 +22,8 @@ struct Look {
     path: String,
     /// The observed program's session when the look began.
     session: u64,
+    /// [`Journal::restarts`] when the look began.
+    restarts: u64,
     began_ns: u64,
     /// The newest closed version of each file when the look began.
     closed: BTreeMap<Number, usize>,
@@ -31,7 +33,14 @@ impl Look {
     /// A look that begins now.
     fn new(journal: Arc<Journal>, path: String) -> Look {
         let (session, closed) = (journal.session(), journal.closed_versions());
-        Look { journal, path, session, began_ns: trace::now_ns(), closed }
+        Look {
+            restarts: journal.restarts(),
+            journal,
+            path,
+            session,
+            began_ns: trace::now_ns(),
+            closed,
+        }
     }
 }
 
@@ -138,11 +147,11 @@ impl Program {
         (journal.program != self.journal.program).then(|| Look::new(journal, path))
     }
 
-    /// The inodes to which the path may have resolved during the look; `None` if the other mount has lost its session,
-    /// and so perhaps some of its work.
+    /// The inodes to which the path may have resolved during the look; `None` if the other mount has lost its session
+    /// or met full disks, and so perhaps lost some of its work.
     fn allowed(&self, look: &Look) -> Option<BTreeSet<Option<Number>>> {
         let has_ended = self.mount.shared.early.has_ended(look.session);
-        if has_ended || look.journal.session() != look.session {
+        if has_ended || look.journal.restarts() != look.restarts {
             return None;
         }
         Some(look.journal.may_lead_to(&look.path, look.began_ns, SEEN_AFTER))

@@ -23,6 +23,7 @@ use crate::rng::Rng;
 use crate::trace;
 use futures_util::future::join_all;
 use mooseng::client::Client;
+use mooseng::seam::Mutex;
 use numbers::Numbers;
 use program::{Lost, Program};
 use std::pin::Pin;
@@ -118,6 +119,8 @@ struct Mount {
     kernel: Arc<Kernel>,
     steps: Steps,
     shared: Shared,
+    /// For each error that has reported a loss in a closed file, how many bytes the mount had lost by then.
+    reported: Mutex<Vec<u64>>,
 }
 
 async fn run(seed: u64) {
@@ -128,6 +131,8 @@ async fn run(seed: u64) {
     let mut day = day.clients(mounts).latency_us(200, 5_000);
     if faults.frames {
         day = day.frames(|options| disturb(options, &CALLS, &mut rng));
+        // The first steps take dozens of calls, up to a third of which are lost. No speed is promised meanwhile.
+        day = day.patience(Duration::from_secs(240));
     }
     let day = day.prepare();
     let locks = Locks::watch(&day.cluster);
@@ -209,7 +214,16 @@ impl Mount {
         let (rng, ttl) = (machine.rng(&format!("locks {host}")), machine.config.limits.attr_ttl);
         let kernel = Kernel::new(client.clone(), ttl, rng.fork("kernel"));
         let steps = machine.steps.clone();
-        (Arc::new(Mount { host, client, kernel, steps, shared }), rng)
+        (Arc::new(Mount { host, client, kernel, steps, shared, reported: Mutex::default() }), rng)
+    }
+
+    /// O11: whether a close or fsync may report bytes that were lost with a session after a close that did not wait.
+    /// The next descriptor of each file does so once, also in a process that began later. Counts the report.
+    fn reports_loss(&self) -> bool {
+        let (stats, mut reported) = (self.client.stats(), self.reported.lock());
+        reported.push(stats.lost_bytes);
+        let times = reported.iter().filter(|lost| **lost == stats.lost_bytes).count();
+        stats.sessions_lost > 0 && stats.lost_bytes > 0 && times <= numbers::FILES
     }
 }
 

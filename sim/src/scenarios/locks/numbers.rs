@@ -59,6 +59,8 @@ impl Numbers {
         for file in 0..FILES {
             let fd = calm(process.open(&path(file), O_RDWR | O_CREAT).await);
             calm(process.write(fd, &vec![0; (NUMBERS * DISTANCE) as usize]).await);
+            // The close of a new file does not wait for its data, which could be lost with the session.
+            calm(process.fsync(fd).await);
             calm(process.close(fd).await);
         }
         process.exit().await;

@@ -127,12 +127,16 @@ impl Program {
 
     // ---- calls ----
 
-    /// O7: checks the result of a call. It may fail only if the mount has lost its session since the process began.
+    /// O7: checks the result of a call. It may fail only if the mount has lost its session since the process began,
+    /// or to report an earlier loss.
     fn judge<T>(&self, what: &str, outcome: Result<T, Errno>) -> Result<T, Lost> {
         match outcome {
             Ok(value) => Ok(value),
             Err(Errno::EIO) if self.mount.client.stats().sessions_lost > self.sessions_lost => {
                 stats::count("calls that failed after the end of their session");
+                Err(Lost)
+            }
+            Err(Errno::EIO) if ["close", "fsync"].contains(&what) && self.mount.reports_loss() => {
                 Err(Lost)
             }
             Err(errno) => {
