@@ -23,6 +23,9 @@ struct Known {
     /// again: it would ignore the attributes that another thread is just asking for, and that thread would read up to
     /// the old size.
     attrs_dropped: Option<u64>,
+    /// An answer has brought a new size while the kernel's old one was still valid. The kernel applies an answer only
+    /// when the thread that asked for it runs, and until then other threads would read up to the old size.
+    size_in_doubt: bool,
     /// [`KernelView::moment`] when the kernel last got attributes, or was told to drop them. It ignores the attributes in
     /// answers to older requests.
     updated: u64,
@@ -45,7 +48,8 @@ impl Known {
     }
 
     fn drops_attributes(&mut self, change: u64) -> bool {
-        let drops = self.attrs != Some(change) && self.attrs_dropped != Some(change);
+        let may_be_old = std::mem::take(&mut self.size_in_doubt) || self.attrs != Some(change);
+        let drops = may_be_old && self.attrs_dropped != Some(change);
         if drops {
             self.attrs_dropped = Some(change);
         }

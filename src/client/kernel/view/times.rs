@@ -56,6 +56,9 @@ impl KernelView {
             return None;
         }
         known.updated = self.next_moment();
+        let is_news = known.attrs.is_some_and(|old| old != attr.change);
+        let was_dropped = known.attrs_dropped == Some(attr.change);
+        known.size_in_doubt |= is_news && !was_dropped && known.shown.size != attr.size;
         known.gets_attributes(attr.change);
         // With a new size the kernel drops all pages of the file.
         known.tail.take_if(|tail| tail.end < attr.size);
@@ -103,6 +106,16 @@ mod tests {
         view.reads_pages(FILE);
         assert_eq!(view.answers_question(FILE, &attr(5, 50), ALWAYS), None);
         view
+    }
+
+    #[test]
+    fn an_open_does_not_rely_on_a_size_that_the_kernel_may_not_have_applied() {
+        let view = view();
+        let grown = Attr { size: 200, ..attr(6, 60) };
+        view.answers_question(FILE, &grown, ALWAYS);
+        assert!(view.open(FILE, Some(6), 0).stale_attrs);
+        view.answers_question(FILE, &grown, ALWAYS);
+        assert!(!view.open(FILE, Some(6), 0).stale_attrs, "the kernel has dropped the old size");
     }
 
     #[test]
