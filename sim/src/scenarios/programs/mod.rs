@@ -67,7 +67,7 @@ pub const SCENARIO: Scenario = Scenario {
 pub const GROWING: Scenario = Scenario {
     name: "growing",
     about: "programs on one mount read a file to its end, and another mount makes it longer",
-    seeds: 4,
+    seeds: 1,
     limit: Duration::from_secs(900),
     must_count: &["reads while the file was changed", "reads compared with the whole file"],
     run: |seed| Box::pin(grow(seed)),
@@ -75,6 +75,8 @@ pub const GROWING: Scenario = Scenario {
 
 /// Programs that read the growing file.
 const READERS: u64 = 8;
+/// Files that grow one after the other. A read meets the moment of a new size only in one of about twenty.
+const GROWN_FILES: u32 = 5;
 
 /// Most queries to the masters for each system call, with one mount and with two. If two mounts change a directory,
 /// each must ask again for what the other one may have changed.
@@ -110,12 +112,20 @@ async fn grow(seed: u64) {
         let mount = async |rng| Kernel::new(machine.mount().await, ttl, rng);
         let here = mount(rng.fork("here")).await;
         let there = mount(rng.fork("there")).await;
-        let log = Log::make(&here, false).await;
-        let readers = (0..READERS).map(|number| {
-            log.clone().read(there.clone(), Reader::OnOtherMount, rng.fork(&format!("{number}")))
-        });
-        let readers: Vec<_> = readers.collect();
-        tokio::join!(log.change(here.clone(), rng.fork("log")), join_all(readers));
+        for round in 0..GROWN_FILES {
+            let rng = rng.fork(&format!("file {round}"));
+            let log = Log::make(&here, false).await;
+            let readers = (0..READERS).map(|number| {
+                log.clone().read(
+                    there.clone(),
+                    Reader::OnOtherMount,
+                    rng.fork(&format!("{number}")),
+                )
+            });
+            let readers: Vec<_> = readers.collect();
+            tokio::join!(log.change(here.clone(), rng.fork("log")), join_all(readers));
+            calm(here.process().unlink(file::PATH).await);
+        }
         [here, there]
     });
     program.ends(Duration::from_secs(600), "the programs do not end").await;
