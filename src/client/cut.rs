@@ -48,12 +48,10 @@ pub struct Cut {
 
 impl Cut {
     /// Whether this read proves that the kernel has applied the new size: the thread that cut the file reads again. The
-    /// kernel reads ahead on behalf of that thread too, so a read proves nothing if it began before the cut ended, or if
-    /// it asks for pages behind the new end.
-    fn is_applied_for(&self, read: PageRead, size: u64) -> bool {
+    /// kernel reads ahead on behalf of that thread too, so a read proves nothing if it began before the cut ended.
+    fn is_applied_for(&self, read: PageRead) -> bool {
         let is_later = self.until <= read.began + APPLIED_AFTER;
-        let is_within = read.to <= size.max(1).next_multiple_of(BLOCK_BYTES as u64);
-        self.thread != 0 && self.thread == read.thread && is_later && is_within
+        self.thread != 0 && self.thread == read.thread && is_later
     }
 
     /// Where the old bytes from `from` to `to` come from.
@@ -169,7 +167,7 @@ impl State {
         let size = self.size();
         let slot = &mut self.file().cut;
         let cut = slot.as_ref()?;
-        if cut.is_applied_for(read, size) || cut.until <= seam::now() {
+        if cut.is_applied_for(read) || cut.until <= seam::now() {
             *slot = None;
             return None;
         }
@@ -343,8 +341,7 @@ mod tests {
         state.file().resizing = 1;
         cut(&mut state, 20);
         assert!(state.resize_ended(7));
-        let delivered_late = PageRead::begin(0, 8192, 7);
-        assert!(state.plan_old(under_way).is_some() && state.plan_old(delivered_late).is_some());
+        assert!(state.plan_old(under_way).is_some());
         assert_eq!(page(&mut state, 8), [b'r'; 64]);
     }
 
