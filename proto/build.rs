@@ -4,8 +4,7 @@
 use prost::Message;
 use std::path::PathBuf;
 
-const FILES: [&str; 8] = [
-    "proto/trust.proto",
+const FILES: [&str; 7] = [
     "proto/fs.proto",
     "proto/raft.proto",
     "proto/chunk.proto",

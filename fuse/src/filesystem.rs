@@ -7,7 +7,8 @@ use crate::shared::{Shared, attr, created, done, entry, opened};
 use bytes::Bytes;
 use fuser::*;
 use mooseng::client::kernel::{Call, Caller, Request as Kind};
-use mooseng::client::{Handle, NewFile, NewNode, as_user};
+use mooseng::client::{Handle, NewFile, NewNode};
+use mooseng::ids::InodeId;
 use mooseng::pb::FileKind;
 use mooseng::seam;
 use std::ffi::OsStr;
@@ -34,7 +35,7 @@ impl MooseFilesystem {
         // has the id `u32::MAX`, so such a request would not get the rights of root.
         let user = request.uid().unwrap_or(u32::MAX);
         let caller = Caller { thread: request.pid(), user };
-        self.shared.frontend.begin(caller, kind, self.shared.root.inner(ino))
+        self.shared.frontend.begin(caller, kind, inode(ino))
     }
 
     /// Counts a request that was answered without waiting.
@@ -54,15 +55,10 @@ impl MooseFilesystem {
         let work: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(work(self.shared.clone()));
         seam::spawn_eager(work);
     }
+}
 
-    /// [`MooseFilesystem::spawn`] for a request that needs permissions. Those through an open file need none.
-    pub(crate) fn spawn_for<F: Future<Output = ()> + Send + 'static>(
-        &self,
-        call: Call,
-        work: impl FnOnce(Arc<Shared>) -> F,
-    ) {
-        self.spawn(|shared| as_user(call.caller.user, work(shared)));
-    }
+fn inode(ino: INodeNo) -> InodeId {
+    InodeId(ino.0)
 }
 
 pub(crate) fn bytes(name: &OsStr) -> Bytes {
@@ -82,23 +78,23 @@ impl Filesystem for MooseFilesystem {
             return entry(reply, outcome);
         }
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
-            entry(reply, shared.root.shown(shared.frontend.lookup(call, &name).await));
+        self.spawn(|shared| async move {
+            entry(reply, shared.frontend.lookup(call, &name).await);
         });
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, _nlookup: u64) {
-        self.shared.frontend.forget(self.shared.root.inner(ino));
+        self.shared.frontend.forget(inode(ino));
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let call = self.begin(request, ino, Kind::Getattr);
         if let Some(outcome) = self.shared.frontend.getattr_cached(call) {
             self.inline();
-            return attr(reply, self.shared.root.shown(outcome));
+            return attr(reply, outcome);
         }
-        self.spawn_for(call, |shared| async move {
-            attr(reply, shared.root.shown(shared.frontend.getattr(call).await));
+        self.spawn(|shared| async move {
+            attr(reply, shared.frontend.getattr(call).await);
         });
     }
 
@@ -129,7 +125,7 @@ impl Filesystem for MooseFilesystem {
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
         let call = self.begin(request, ino, Kind::Readlink);
-        self.spawn_for(call, |shared| async move {
+        self.spawn(|shared| async move {
             match shared.frontend.settle(call, shared.client.readlink(call.ino).await) {
                 Ok(target) => reply.data(&target),
                 Err(error) => reply.error(errno(error)),
@@ -152,7 +148,7 @@ impl Filesystem for MooseFilesystem {
         let Some(kind) = kind_of_mode(mode) else { return reply.error(Errno::EINVAL) };
         let new = NewNode { kind, mode: mode & 0o7777, uid, gid, rdev };
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
+        self.spawn(|shared| async move {
             entry(reply, shared.frontend.mknod(call, &name, new).await);
         });
     }
@@ -170,7 +166,7 @@ impl Filesystem for MooseFilesystem {
         let call = self.begin(request, parent, Kind::Mkdir);
         let new = NewNode { kind: FileKind::Directory, mode: mode & 0o7777, uid, gid, rdev: 0 };
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
+        self.spawn(|shared| async move {
             entry(reply, shared.frontend.mkdir(call, &name, new).await);
         });
     }
@@ -178,7 +174,7 @@ impl Filesystem for MooseFilesystem {
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let call = self.begin(request, parent, Kind::Unlink);
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
+        self.spawn(|shared| async move {
             shared.empty(reply, call, shared.client.unlink(call.ino, &name).await);
         });
     }
@@ -186,7 +182,7 @@ impl Filesystem for MooseFilesystem {
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let call = self.begin(request, parent, Kind::Rmdir);
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
+        self.spawn(|shared| async move {
             shared.empty(reply, call, shared.client.rmdir(call.ino, &name).await);
         });
     }
@@ -202,7 +198,7 @@ impl Filesystem for MooseFilesystem {
     ) {
         let call = self.begin(request, parent, Kind::Symlink);
         let (name, target) = (bytes(link_name), bytes(target.as_os_str()));
-        self.spawn_for(call, |shared| async move {
+        self.spawn(|shared| async move {
             entry(reply, shared.frontend.symlink(call, &name, &target, uid, gid).await);
         });
     }
@@ -223,8 +219,8 @@ impl Filesystem for MooseFilesystem {
             return reply.error(Errno::EINVAL);
         }
         let (name, new_name, flags) = (bytes(name), bytes(new_name), flags.bits());
-        self.spawn_for(call, |shared| async move {
-            let (from, to) = (shared.root.inner(parent), shared.root.inner(new_parent));
+        self.spawn(|shared| async move {
+            let (from, to) = (inode(parent), inode(new_parent));
             let outcome = shared.client.rename(from, &name, to, &new_name, flags).await;
             shared.empty(reply, call, outcome);
         });
@@ -240,8 +236,8 @@ impl Filesystem for MooseFilesystem {
     ) {
         let call = self.begin(request, ino, Kind::Link);
         let name = bytes(new_name);
-        self.spawn_for(call, |shared| async move {
-            entry(reply, shared.frontend.link(call, shared.root.inner(new_parent), &name).await);
+        self.spawn(|shared| async move {
+            entry(reply, shared.frontend.link(call, inode(new_parent), &name).await);
         });
     }
 
@@ -255,7 +251,7 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyOpen,
     ) {
         let call = self.begin(request, ino, Kind::Open);
-        self.spawn_for(call, |shared| async move {
+        self.spawn(|shared| async move {
             opened(reply, shared.frontend.open(call, flags.0).await);
         });
     }
@@ -425,14 +421,6 @@ impl Filesystem for MooseFilesystem {
         });
     }
 
-    /// The kernel asks only where it does not check permissions itself.
-    fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
-        let call = self.begin(request, ino, Kind::Other);
-        self.spawn_for(call, |shared| async move {
-            shared.empty(reply, call, shared.client.permit(call.ino, mask.bits() as u32).await);
-        });
-    }
-
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let call = self.begin(request, ino, Kind::Statfs);
         self.space(call, reply);
@@ -489,7 +477,7 @@ impl Filesystem for MooseFilesystem {
         let call = self.begin(request, parent, Kind::Create);
         let new = NewFile { mode: mode & 0o7777, uid, gid, flags };
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
+        self.spawn(|shared| async move {
             created(reply, shared.frontend.create(call, &name, new).await);
         });
     }

@@ -62,8 +62,6 @@ pub(crate) struct Options {
     pub(crate) local_locks: bool,
     /// close(2) always waits until the data of the file is durable.
     pub(crate) sync_close: bool,
-    /// Every caller counts as one user, so the kernel must not check permissions by the caller's own.
-    pub(crate) one_user: bool,
     /// The source to show in the mount table.
     pub(crate) source: Option<String>,
     /// Options for SELinux or Smack, as the user wrote them.
@@ -92,15 +90,7 @@ impl Options {
         let flags = MountFlags::empty();
         let (source, security) = (None, Vec::new());
         let (local_locks, sync_close) = (false, false);
-        Options {
-            flags,
-            allow_other: None,
-            local_locks,
-            sync_close,
-            source,
-            security,
-            one_user: false,
-        }
+        Options { flags, allow_other: None, local_locks, sync_close, source, security }
     }
 
     /// Applies one option. Returns false if it is unknown.

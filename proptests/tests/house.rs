@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 /// own floor.
 const FLOORS: [&[&str]; 6] = [
     &["errno", "ids", "limits", "marks", "pb"],
-    &["checksum", "seam", "codec", "erasure", "trust"],
+    &["checksum", "seam", "codec", "erasure"],
     &["tables", "namespace", "placement"],
-    &["wal", "wire", "admission"],
+    &["wal", "wire"],
     &["raft", "store"],
     &["master", "chunkserver", "client"],
 ];

@@ -48,7 +48,6 @@ pub(super) fn config(listen: &str, join: Vec<String>, limits: Limits) -> MasterC
         limits: Arc::new(limits),
         fatal: Arc::new(|why| panic!("{why}")),
         observe: None,
-        admission: None,
     }
 }
 

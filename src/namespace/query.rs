@@ -105,8 +105,7 @@ pub fn chunk_info(read: &impl Read, id: ChunkId) -> Result<Option<ChunkInfo>, Ta
                 server: row.id,
                 address: row.address,
                 alive,
-                key: row.key,
-                ..ServerAddr::default()
+                incarnation: 0,
             });
         }
     }

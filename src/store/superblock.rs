@@ -51,8 +51,7 @@ pub struct Assembled {
 }
 
 impl Claimed {
-    /// The directory.
-    pub fn disk(&self) -> &Arc<dyn Disk> {
+    pub(super) fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
 
@@ -66,8 +65,7 @@ impl Claimed {
         &self.pulse
     }
 
-    /// The disk's id.
-    pub fn uuid(&self) -> Uuid {
+    pub(super) fn uuid(&self) -> Uuid {
         Uuid::from_bytes(&self.superblock.disk).expect("checked when it was claimed")
     }
 

@@ -1,7 +1,7 @@
 //! `mooseng class`.
 
 use super::connect::{Client, Masters};
-use super::{Common, out, target};
+use super::{Common, file, out};
 use crate::cli::out::say;
 use crate::fail::Fail;
 use clap::Subcommand;
@@ -70,25 +70,30 @@ async fn list(common: &Common) -> Result<(), Fail> {
 }
 
 async fn set(common: &Common, path: &Path, class: &str) -> Result<(), Fail> {
-    let target = target::resolve(common, path)?;
-    let known = target.classes().await?;
-    let (name, layout) = match known.classes.iter().find(|one| one.name == class) {
-        Some(named) => (named.name.clone(), named.layout.unwrap_or_default()),
+    let target = file::resolve(common, path)?;
+    let known = classes(&target.masters).await?;
+    let name = match known.classes.iter().find(|one| one.name == class) {
+        Some(named) => named.name.clone(),
         // No class has that name, so the text must be a layout. If no class has the layout, one is created and named
         // after it.
         None => {
             let layout = parse(class)?;
             let has_layout = |one: &&pb::StorageClass| one.layout == Some(layout);
             match known.classes.iter().find(has_layout) {
-                Some(fitting) => (fitting.name.clone(), layout),
+                Some(fitting) => fitting.name.clone(),
                 None => {
                     create(&target.masters, class, layout).await?;
-                    (class.to_owned(), layout)
+                    class.to_owned()
                 }
             }
         }
     };
-    target.set_class(&name, layout).await?;
+    let request = pb::SetClassRequest { path: target.path.clone(), class: name.clone() };
+    let ask = |mut client: Client| {
+        let request = request.clone();
+        async move { client.set_class(request).await }
+    };
+    target.masters.call(ask).await?;
     if common.json {
         out::json(&json!({ "path": path, "class": name }));
     } else {
@@ -98,9 +103,9 @@ async fn set(common: &Common, path: &Path, class: &str) -> Result<(), Fail> {
 }
 
 async fn get(common: &Common, path: &Path) -> Result<(), Fail> {
-    let target = target::resolve(common, path)?;
-    let info = target.info().await?;
-    let known = target.classes().await?;
+    let target = file::resolve(common, path)?;
+    let info = file::fetch(&target).await?;
+    let known = classes(&target.masters).await?;
     let id = info.attr.map(|attr| attr.class).unwrap_or_default();
     let own = known.classes.iter().find(|class| class.id == id);
     // Class 0 is the cluster's default.
@@ -127,7 +132,7 @@ async fn create(masters: &Masters, name: &str, layout: pb::Layout) -> Result<u64
     Ok(masters.call(ask).await?.id)
 }
 
-pub(super) async fn classes(masters: &Masters) -> Result<pb::ListClassesReply, Fail> {
+async fn classes(masters: &Masters) -> Result<pb::ListClassesReply, Fail> {
     let ask =
         |mut client: Client| async move { client.list_classes(pb::ListClassesRequest {}).await };
     masters.call(ask).await

@@ -3,9 +3,7 @@
 #![cfg(not(feature = "sim"))]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod admission;
 mod bad_input;
-mod callers;
 mod command_line;
 mod common;
 mod conformance;
@@ -13,7 +11,6 @@ mod content;
 mod damage;
 mod dev;
 mod durable;
-mod exports;
 mod failover;
 mod full;
 mod greedy;
@@ -26,6 +23,5 @@ mod main_job;
 mod mounting;
 mod order;
 mod races;
-mod released;
 mod rot;
 mod stored;

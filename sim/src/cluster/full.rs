@@ -9,7 +9,6 @@ use crate::stats;
 use crate::trace;
 use crate::world::absence::Why;
 use crate::world::damage::Operator;
-use crate::world::newcomers::Identified;
 use crate::world::{NodeContext, NodeSpec, Options, Power, Role, World};
 use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
 use mooseng::client::{Client, ClientConfig};
@@ -142,7 +141,6 @@ impl Cluster {
                 listen: format!("{}:{CHUNK_PORT}", context.ip),
                 masters: masters.clone(),
                 limits: limits.clone(),
-                admission: context.admission(),
                 cluster: Some(CLUSTER),
                 ..ChunkserverConfig::default()
             };
@@ -175,20 +173,13 @@ impl Cluster {
         let fresh = !disk.exists("superblock").map_err(|e| text(&e))?;
         if number == 1 && fresh && !self.founded.load(Ordering::Relaxed) {
             let layout = Layout::new(options.data, options.parity).map_err(|e| text(&e))?;
-            let identified =
-                context.world.upgrade().and_then(|world| world.newcomers.identified.get().copied());
-            if identified == Some(Identified::FromTheStart) {
-                master::found(&disk, CLUSTER, layout, &limits).map_err(|e| text(&e))?;
-            } else {
-                master::format(&disk, CLUSTER, layout, &limits).map_err(|e| text(&e))?;
-            }
+            master::format(&disk, CLUSTER, layout, &limits).map_err(|e| text(&e))?;
         }
         let (name, appliers) = (context.name.clone(), self.appliers.clone());
         let aborts = context.aborts();
         let config = MasterConfig {
             listen: format!("{}:{MASTER_PORT}", context.ip),
             advertise: None,
-            admission: context.admission(),
             cluster: Some(CLUSTER),
             join: master_addresses(options.masters),
             limits,
@@ -378,17 +369,6 @@ impl Cluster {
     pub async fn remove_master(&self, world: &World, node: NodeId) -> Result<(), String> {
         let call = Call::RemoveMaster(pb::RemoveMasterRequest { node: node.get() });
         self.administer(world, call).await
-    }
-
-    /// The machine of the leader, and its administration.
-    pub fn admin(&self, world: &World) -> Option<(String, Admin)> {
-        // A deposed leader may not know it yet.
-        let names =
-            world.names(Role::Master).into_iter().filter(|name| world.power(name) == Power::Up);
-        let leaders = names
-            .filter_map(|name| Some((self.running(&name)?, name)))
-            .filter(|(one, _)| one.raft.is_leader_ready());
-        leaders.max_by_key(|(one, _)| one.raft.term()).map(|(one, name)| (name, one.admin))
     }
 
     async fn administer(&self, world: &World, call: Call) -> Result<(), String> {
@@ -589,7 +569,7 @@ impl Errand {
 /// machine.
 pub async fn connect(context: &NodeContext, config: &ClientConfig) -> Arc<Client> {
     loop {
-        match Client::connect_with(config.clone(), context.admission()).await {
+        match Client::connect(config.clone()).await {
             Ok(client) => {
                 end_predecessors(context, &client).await;
                 tokio::spawn(remember(context.clone(), Arc::downgrade(&client)));

@@ -224,7 +224,6 @@ impl Group {
             limits,
             fatal: Arc::new(fatal),
             observe: None,
-            admission: None,
         };
         match Master::start(config, disk).await {
             Ok(master) => {
@@ -250,12 +249,7 @@ impl Group {
         while done < commands {
             self.state().sessions += 1;
             let nonce = self.state().sessions;
-            let open = pb::OpenSessionCmd {
-                client_nonce: nonce,
-                host: host(),
-                leases: true,
-                ..Default::default()
-            };
+            let open = pb::OpenSessionCmd { client_nonce: nonce, host: host(), leases: true };
             let kind = pb::proposal::Kind::OpenSession(open);
             let answered = match self.leader() {
                 Some(leader) => {

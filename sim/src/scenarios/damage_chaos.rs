@@ -51,15 +51,16 @@ pub const SCENARIO: Scenario = Scenario {
         "fault: bytes rotted",
         "fault: frame vanished",
     ],
-    run: |seed| Box::pin(cluster_chaos::work(options(seed))),
+    run: |seed| Box::pin(run(seed)),
 };
 
-pub(super) fn options(seed: u64) -> Options {
+async fn run(seed: u64) {
     let drawn = cluster_chaos::options(seed);
     // One server more than the layout needs, so that another one can take the shards of a lost one.
     let parity = drawn.parity.max(1);
     let chunkservers = drawn.chunkservers.max(drawn.data + parity + 1);
     let damage = DamageOptions::draw(seed, (drawn.data, parity));
     let chaos_ms = drawn.chaos_ms * 2;
-    Options { parity, chunkservers, damage, chaos_ms, tiny: true, ..drawn }
+    let options = Options { parity, chunkservers, damage, chaos_ms, tiny: true, ..drawn };
+    cluster_chaos::work(options).await;
 }

@@ -35,7 +35,6 @@ mod given_up;
 mod half_changed;
 mod holder_cut_off;
 mod hung_disk;
-mod identity_chaos;
 mod journal;
 mod kept_open;
 mod late_cut;
@@ -56,7 +55,6 @@ mod namespace_model;
 mod next_session;
 mod no_majority;
 mod no_room;
-mod old_keys;
 mod opened_again;
 mod outlived;
 mod placement_model;
@@ -66,7 +64,6 @@ mod raft_chaos;
 mod removed_elsewhere;
 mod removed_master;
 mod replaced_under_open;
-mod rights;
 mod rot_while_away;
 mod rotten_source;
 mod same_address;
@@ -180,9 +177,6 @@ pub static ALL: &[Scenario] = &[
     locks::SCENARIO,
     leases::SCENARIO,
     holder_cut_off::SCENARIO,
-    identity_chaos::SCENARIO,
-    rights::SCENARIO,
-    old_keys::SCENARIO,
 ];
 
 /// Every planted bug.

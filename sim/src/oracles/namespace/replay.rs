@@ -250,7 +250,6 @@ impl Replay {
             }
             Op::Release(_) => Ok(Expected::default()),
             Op::Refused(op) => Err(Errno::new(op.errno)),
-            Op::MakeVolume(_) => unreachable!("scenarios with volumes are judged by O17"),
             Op::AllocInodes(_) | Op::SealOwn(_) | Op::Lock(_) | Op::Unlock(_) => Err(Errno::EINVAL),
         }
     }
