@@ -4,7 +4,8 @@
 use prost::Message;
 use std::path::PathBuf;
 
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
+    "proto/trust.proto",
     "proto/fs.proto",
     "proto/raft.proto",
     "proto/chunk.proto",

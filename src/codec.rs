@@ -36,6 +36,8 @@ pub mod kind {
     pub const TABLE_FILE: u16 = 6;
     /// The highest Raft term that a master has named to this chunkserver.
     pub const HIGHEST_TERM: u16 = 9;
+    /// The part of a credential file that is neither key nor certificate.
+    pub const CREDENTIAL: u16 = 10;
     /// First number that tests may use.
     pub const TEST: u16 = 0xff00;
 }

@@ -24,6 +24,7 @@ pub mod checksum;
 pub mod codec;
 pub mod erasure;
 pub mod seam;
+pub mod trust;
 
 // The unit tests of the modules with this condition do the same in both worlds, so they run only in the real one. To
 // compile them for the simulated one as well would take a minute.
@@ -34,6 +35,8 @@ pub mod placement;
 #[cfg(not(all(test, feature = "sim")))]
 pub mod tables;
 
+#[cfg(not(all(test, feature = "sim")))]
+pub mod admission;
 #[cfg(not(all(test, feature = "sim")))]
 pub mod wal;
 pub mod wire;

@@ -45,7 +45,7 @@ pub const WATCH_ANSWER_TIME: Duration = Duration::from_secs(1);
 
 /// Number of the newest apply rules that this program knows (rule V1). PROTOCOL.md lists what each number changed.
 /// Version 0.1.0 of the program has no such number and counts as 0.
-pub const RULES: u32 = 1;
+pub const RULES: u32 = 2;
 
 const _: () = assert!(CELL_BYTES.is_multiple_of(BLOCK_BYTES));
 const _: () = assert!(CHUNK_BYTES_MAX.is_multiple_of(CELL_BYTES));
@@ -208,6 +208,14 @@ pub struct Limits {
     pub handler_grace: Duration,
     /// A stopping server gives its handlers this long to finish.
     pub drain_max: Duration,
+    /// Whether two processes on one machine go on over a Unix socket after their TLS handshake.
+    pub local_sockets: bool,
+
+    // Identity
+    /// The leader draws a new ticket key at this interval. A ticket is good for at most twice as long.
+    pub ticket_period: Duration,
+    /// A process asks the masters for their roster at this interval.
+    pub vouch_period: Duration,
 }
 
 impl Limits {
@@ -231,6 +239,11 @@ impl Limits {
     pub fn holder_silence_max(&self) -> Duration {
         let unanswered = self.keepalive + WATCH_ANSWER_TIME;
         (unanswered * 5 / 3).max(Duration::from_secs(4)).min(self.session_ttl)
+    }
+
+    /// How long the leader waits before it uses a new ticket key, so that the chunkservers have it: 10 s in production.
+    pub fn ticket_delay(&self) -> Duration {
+        (self.ticket_period / 60).max(self.server_heartbeat * 2)
     }
 
     /// The limits of daemons.
@@ -306,6 +319,9 @@ impl Limits {
             write_stall_max: Duration::from_secs(10),
             handler_grace: Duration::from_secs(10),
             drain_max: Duration::from_millis(500),
+            local_sockets: true,
+            ticket_period: Duration::from_secs(600),
+            vouch_period: Duration::from_secs(5),
         }
     }
 
@@ -359,6 +375,8 @@ impl Limits {
             inodes_held_max: 0,
             requests_in_flight_max: 64,
             connections_max: 64,
+            ticket_period: Duration::from_secs(8),
+            vouch_period: Duration::from_secs(1),
             ..Limits::production()
         }
     }

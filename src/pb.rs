@@ -19,3 +19,9 @@ impl ReplicaId {
         ReplicaKey { generation: Generation(self.r#gen), shard: self.shard }
     }
 }
+
+impl From<query::Query> for Query {
+    fn from(query: query::Query) -> Query {
+        Query { query: Some(query), by_root: false }
+    }
+}

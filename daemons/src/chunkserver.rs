@@ -1,9 +1,9 @@
 //! `mooseng-chunkserver`.
 
-use crate::config::{self, Config};
+use crate::config::Config;
 use crate::fail::{self, Fail};
 use crate::signals::Stop;
-use crate::{address, files, logging, metrics, nodes};
+use crate::{address, credentials, files, logging, metrics, nodes};
 use clap::Parser;
 use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
 use mooseng::ids::Uuid;
@@ -16,7 +16,7 @@ struct Cli {
     /// Data directories, one for each disk; each must exist, and be empty or this server's own
     #[arg(long, value_delimiter = ',', value_name = "DIR")]
     data: Vec<PathBuf>,
-    /// Address for clients, masters and other chunkservers [default: 127.0.0.1:9422]
+    /// Address for clients, masters and other chunkservers [default: port 9422 of all addresses]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
     /// Address by which others reach this chunkserver [default: the listen address]
@@ -25,6 +25,9 @@ struct Cli {
     /// Masters of the cluster, HOST or HOST:PORT, separated by commas
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     masters: Vec<String>,
+    /// The word that `mooseng token chunkserver` prints; needed only at the first start
+    #[arg(long, value_delimiter = ',', value_name = "TOKEN")]
+    join: Vec<String>,
     /// Where this server stands, such as rack=r1; copies of a chunk go to servers without a common label if possible
     #[arg(long, value_delimiter = ',', value_name = "LABEL")]
     labels: Vec<String>,
@@ -45,20 +48,23 @@ fn run(cli: Cli) -> Result<(), Fail> {
     let config = Config::load(cli.config.as_deref())?;
     let limits = nodes::limits(&config)?;
     logging::start(&config.log)?;
-    let masters = config.masters_or(&cli.masters)?;
-    if masters.is_empty() {
-        return Err(Fail::usage("no masters: use --masters ADDR,..., or set masters in [cluster]"));
-    }
+    let (admission, joined) = credentials::joining("mooseng-chunkserver", &cli.join, &config)?;
+    let masters = [config.masters_or(&cli.masters)?, joined].concat();
     let dirs = if cli.data.is_empty() { config.node.data_dirs.clone() } else { cli.data };
+    let has_credential = dirs.iter().any(|dir| dir.join(mooseng::trust::credential::FILE).exists());
+    if masters.is_empty() && !has_credential {
+        return Err(Fail::usage(
+            "no masters: use --join TOKEN or --masters ADDR,..., or set masters in [cluster]",
+        ));
+    }
+
     if dirs.is_empty() {
         return Err(Fail::usage(
             "no data directories: use --data DIR,..., or set data_dirs in [node]",
         ));
     }
     files::raise_limit(files::needed_by_chunkserver(&limits, dirs.len()));
-    let listen = cli.listen.or(config.node.listen.clone());
-    let listen = listen.unwrap_or_else(|| config::CHUNKSERVER_LISTEN.to_owned());
-    let listen = address::parse(&listen, address::CHUNKSERVER_PORT)?;
+    let listen = nodes::listen_address(cli.listen, &config, address::CHUNKSERVER_PORT)?;
     let advertise = nodes::advertised(cli.advertise, &config, &listen)?;
     let plan = ChunkserverConfig {
         listen,
@@ -67,6 +73,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         labels: if cli.labels.is_empty() { config.node.labels.clone() } else { cli.labels },
         limits,
         cluster: config.cluster_id()?,
+        admission: Some(admission),
         forget_disks: cli.forget_disk.iter().map(|id| disk_id(id)).collect::<Result<_, _>>()?,
     };
     let metrics = nodes::metrics_address(&config)?;
@@ -99,7 +106,7 @@ async fn serve(
         signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} while starting"))),
         server = nodes::start_chunkserver(plan, dirs) => server?,
     };
-    nodes::warn_of_no_authentication();
+    nodes::warn_if_open(server.trust());
     tracing::info!(address = %server.local_addr(), disks = dirs.len(), "chunkserver started");
     let signal = tokio::select! {
         biased;

@@ -14,10 +14,8 @@ use std::path::{Path, PathBuf};
 
 /// The configuration file if none is named. It may be absent.
 pub const DEFAULT_FILE: &str = "/etc/mooseng/mooseng.toml";
-/// Where a master listens for clients, chunkservers and its peers.
+/// Where `mooseng` looks for a master if none is named.
 pub const MASTER_LISTEN: &str = "127.0.0.1:9420";
-/// Where a chunkserver listens.
-pub const CHUNKSERVER_LISTEN: &str = "127.0.0.1:9422";
 
 /// The whole configuration.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +38,10 @@ pub struct Cluster {
     pub id: Option<String>,
     /// Addresses of the masters.
     pub masters: Vec<String>,
+    /// The token with which a new master or chunkserver joins.
+    pub token: Option<String>,
+    /// The credential file of a mount or an administrator.
+    pub credential: Option<PathBuf>,
 }
 
 /// `[node]`: this daemon.

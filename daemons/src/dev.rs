@@ -1,6 +1,6 @@
 //! `mooseng dev`: a whole cluster and a mount in one process, for trying and developing.
 //!
-//! Every node has its own thread and runtime, and talks to the others by TCP on loopback, as separate daemons do. A
+//! Every node has its own thread and runtime, and talks to the others on loopback, as separate daemons do. A
 //! later start with the same data directory continues the same cluster on the same ports.
 
 use crate::cli::connect::{Client, Masters};
@@ -9,6 +9,7 @@ use crate::nodes::{self, MasterPlan, RunningMaster};
 use crate::signals::Stop;
 use crate::{config, files, logging};
 use clap::Args;
+use mooseng::admission::Admission;
 use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
 use mooseng::client::ClientConfig;
 use mooseng::erasure::Layout;
@@ -194,7 +195,7 @@ fn make(args: &DevArgs, data: &Path) -> Result<Plan, Fail> {
         std::fs::create_dir_all(&dir).map_err(|e| Fail::new(format!("{}: {e}", dir.display())))?;
     }
     let layout = Layout::copies(u32::from(plan.copies)).map_err(Fail::usage)?;
-    nodes::format_master(&master_dir(data, 0), cluster, layout, &Limits::production())?;
+    nodes::format_master(&master_dir(data, 0), cluster, layout, &Limits::production(), true)?;
     save(&plan, data)?;
     Ok(plan)
 }
@@ -229,6 +230,7 @@ async fn serve(
         save(&Plan { ready: true, ..plan.clone() }, data)?;
         let (mut mounted, client) = mount_cluster(&plan, mount).await?;
         print_summary(&plan, data, mounted.dir());
+        nodes::warn_if_open(client.trust());
         let outcome = serve_mount(args, open_files, &mut mounted, &mut stop, &mut failed).await;
         if let Err(error) = mounted.unmount(PATIENCE).await {
             tracing::warn!(%error, "the unmount is not complete: the process ends all the same");
@@ -327,6 +329,7 @@ async fn start_nodes(
             config: MasterConfig {
                 listen: plan.master(index),
                 advertise: None,
+                admission: Some(Admission::default()),
                 cluster,
                 join: if index == 0 { Vec::new() } else { plan.addresses() },
                 limits: limits.clone(),
@@ -347,6 +350,7 @@ async fn start_nodes(
             listen: plan.chunkserver(index),
             masters: plan.addresses(),
             limits: limits.clone(),
+            admission: Some(Admission::default()),
             cluster,
             ..ChunkserverConfig::default()
         };
@@ -426,7 +430,6 @@ fn print_summary(plan: &Plan, data: &Path, mount: &Path) {
     println!("  chunks      {}", servers.collect::<Vec<_>>().join(" "));
     println!("  look at it  mooseng --masters {} status", plan.master(0));
     println!("  stop it     Ctrl-C, or kill {}", std::process::id());
-    println!("  beware      no authentication yet: it listens on 127.0.0.1 only");
 }
 
 /// A master or a chunkserver, which [`Node`] can stop.

@@ -16,6 +16,8 @@ pub mod config;
 #[cfg(not(feature = "sim"))]
 mod config_text;
 #[cfg(not(feature = "sim"))]
+pub mod credentials;
+#[cfg(not(feature = "sim"))]
 pub mod dev;
 #[cfg(not(feature = "sim"))]
 pub mod fail;

@@ -50,6 +50,7 @@ limits! {
         chunk_read_deadline_ms => chunk_read_deadline,
         attr_ttl_ms => attr_ttl,
         dirty_age_ms_max => dirty_age_max,
+        ticket_period_ms => ticket_period,
     }
     numbers {
         wal_segment_bytes,
@@ -68,6 +69,7 @@ limits! {
         inodes_cached_max,
         inodes_held_max,
         connections_max,
+        local_sockets,
     }
 }
 
@@ -78,6 +80,7 @@ impl LimitsConfig {
         let l = &*limits;
         let rules = [
             (l.heartbeat * 3 <= l.election_min, "heartbeat_ms * 3 <= election_min_ms"),
+            (l.vouch_period * 2 <= l.ticket_period, "ticket_period_ms >= 10000"),
             (l.election_min < l.election_max, "election_min_ms < election_max_ms"),
             (l.keepalive * 4 <= l.session_ttl, "keepalive_ms * 4 <= session_ttl_ms"),
             (

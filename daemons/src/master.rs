@@ -1,12 +1,13 @@
 //! `mooseng-master`.
 
-use crate::config::{self, Config};
+use crate::config::Config;
 use crate::fail::{self, Fail};
 use crate::nodes::{self, MasterPlan, RunningMaster};
 use crate::signals::Stop;
-use crate::{address, files, logging, metrics};
+use crate::{address, credentials, files, logging, metrics};
 use clap::Parser;
 use mooseng::master::{Master, MasterConfig};
+use mooseng::wire::address::DEFAULT_HOST;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ struct Cli {
     /// Data directory: made by `mooseng init`, or an empty one with --join
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Address for clients, chunkservers and other masters [default: 127.0.0.1:9420]
+    /// Address for clients, chunkservers and other masters [default: port 9420 of all addresses]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
     /// Address by which others reach this master [default: the listen address]
@@ -27,8 +28,8 @@ struct Cli {
     /// Address of the gRPC service [default: the port after --listen]
     #[arg(long, value_name = "ADDR")]
     grpc_listen: Option<String>,
-    /// Masters of the cluster to join; used only while the data directory is empty
-    #[arg(long, value_delimiter = ',', value_name = "ADDR")]
+    /// The word that `mooseng token master` prints, or addresses of the masters of the cluster to join
+    #[arg(long, value_delimiter = ',', value_name = "TOKEN|ADDR")]
     join: Vec<String>,
     /// Configuration file
     #[arg(long, value_name = "FILE")]
@@ -45,11 +46,12 @@ fn run(cli: Cli) -> Result<(), Fail> {
     let limits = nodes::limits(&config)?;
     logging::start(&config.log)?;
     files::raise_limit(limits.connections_max);
-    let listen = cli.listen.or(config.node.listen.clone());
-    let listen = listen.unwrap_or_else(|| config::MASTER_LISTEN.to_owned());
-    let listen = address::parse(&listen, address::MASTER_PORT)?;
+    let listen = nodes::listen_address(cli.listen, &config, address::MASTER_PORT)?;
     let grpc = match cli.grpc_listen.or(config.node.grpc.clone()) {
         Some(typed) => address::parse(&typed, address::port_of(&listen).saturating_add(1))?,
+        None if listen.starts_with(DEFAULT_HOST) => {
+            format!("{DEFAULT_HOST}:{}", address::GRPC_PORT)
+        }
         None => address::grpc_of(&listen)?,
     };
     let advertise = nodes::advertised(cli.advertise, &config, &listen)?;
@@ -57,6 +59,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         return Err(Fail::usage("no data directory: use --data DIR, or set data_dir in [node]"));
     };
     let metrics = nodes::metrics_address(&config)?;
+    let (admission, join) = credentials::joining("mooseng-master", &cli.join, &config)?;
     let (fatal, failed) = mpsc::channel(1);
     let plan = MasterPlan {
         dir,
@@ -65,7 +68,8 @@ fn run(cli: Cli) -> Result<(), Fail> {
             listen,
             advertise,
             cluster: config.cluster_id()?,
-            join: address::masters(&cli.join)?,
+            join,
+            admission: Some(admission),
             limits,
             fatal: Arc::new(move |reason| {
                 let _ = fatal.try_send(reason.to_owned());
@@ -91,8 +95,8 @@ async fn serve(
         signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} while starting"))),
         running = RunningMaster::start(plan) => running?,
     };
-    nodes::warn_of_no_authentication();
     let master = running.master();
+    nodes::warn_if_open(master.trust());
     tracing::info!(
         node = %master.node(),
         cluster = %master.cluster(),

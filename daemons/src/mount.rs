@@ -7,8 +7,9 @@ mod waiting;
 use crate::config::Config;
 use crate::fail::{self, Fail};
 use crate::signals::Stop;
-use crate::{files, logging};
+use crate::{credentials, files, logging, nodes};
 use clap::Parser;
+use mooseng::admission::Admission;
 use mooseng::client::{Client, ClientConfig};
 use mooseng_fuse::{MountConfig, MountError, Mounted};
 use std::io::{BufRead, BufReader, Write};
@@ -28,11 +29,13 @@ const PATIENCE: Duration = Duration::from_secs(30);
 #[derive(Default, Parser)]
 #[command(name = "mooseng-mount", version, about = "Mounts a MooseNG cluster")]
 struct Cli {
-    /// Masters, HOST or HOST:PORT, separated by commas; the configured ones if only DIR is given
-    #[arg(value_name = "[MASTERS] DIR", num_args = 1..=2, required = true)]
+    /// The credential file of an export, or masters as HOST or HOST:PORT, separated by commas; the configured ones if
+    /// only DIR is given
+    #[arg(value_name = "[FILE|MASTERS] DIR", num_args = 1..=2, required = true)]
     places: Vec<String>,
     /// Mount options as for mount(8), separated by commas: ro, noexec, suid, dev, noatime, allow_other, noallow_other,
-    /// nolock, sync_close, remount, ...; also config=FILE and threads=N
+    /// nolock, sync_close, remount, ...; also config=FILE, threads=N, credential=FILE, and export=NAME for an open
+    /// export
     #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// Stay in the foreground, for systemd services and containers
@@ -91,6 +94,7 @@ fn run(cli: &Cli) -> Result<u8, Fail> {
 }
 
 struct Plan {
+    admission: Admission,
     masters: Vec<String>,
     mount: PathBuf,
     options: Vec<String>,
@@ -111,21 +115,40 @@ enum Detach {
 
 /// Checks everything that can be checked without a cluster.
 fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
-    let mut flags = OptionFlags { config: cli.config.clone(), threads: cli.threads };
+    let mut flags =
+        OptionFlags { config: cli.config.clone(), threads: cli.threads, ..OptionFlags::default() };
     let mut options = split(&cli.options);
     options.retain(|option| !flags.take(option));
     let config = Config::load(flags.config.as_deref())?;
-    let (masters, dir) = match cli.places.as_slice() {
+    let (mut masters, dir) = match cli.places.as_slice() {
         [dir] => (config.masters_or(&[])?, dir),
         [source, dir, ..] => {
             // The mount table shows the source as typed, because `mount -a` looks there for the sources of fstab to see
             // what is mounted already.
             options.insert(0, format!("fsname={source}"));
-            let named = if source == "none" { &[] } else { std::slice::from_ref(source) };
-            (config.masters_or(named)?, dir)
+            if credentials::is_file(source) {
+                flags.credential = Some(source.into());
+                (Vec::new(), dir)
+            } else {
+                let named = if source == "none" { &[] } else { std::slice::from_ref(source) };
+                (config.masters_or(named)?, dir)
+            }
         }
         [] => return Err(Fail::usage("no directory to mount on")),
     };
+    let mut admission = Admission { export: flags.export, ..credentials::admission(NAME) };
+    if let Some(file) = flags.credential.or(config
+        .cluster
+        .credential
+        .clone()
+        .filter(|_| admission.export.is_empty()))
+    {
+        let (place, credential) = credentials::load(&file)?;
+        admission.credential = Some(place);
+        if masters.is_empty() {
+            masters = credential.roster().addresses();
+        }
+    }
     if masters.is_empty() {
         return Err(Fail::usage(
             "no masters: use mooseng-mount MASTERS DIR, or set masters in [cluster]",
@@ -140,11 +163,14 @@ fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
     } else {
         Detach::AfterLogging
     };
-    Ok((config, Plan { masters, mount, options, threads: flags.threads, detach }))
+    Ok((config, Plan { admission, masters, mount, options, threads: flags.threads, detach }))
 }
 
 /// Flags of this program that are mount options too, because a line of fstab can only have options.
+#[derive(Default)]
 struct OptionFlags {
+    credential: Option<PathBuf>,
+    export: String,
     config: Option<PathBuf>,
     threads: usize,
 }
@@ -154,6 +180,8 @@ impl OptionFlags {
     fn take(&mut self, option: &str) -> bool {
         match option.split_once('=') {
             Some(("config", file)) => self.config = Some(file.into()),
+            Some(("credential", file)) => self.credential = Some(file.into()),
+            Some(("export", name)) => self.export = name.to_owned(),
             Some(("threads", number)) => match number.parse() {
                 Ok(number) => self.threads = number,
                 Err(_) => return false,
@@ -182,7 +210,7 @@ fn remount(dir: &str, options: &[String]) -> Result<(), Fail> {
 
 /// Whether this program knows the mount option.
 fn is_known(option: &str) -> bool {
-    let mut flags = OptionFlags { config: None, threads: 0 };
+    let mut flags = OptionFlags::default();
     let option = option.to_owned();
     option == REMOUNT || flags.take(&option) || mooseng_fuse::check_options(&[option]).is_ok()
 }
@@ -190,17 +218,19 @@ fn is_known(option: &str) -> bool {
 async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
     let mut stop = Stop::catch()?;
     let limits = Arc::new(config.limits.limits()?);
-    let client = Client::connect(ClientConfig {
+    let (admission, report) = waiting::watched(plan.admission, &plan.masters);
+    let settings = ClientConfig {
         masters: plan.masters.clone(),
         cluster: config.cluster_id()?,
         host: host_name(),
         limits: limits.clone(),
-    });
+    };
+    let client = Client::connect_with(settings, Some(admission));
     let client = tokio::select! {
         biased;
         signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} before the mount was up"))),
         client = client => client.map_err(Fail::new)?,
-        never = waiting::report(&plan.masters) => match never {},
+        never = report => match never {},
     };
     predecessors::end(&client).await;
     let remembering = tokio::spawn(predecessors::remember(client.clone()));
@@ -217,9 +247,7 @@ async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
     if plan.detach == Detach::BeforeLogging {
         detach_from_terminal()?;
     }
-    tracing::warn!(
-        "no authentication yet: every process that reaches the masters can read and change everything"
-    );
+    nodes::warn_if_open(client.trust());
     tracing::info!(dir = %mounted.dir().display(), cluster = %client.cluster(), "mounted");
     if plan.detach == Detach::AfterLogging {
         detach_from_terminal()?;

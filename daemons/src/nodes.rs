@@ -16,15 +16,27 @@ use std::sync::Arc;
 
 /// Makes the data directory of the first master of a new cluster.
 ///
-/// `layout` is the cluster's default storage class.
+/// `layout` is the cluster's default storage class. Returns the path of the administrator's credential, if the cluster
+/// has an identity and this user has a place for that.
 pub fn format_master(
     dir: &Path,
     cluster: Uuid,
     layout: Layout,
     limits: &Limits,
-) -> Result<(), Fail> {
+    has_identity: bool,
+) -> Result<Option<String>, Fail> {
     let disk: Arc<dyn Disk> = RealDisk::create(dir).map_err(|e| unusable(dir, &e))?;
-    master::format(&disk, cluster, layout, limits).map_err(Fail::new)
+    if !has_identity {
+        return master::format(&disk, cluster, layout, limits).map_err(Fail::new).map(|()| None);
+    }
+    let administrator = master::found(&disk, cluster, layout, limits).map_err(Fail::new)?;
+    let warn = |why: &Fail| {
+        eprintln!(
+            "note: the administrator's credential is not kept ({why}); on a master's machine its \
+             user and root need none"
+        )
+    };
+    Ok(crate::credentials::leave(&administrator).inspect_err(warn).ok())
 }
 
 fn unusable(dir: &Path, error: &io::Error) -> Fail {
@@ -65,7 +77,8 @@ impl RunningMaster {
         };
         let disk: Arc<dyn Disk> = disk.map_err(|e| unusable(&plan.dir, &e))?;
         let master = Master::start(plan.config, disk).await.map_err(Fail::new)?;
-        let admin = AdminServer::start(master.admin(), &plan.grpc).await;
+        let grpc = mooseng::wire::address::to_bind(&plan.grpc, master.trust());
+        let admin = AdminServer::start(master.admin(), &grpc).await;
         let admin =
             admin.map_err(|e| Fail::new(format!("{e}; choose another with --grpc-listen")))?;
         Ok(RunningMaster { master, admin })
@@ -97,11 +110,28 @@ pub async fn start_chunkserver(
     Chunkserver::start(config, disks).await.map_err(Fail::new)
 }
 
-/// Each daemon logs this at its start, as long as there is no authentication.
-pub fn warn_of_no_authentication() {
+/// Logs one line if strangers can use the cluster.
+pub fn warn_if_open(trust: &mooseng::trust::Trust) {
+    let (state, command) = match trust.stage() {
+        _ if trust.is_enforced() => return,
+        mooseng::trust::Stage::Member => ("still takes calls in clear", "enforce"),
+        _ => ("has no identity yet", "create"),
+    };
     tracing::warn!(
-        "no authentication yet: every process that reaches this port can read and change everything"
+        "the cluster {state}, so every process that reaches it can read and change everything: \
+         run `mooseng ca {command}`"
     );
+}
+
+/// The address to listen at, from the flag or the configuration. By default it is this port of all addresses, or of
+/// loopback while the cluster does not refuse strangers.
+pub fn listen_address(
+    flag: Option<String>,
+    config: &crate::config::Config,
+    port: u16,
+) -> Result<String, Fail> {
+    let default = || Ok(format!("{}:{port}", mooseng::wire::address::DEFAULT_HOST));
+    flag.or(config.node.listen.clone()).map_or_else(default, |typed| address::parse(&typed, port))
 }
 
 /// The address by which others reach this node, from the flag or the configuration; `None` if that is the listen

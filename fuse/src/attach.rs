@@ -123,12 +123,11 @@ fn mount_directly(point: &Path, source: &str, options: &Options) -> Result<Owned
     let mode = std::fs::metadata(point).map_err(errno)?.mode();
     let device = OpenOptions::new().read(true).write(true).open("/dev/fuse").map_err(errno)?;
     let (uid, gid) = (rustix::process::getuid(), rustix::process::getgid());
-    let mut data = format!(
-        "fd={},rootmode={mode:o},user_id={uid},group_id={gid},default_permissions",
-        device.as_raw_fd()
-    );
+    let mut data =
+        format!("fd={},rootmode={mode:o},user_id={uid},group_id={gid}", device.as_raw_fd());
     let other = options.allow_other.is_some_and(|other| other).then_some("allow_other");
-    for option in options.security.iter().map(String::as_str).chain(other) {
+    let checks = (!options.one_user).then_some("default_permissions");
+    for option in options.security.iter().map(String::as_str).chain(checks).chain(other) {
         data.push(',');
         data.push_str(option);
     }
@@ -142,9 +141,10 @@ fn mount_directly(point: &Path, source: &str, options: &Options) -> Result<Owned
 fn mount_by_helper(point: &Path, source: &str, options: &Options) -> io::Result<OwnedFd> {
     let source = source.replace('\\', r"\\").replace(',', r"\,");
     let subtype = KIND.trim_start_matches("fuse.");
-    let mut list = format!("fsname={source},subtype={subtype},default_permissions");
+    let mut list = format!("fsname={source},subtype={subtype}");
     let other = options.allow_other.is_some_and(|other| other).then_some("allow_other");
-    for option in options.for_fusermount().chain(other) {
+    let checks = (!options.one_user).then_some("default_permissions");
+    for option in options.for_fusermount().chain(checks).chain(other) {
         list.push(',');
         list.push_str(option);
     }

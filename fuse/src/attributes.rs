@@ -36,13 +36,13 @@ impl MooseFilesystem {
             mtime: mtime.map(set_time),
             kill_priv,
         };
-        self.spawn(|shared| async move {
-            attr(reply, shared.frontend.setattr(call, set).await);
+        self.spawn_for(call, |shared| async move {
+            attr(reply, shared.root.shown(shared.frontend.setattr(call, set).await));
         });
     }
 
     pub(crate) fn space(&self, call: Call, reply: ReplyStatfs) {
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             let space = match shared.frontend.settle(call, shared.client.statfs().await) {
                 Ok(space) => space,
                 Err(error) => return reply.error(errno(error)),

@@ -2,13 +2,37 @@
 
 use fuser::{FileAttr, FileType, FopenFlags, INodeNo, TimeOrNow};
 use mooseng::client::SetTime;
-use mooseng::client::kernel::Opened;
+use mooseng::client::kernel::{Cacheable, Opened};
 use mooseng::errno::Errno;
+use mooseng::ids::InodeId;
 use mooseng::pb::{Attr, FileKind};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Preferred I/O size in stat(2): the largest kernel request.
 const BLKSIZE: u32 = 1 << 20;
+
+/// The root directory of a mount. The kernel gives it the number 1, also if it is the root of a volume.
+#[derive(Clone, Copy)]
+pub(crate) struct Root(pub(crate) InodeId);
+
+impl Root {
+    /// The client's number for an inode of the kernel.
+    pub(crate) fn inner(self, ino: INodeNo) -> InodeId {
+        if ino == INodeNo::ROOT { self.0 } else { InodeId(ino.0) }
+    }
+
+    /// The kernel's number for an inode of the client.
+    pub(crate) fn outer(self, ino: InodeId) -> INodeNo {
+        if ino == self.0 { INodeNo::ROOT } else { INodeNo(ino.get()) }
+    }
+
+    /// Attributes that may be those of the root, with the kernel's number.
+    pub(crate) fn shown(self, found: Result<Cacheable, Errno>) -> Result<Cacheable, Errno> {
+        let mut found = found?;
+        found.attr.inode = self.outer(InodeId(found.attr.inode)).0;
+        Ok(found)
+    }
+}
 
 pub(crate) fn errno(error: Errno) -> fuser::Errno {
     fuser::Errno::from_i32(error.get())

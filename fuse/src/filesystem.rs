@@ -7,8 +7,7 @@ use crate::shared::{Shared, attr, created, done, entry, opened};
 use bytes::Bytes;
 use fuser::*;
 use mooseng::client::kernel::{Call, Caller, Request as Kind};
-use mooseng::client::{Handle, NewFile, NewNode};
-use mooseng::ids::InodeId;
+use mooseng::client::{Handle, NewFile, NewNode, as_user};
 use mooseng::pb::FileKind;
 use mooseng::seam;
 use std::ffi::OsStr;
@@ -35,7 +34,7 @@ impl MooseFilesystem {
         // has the id `u32::MAX`, so such a request would not get the rights of root.
         let user = request.uid().unwrap_or(u32::MAX);
         let caller = Caller { thread: request.pid(), user };
-        self.shared.frontend.begin(caller, kind, inode(ino))
+        self.shared.frontend.begin(caller, kind, self.shared.root.inner(ino))
     }
 
     /// Counts a request that was answered without waiting.
@@ -55,10 +54,15 @@ impl MooseFilesystem {
         let work: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(work(self.shared.clone()));
         seam::spawn_eager(work);
     }
-}
 
-fn inode(ino: INodeNo) -> InodeId {
-    InodeId(ino.0)
+    /// [`MooseFilesystem::spawn`] for a request that needs permissions. Those through an open file need none.
+    pub(crate) fn spawn_for<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        call: Call,
+        work: impl FnOnce(Arc<Shared>) -> F,
+    ) {
+        self.spawn(|shared| as_user(call.caller.user, work(shared)));
+    }
 }
 
 pub(crate) fn bytes(name: &OsStr) -> Bytes {
@@ -78,23 +82,23 @@ impl Filesystem for MooseFilesystem {
             return entry(reply, outcome);
         }
         let name = bytes(name);
-        self.spawn(|shared| async move {
-            entry(reply, shared.frontend.lookup(call, &name).await);
+        self.spawn_for(call, |shared| async move {
+            entry(reply, shared.root.shown(shared.frontend.lookup(call, &name).await));
         });
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, _nlookup: u64) {
-        self.shared.frontend.forget(inode(ino));
+        self.shared.frontend.forget(self.shared.root.inner(ino));
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let call = self.begin(request, ino, Kind::Getattr);
         if let Some(outcome) = self.shared.frontend.getattr_cached(call) {
             self.inline();
-            return attr(reply, outcome);
+            return attr(reply, self.shared.root.shown(outcome));
         }
-        self.spawn(|shared| async move {
-            attr(reply, shared.frontend.getattr(call).await);
+        self.spawn_for(call, |shared| async move {
+            attr(reply, shared.root.shown(shared.frontend.getattr(call).await));
         });
     }
 
@@ -125,7 +129,7 @@ impl Filesystem for MooseFilesystem {
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
         let call = self.begin(request, ino, Kind::Readlink);
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             match shared.frontend.settle(call, shared.client.readlink(call.ino).await) {
                 Ok(target) => reply.data(&target),
                 Err(error) => reply.error(errno(error)),
@@ -148,7 +152,7 @@ impl Filesystem for MooseFilesystem {
         let Some(kind) = kind_of_mode(mode) else { return reply.error(Errno::EINVAL) };
         let new = NewNode { kind, mode: mode & 0o7777, uid, gid, rdev };
         let name = bytes(name);
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             entry(reply, shared.frontend.mknod(call, &name, new).await);
         });
     }
@@ -166,7 +170,7 @@ impl Filesystem for MooseFilesystem {
         let call = self.begin(request, parent, Kind::Mkdir);
         let new = NewNode { kind: FileKind::Directory, mode: mode & 0o7777, uid, gid, rdev: 0 };
         let name = bytes(name);
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             entry(reply, shared.frontend.mkdir(call, &name, new).await);
         });
     }
@@ -174,7 +178,7 @@ impl Filesystem for MooseFilesystem {
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let call = self.begin(request, parent, Kind::Unlink);
         let name = bytes(name);
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             shared.empty(reply, call, shared.client.unlink(call.ino, &name).await);
         });
     }
@@ -182,7 +186,7 @@ impl Filesystem for MooseFilesystem {
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let call = self.begin(request, parent, Kind::Rmdir);
         let name = bytes(name);
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             shared.empty(reply, call, shared.client.rmdir(call.ino, &name).await);
         });
     }
@@ -198,7 +202,7 @@ impl Filesystem for MooseFilesystem {
     ) {
         let call = self.begin(request, parent, Kind::Symlink);
         let (name, target) = (bytes(link_name), bytes(target.as_os_str()));
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             entry(reply, shared.frontend.symlink(call, &name, &target, uid, gid).await);
         });
     }
@@ -219,8 +223,8 @@ impl Filesystem for MooseFilesystem {
             return reply.error(Errno::EINVAL);
         }
         let (name, new_name, flags) = (bytes(name), bytes(new_name), flags.bits());
-        self.spawn(|shared| async move {
-            let (from, to) = (inode(parent), inode(new_parent));
+        self.spawn_for(call, |shared| async move {
+            let (from, to) = (shared.root.inner(parent), shared.root.inner(new_parent));
             let outcome = shared.client.rename(from, &name, to, &new_name, flags).await;
             shared.empty(reply, call, outcome);
         });
@@ -236,8 +240,8 @@ impl Filesystem for MooseFilesystem {
     ) {
         let call = self.begin(request, ino, Kind::Link);
         let name = bytes(new_name);
-        self.spawn(|shared| async move {
-            entry(reply, shared.frontend.link(call, inode(new_parent), &name).await);
+        self.spawn_for(call, |shared| async move {
+            entry(reply, shared.frontend.link(call, shared.root.inner(new_parent), &name).await);
         });
     }
 
@@ -251,7 +255,7 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyOpen,
     ) {
         let call = self.begin(request, ino, Kind::Open);
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             opened(reply, shared.frontend.open(call, flags.0).await);
         });
     }
@@ -421,6 +425,14 @@ impl Filesystem for MooseFilesystem {
         });
     }
 
+    /// The kernel asks only where it does not check permissions itself.
+    fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+        let call = self.begin(request, ino, Kind::Other);
+        self.spawn_for(call, |shared| async move {
+            shared.empty(reply, call, shared.client.permit(call.ino, mask.bits() as u32).await);
+        });
+    }
+
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let call = self.begin(request, ino, Kind::Statfs);
         self.space(call, reply);
@@ -477,7 +489,7 @@ impl Filesystem for MooseFilesystem {
         let call = self.begin(request, parent, Kind::Create);
         let new = NewFile { mode: mode & 0o7777, uid, gid, flags };
         let name = bytes(name);
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             created(reply, shared.frontend.create(call, &name, new).await);
         });
     }

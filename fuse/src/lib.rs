@@ -28,4 +28,4 @@ pub use mount::{
     KIND, MountConfig, MountError, Mounted, check_mount_point, is_dead, mount, remount, unmount,
 };
 pub use options::{check_options, split_options};
-pub use virtual_xattr::{DROP_CACHES, MOUNT, STATS};
+pub use virtual_xattr::{CLASS, CLASSES, DROP_CACHES, EXTENTS, MOUNT, STATS};

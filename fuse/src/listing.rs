@@ -15,15 +15,15 @@ use std::time::Duration;
 /// A reply that takes entries until the kernel's buffer is full.
 pub(crate) trait ListReply: Send + 'static {
     /// Adds an entry, which the kernel may cache for `ttl`. Returns true if there was no room for it.
-    fn add_or_full(&mut self, entry: &ListedEntry, ttl: Duration) -> bool;
+    fn add_or_full(&mut self, ino: INodeNo, entry: &ListedEntry, ttl: Duration) -> bool;
     fn finish(self, outcome: Result<(), Failure>);
 }
 
 /// Names and types. The kernel does not cache them.
 impl ListReply for ReplyDirectory {
-    fn add_or_full(&mut self, entry: &ListedEntry, _: Duration) -> bool {
+    fn add_or_full(&mut self, ino: INodeNo, entry: &ListedEntry, _: Duration) -> bool {
         let name = OsStr::from_bytes(&entry.name);
-        self.add(INodeNo(entry.inode.get()), entry.offset, file_type(entry.kind), name)
+        self.add(ino, entry.offset, file_type(entry.kind), name)
     }
 
     fn finish(self, outcome: Result<(), Failure>) {
@@ -36,8 +36,8 @@ impl ListReply for ReplyDirectory {
 
 /// Names with attributes.
 impl ListReply for ReplyDirectoryPlus {
-    fn add_or_full(&mut self, entry: &ListedEntry, ttl: Duration) -> bool {
-        let (child, name) = (entry.inode.get(), OsStr::from_bytes(&entry.name));
+    fn add_or_full(&mut self, ino: INodeNo, entry: &ListedEntry, ttl: Duration) -> bool {
+        let (child, name) = (ino.0, OsStr::from_bytes(&entry.name));
         // The client lists `.` and `..` without attributes. The kernel uses only their name, inode number and type.
         let bare = Attr { inode: child, kind: entry.kind.into(), ..Attr::default() };
         let attr = file_attr(&entry.attr.unwrap_or(bare));
@@ -54,7 +54,7 @@ impl ListReply for ReplyDirectoryPlus {
 
 impl MooseFilesystem {
     pub(crate) fn open_directory(&self, call: Call, reply: ReplyOpen) {
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             match shared.frontend.open_directory(call).await {
                 Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::empty()),
                 Err(error) => reply.error(errno(error)),
@@ -85,6 +85,8 @@ fn fill_reply<R: ListReply>(
     dir: &OpenDir,
     entries: Vec<ListedEntry>,
 ) {
-    shared.frontend.fill(call, dir, entries, |entry, ttl| reply.add_or_full(entry, ttl));
+    shared.frontend.fill(call, dir, entries, |entry, ttl| {
+        reply.add_or_full(shared.root.outer(entry.inode), entry, ttl)
+    });
     reply.finish(Ok(()));
 }

@@ -204,6 +204,10 @@ pub fn mount(
     let mut options = Options::parse(&config.options)?;
     let root = rustix::process::geteuid().is_root();
     options.allow_other = options.allow_other.or(config.allow_other).or(Some(root));
+    if client.grant().read_only {
+        options.flags |= rustix::mount::MountFlags::RDONLY;
+    }
+    options.one_user = client.grant().all_as.is_some();
     let source = options.source.clone().unwrap_or_else(|| config.masters.join(","));
     let dir = check_mount_point(&config.dir)?;
     let reserved = attach::reserve(&dir);
@@ -217,6 +221,7 @@ pub fn mount(
     }
     client.set_sync_close(options.sync_close);
     let shared = Arc::new(Shared {
+        root: crate::convert::Root(client.root()),
         about: about(&client, config, &dir),
         frontend: Frontend::new(client.clone(), config.ttl, notifier.clone()),
         locks,
@@ -253,6 +258,7 @@ fn about(client: &Client, config: &MountConfig, dir: &Path) -> String {
         "masters": config.masters,
         "mount": dir.to_string_lossy(),
         "pid": std::process::id(),
+        "root": client.root().get(),
         "version": env!("CARGO_PKG_VERSION"),
     })
     .to_string()

@@ -62,6 +62,8 @@ pub(crate) struct Options {
     pub(crate) local_locks: bool,
     /// close(2) always waits until the data of the file is durable.
     pub(crate) sync_close: bool,
+    /// Every caller counts as one user, so the kernel must not check permissions by the caller's own.
+    pub(crate) one_user: bool,
     /// The source to show in the mount table.
     pub(crate) source: Option<String>,
     /// Options for SELinux or Smack, as the user wrote them.
@@ -90,7 +92,15 @@ impl Options {
         let flags = MountFlags::empty();
         let (source, security) = (None, Vec::new());
         let (local_locks, sync_close) = (false, false);
-        Options { flags, allow_other: None, local_locks, sync_close, source, security }
+        Options {
+            flags,
+            allow_other: None,
+            local_locks,
+            sync_close,
+            source,
+            security,
+            one_user: false,
+        }
     }
 
     /// Applies one option. Returns false if it is unknown.

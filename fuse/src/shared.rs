@@ -1,6 +1,6 @@
 //! The state that all requests of a mount share, and functions that translate the client's results to replies.
 
-use crate::convert::{errno, file_attr, open_flags};
+use crate::convert::{Root, errno, file_attr, open_flags};
 use fuser::{FileHandle, Generation, ReplyAttr, ReplyCreate, ReplyData, ReplyEmpty};
 use fuser::{ReplyEntry, ReplyOpen, ReplyWrite, ReplyXattr};
 use mooseng::client::Client;
@@ -14,6 +14,7 @@ const GENERATION: Generation = Generation(0);
 pub(crate) struct Shared {
     pub(crate) client: Arc<Client>,
     pub(crate) frontend: Frontend,
+    pub(crate) root: Root,
     /// What the kernel granted at INIT.
     pub(crate) granted: OnceLock<Granted>,
     /// JSON for [`crate::MOUNT`].

@@ -8,11 +8,21 @@ pub const STATS: &str = "mooseng.stats";
 /// Write any value to make the mount drop its caches, except uncommitted bytes. The kernel's caches stay.
 pub const DROP_CACHES: &str = "mooseng.drop_caches";
 
+/// Write the name of a storage class to choose it for the file or directory.
+pub const CLASS: &str = "mooseng.class";
+/// Read it for the storage classes, as the message `AdminAnswer`.
+pub const CLASSES: &str = "mooseng.classes";
+/// Read it, with an offset at its end, for where the file's next bytes are stored, as the message `AdminAnswer`.
+pub const EXTENTS: &str = "mooseng.extents.";
+
 /// Names that are not ordinary attributes of a file.
 pub(crate) enum Name {
     Mount,
     Stats,
     DropCaches,
+    Class,
+    Classes,
+    Extents(u64),
     /// Any other name that begins with `mooseng.`.
     Unknown,
     /// POSIX ACLs, which are not supported.
@@ -29,7 +39,13 @@ const NAMESPACES: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
 
 /// Classifies a name. `None` means an ordinary attribute of a file.
 pub(crate) fn parse(name: &[u8]) -> Option<Name> {
+    let offset = name
+        .strip_prefix(EXTENTS.as_bytes())
+        .and_then(|rest| str::from_utf8(rest).ok()?.parse().ok());
     match name {
+        _ if offset.is_some() => offset.map(Name::Extents),
+        _ if name == CLASS.as_bytes() => Some(Name::Class),
+        _ if name == CLASSES.as_bytes() => Some(Name::Classes),
         _ if name == MOUNT.as_bytes() => Some(Name::Mount),
         _ if name == STATS.as_bytes() => Some(Name::Stats),
         _ if name == DROP_CACHES.as_bytes() => Some(Name::DropCaches),

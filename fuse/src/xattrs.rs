@@ -26,13 +26,19 @@ impl MooseFilesystem {
                 self.shared.client.drop_caches();
                 return reply.ok();
             }
+            Some(Name::Class) => {
+                let class = String::from_utf8_lossy(value).into_owned();
+                return self.spawn_for(call, |shared| async move {
+                    shared.empty(reply, call, shared.client.set_class(call.ino, &class).await);
+                });
+            }
             Some(Name::Acl | Name::Foreign) => return reply.error(Errno::EOPNOTSUPP),
             Some(Name::Bare) => return reply.error(Errno::EINVAL),
             Some(_) => return reply.error(Errno::EPERM),
             None => {}
         }
         let (name, value) = (bytes(name), Bytes::copy_from_slice(value));
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             let outcome = shared.client.setxattr(call.ino, &name, &value, flags as u32).await;
             shared.empty(reply, call, outcome);
         });
@@ -45,6 +51,8 @@ impl MooseFilesystem {
             Some(Name::Mount) => {
                 return self.shared.xattr(reply, call, size, Ok(self.shared.about.as_bytes()));
             }
+            Some(Name::Classes) => return self.describe(call, None, size, reply),
+            Some(Name::Extents(from)) => return self.describe(call, Some(from), size, reply),
             Some(Name::Stats) => {
                 return self.shared.xattr(reply, call, size, Ok(self.shared.stats().as_bytes()));
             }
@@ -58,19 +66,38 @@ impl MooseFilesystem {
             let outcome = outcome.map_err(|error| replace_enodata(error, absent));
             shared.xattr(reply, call, size, outcome.as_deref().map_err(|error| *error));
         };
-        if let Some(known) = self.shared.client.getxattr_cached(call.ino, name.as_bytes()) {
+        if !self.shared.frontend.is_squashed(call)
+            && let Some(known) = self.shared.client.getxattr_cached(call.ino, name.as_bytes())
+        {
             self.inline();
             return answer(&self.shared, reply, known);
         }
         let name = bytes(name);
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             let outcome = shared.client.getxattr(call.ino, &name).await;
             answer(&shared, reply, outcome);
         });
     }
 
+    /// Answers with the extents from an offset on, or without one with the storage classes.
+    fn describe(&self, call: Call, from: Option<u64>, size: u32, reply: ReplyXattr) {
+        self.spawn_for(call, |shared| async move {
+            let answer = match from {
+                Some(from) => {
+                    shared
+                        .client
+                        .file_info(call.ino, from, mooseng::limits::XATTR_VALUE_BYTES_MAX)
+                        .await
+                }
+                None => shared.client.list_classes().await,
+            };
+            let answer = answer.map(|answer| prost::Message::encode_to_vec(&answer));
+            shared.xattr(reply, call, size, answer.as_deref().map_err(|error| *error));
+        });
+    }
+
     pub(crate) fn list_xattrs(&self, call: Call, size: u32, reply: ReplyXattr) {
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             // As on a local filesystem, only callers with CAP_SYS_ADMIN see the names of `trusted.` attributes.
             let outcome = shared.client.listxattr(call.ino).await.map(|mut names| {
                 let trusted = |name: &Bytes| name.starts_with(b"trusted.");
@@ -99,7 +126,7 @@ impl MooseFilesystem {
             None => {}
         }
         let name = bytes(name);
-        self.spawn(|shared| async move {
+        self.spawn_for(call, |shared| async move {
             let outcome = shared.client.removexattr(call.ino, &name).await;
             let outcome = outcome.map_err(|error| replace_enodata(error, absent));
             shared.empty(reply, call, outcome);

@@ -145,7 +145,8 @@ impl Machine {
         self.last_nonce += 1;
         let nonce = self.last_nonce;
         let host = format!("client {client}");
-        let cmd = pb::OpenSessionCmd { client_nonce: nonce, host, leases: true };
+        let cmd =
+            pb::OpenSessionCmd { client_nonce: nonce, host, leases: true, ..Default::default() };
         let Some(Answer::Session(reply)) = self.propose(Proposal::OpenSession(cmd)).kind else {
             panic!("no session");
         };
@@ -187,7 +188,7 @@ impl Machine {
     }
 
     fn query(&self, query: Query) -> Result<pb::QueryResult, Errno> {
-        let query = pb::Query { query: Some(query) };
+        let query = pb::Query { query: Some(query), by_root: false };
         let result = namespace::query(self.ns.db(), &query).expect("tables");
         Errno::check(result.errno).map(|()| result)
     }

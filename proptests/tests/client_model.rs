@@ -82,6 +82,7 @@ impl Cluster {
             limits: self.limits.clone(),
             fatal: Arc::new(move |why: &str| failures.lock().push(why.to_owned())),
             observe: None,
+            admission: None,
         };
         let master = Master::start(config, disk).await.expect("a master");
         self.master_address = master.address();

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 /// own floor.
 const FLOORS: [&[&str]; 6] = [
     &["errno", "ids", "limits", "marks", "pb"],
-    &["checksum", "seam", "codec", "erasure"],
+    &["checksum", "seam", "codec", "erasure", "trust"],
     &["tables", "namespace", "placement"],
-    &["wal", "wire"],
+    &["wal", "wire", "admission"],
     &["raft", "store"],
     &["master", "chunkserver", "client"],
 ];

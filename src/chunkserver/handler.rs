@@ -6,6 +6,8 @@ use crate::namespace::HOLES_MAX;
 use crate::pb;
 use crate::seam;
 use crate::store::{Append, Blocks, ReplicaId, Status, StoreError, Writer};
+use crate::trust::Trust;
+use crate::trust::ticket::Right;
 use crate::wire::{Call, Handler, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use crate::{guard, mark};
 use std::pin::Pin;
@@ -22,13 +24,27 @@ type Answer = Pin<Box<dyn Future<Output = Result<Outgoing, Refusal>> + Send>>;
 pub(super) struct Answers(pub Arc<Shared>);
 
 impl Handler for Answers {
-    fn handle(self: Arc<Answers>, _peer: Arc<Peer>, request: Incoming) -> Answer {
+    fn trust(&self) -> Arc<Trust> {
+        self.0.pool.trust().clone()
+    }
+
+    fn handle(self: Arc<Answers>, peer: Arc<Peer>, request: Incoming) -> Answer {
         let shared = self.0.clone();
         Box::pin(async move {
             match request.method {
-                calls::Append::METHOD => append(&shared, request).await,
-                calls::Sync::METHOD => sync(&shared, &request).await,
-                calls::Read::METHOD => read(&shared, &request).await,
+                calls::Append::METHOD => append(&shared, &peer, request).await,
+                calls::Sync::METHOD => sync(&shared, &peer, &request).await,
+                calls::Read::METHOD => read(&shared, &peer, &request).await,
+                _ if guard!(
+                    ANYMASTER,
+                    !shared.pool.trust().is_master(peer.proof.as_ref(), None)
+                ) =>
+                {
+                    Err(Refusal::new(
+                        RefusalCode::Unproven,
+                        "the caller is no master of this cluster",
+                    ))
+                }
                 calls::Seal::METHOD => seal(&shared, &request).await,
                 calls::Delete::METHOD => delete(&shared, &request).await,
                 calls::Punch::METHOD => punch(&shared, &request).await,
@@ -69,6 +85,19 @@ pub(super) fn replica(raw: Option<&pb::ReplicaId>) -> Result<ReplicaId, Refusal>
         .ok_or_else(|| Refusal::new(RefusalCode::BadRequest, "the request names no valid replica"))
 }
 
+fn check_ticket(
+    shared: &Shared,
+    peer: &Peer,
+    ticket: &[u8],
+    replica: Option<pb::ReplicaId>,
+    right: Right,
+) -> Result<(), Refusal> {
+    if !shared.pool.trust().is_enforced() {
+        return Ok(());
+    }
+    shared.tickets.check(peer, ticket, &replica.unwrap_or_default(), right)
+}
+
 /// Refuses a master's command if a command of a higher term has arrived before (rule A2).
 fn obey(shared: &Shared, term: u64) -> Result<(), Refusal> {
     if shared.terms.obey(Term(term)) {
@@ -103,8 +132,9 @@ fn check_addressee(shared: &Shared, question: &pb::AppendRequest) -> Result<(), 
     Ok(())
 }
 
-async fn append(shared: &Shared, request: Incoming) -> Result<Outgoing, Refusal> {
+async fn append(shared: &Shared, peer: &Peer, request: Incoming) -> Result<Outgoing, Refusal> {
     let question = request.decode::<calls::Append>()?;
+    check_ticket(shared, peer, &question.ticket, question.replica, Right::Write)?;
     let id = replica(question.replica.as_ref())?;
     check_addressee(shared, &question)?;
     let Incoming { body, payload, memory, .. } = request;
@@ -127,8 +157,9 @@ async fn append(shared: &Shared, request: Incoming) -> Result<Outgoing, Refusal>
 
 /// Makes a replica durable. Refused if another incarnation of this server acknowledged the bytes, or if the replica is
 /// shorter than the client needs (rule A1).
-async fn sync(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> {
+async fn sync(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
     let question = request.decode::<calls::Sync>()?;
+    check_ticket(shared, peer, &question.ticket, question.replica, Right::Write)?;
     let id = replica(question.replica.as_ref())?;
     if question.incarnation != shared.incarnation.0 {
         mark!("chunkserver: sync of another incarnation refused");
@@ -139,8 +170,9 @@ async fn sync(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> 
     Ok(Outgoing::new::<calls::Sync>(&pb::SyncReply { durable }))
 }
 
-async fn read(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> {
+async fn read(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
     let question = request.decode::<calls::Read>()?;
+    check_ticket(shared, peer, &question.ticket, question.replica, Right::Read)?;
     let id = replica(question.replica.as_ref())?;
     let (offset, len) = (question.offset, question.len);
     let writer = shared.found(id)?;

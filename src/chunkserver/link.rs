@@ -8,7 +8,7 @@ use crate::ids::{ServerId, Term, Uuid};
 use crate::pb;
 use crate::seam::{self, Mono};
 use crate::store::{DiskError, ReplicaId};
-use crate::wire::{Server, calls};
+use crate::wire::{Server, address, calls};
 use crate::{fault, mark};
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +56,10 @@ impl Link {
         masters: Masters,
     ) -> Link {
         let advertise = match config.advertise.as_str() {
-            "" => server.local_addr().to_string(),
+            "" => address::to_advertise(
+                server.local_addr(),
+                &[shared.pool.trust().addresses(), config.masters.clone()].concat(),
+            ),
             given => given.to_owned(),
         };
         Link {
@@ -79,6 +82,10 @@ impl Link {
         }
         let heartbeat = self.shared.limits.server_heartbeat;
         loop {
+            let trust = self.shared.pool.trust();
+            if !trust.is_usable() {
+                let _ = tokio::time::timeout(heartbeat, trust.usable()).await;
+            }
             let begun = seam::now();
             if !self.registered {
                 self.register().await;
@@ -118,6 +125,7 @@ impl Link {
             labels: self.labels.clone(),
             incarnation: self.shared.incarnation.0,
             disks: self.shared.disks(),
+            highest_term: self.shared.terms.highest().get(),
         };
         let Some(reply) = self.masters.ask::<calls::Register>(&request, self.deadline()).await
         else {
@@ -161,6 +169,7 @@ impl Link {
             self.server.set_identity(identity);
         }
         tracing::info!(%server, %cluster, master = self.masters.leader(), "registered");
+        self.shared.tickets.learn(&reply.ticket_keys, &self.shared.limits);
         self.registered = true;
         self.begin_report(0);
         Ok(())
@@ -199,11 +208,16 @@ impl Link {
             pending_writes: self.shared.pending(),
             bad: bad.iter().map(|id| id.to_pb()).collect(),
             starting: false,
+            highest_term: self.shared.terms.highest().get(),
+            roster_version: self.shared.pool.trust().credential().roster().version,
+            ticket_epoch: self.shared.tickets.epoch(),
         };
         let reply = self.masters.ask::<calls::Heartbeat>(&request, self.heartbeat_deadline()).await;
         match &reply {
             Some(reply) if reply.errno == 0 => {
                 self.shared.terms.obey(Term(reply.term));
+                self.shared.tickets.learn(&reply.ticket_keys, &self.shared.limits);
+                self.masters.heard(reply.roster_version);
                 // The leader asks until it has a complete report. One that is under way for this leader goes on.
                 let under_way = self.report.as_ref().is_some_and(|r| r.term == reply.term);
                 if reply.send_report && !under_way {

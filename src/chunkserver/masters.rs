@@ -19,7 +19,10 @@ const LOOK_LEAST: Duration = Duration::from_millis(100);
 
 pub(super) struct Masters {
     pool: Arc<Pool>,
+    /// The masters of the configuration, then those of the roster.
     configured: Vec<String>,
+    /// How many of them the configuration names.
+    given: usize,
     /// The master that is believed to lead: a configured one, or the one that another master named as leader.
     leader: String,
     /// Whether that master did not answer the last call in time.
@@ -44,6 +47,7 @@ impl Masters {
         Masters {
             pool,
             configured: config.masters.clone(),
+            given: config.masters.len(),
             leader: config.masters.first().cloned().unwrap_or_default(),
             silent: false,
             next: 0,
@@ -63,6 +67,24 @@ impl Masters {
     /// Address of the master that is believed to lead.
     pub fn leader(&self) -> &str {
         &self.leader
+    }
+
+    /// The leader has named the version of its roster.
+    pub fn heard(&mut self, version: u64) {
+        let trust = self.pool.trust();
+        if version > 0 {
+            trust.hint(vec![self.leader.clone()]);
+            trust.heard(version);
+            self.add_roster();
+        }
+    }
+
+    /// Adds the masters of the credential, so that the server finds them when the configured ones are gone.
+    fn add_roster(&mut self) {
+        self.configured.truncate(self.given);
+        let mut listed = self.pool.trust().addresses();
+        listed.retain(|address| !self.configured.contains(address));
+        self.configured.extend(listed);
     }
 
     /// Calls the master that is believed to lead. If that master names another one as leader, calls this one instead.
@@ -88,6 +110,12 @@ impl Masters {
             };
             self.note_other_cluster(&leader, &error);
             if let CallError::Refused(refusal) = &error
+                && refusal.code == RefusalCode::Denied
+            {
+                self.refuse(refusal.message.clone());
+                return None;
+            }
+            if let CallError::Refused(refusal) = &error
                 && refusal.code == RefusalCode::NotLeader
                 && !refusal.message.is_empty()
                 && refusal.message != leader
@@ -110,6 +138,7 @@ impl Masters {
             }
             break;
         }
+        self.add_roster();
         self.silent = false;
         self.next = (self.next + 1) % self.configured.len();
         self.leader.clone_from(&self.configured[self.next]);
@@ -177,7 +206,8 @@ impl Masters {
         if error.wrong_cluster() {
             self.other_cluster.insert(master.to_owned(), error.to_string());
         }
-        let refusals = self.configured.iter().map(|master| self.other_cluster.get(master));
+        let refusals =
+            self.configured[..self.given].iter().map(|master| self.other_cluster.get(master));
         let refusals: Option<Vec<&String>> = refusals.collect();
         // This is the refusal of the first master, whichever was asked last: the log leaves out repeated lines.
         if let Some(why) = refusals.and_then(|all| all.first().copied().cloned()) {

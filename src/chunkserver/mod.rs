@@ -14,9 +14,11 @@ mod scrub;
 mod term;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
+mod tickets;
 
 pub use link::REFUSED_PAUSE;
 
+use crate::admission::{Admission, Keeper, Keeping, NotAdmitted, Process};
 use crate::ids::{Incarnation, ServerId, Uuid};
 use crate::limits::Limits;
 use crate::pb;
@@ -25,7 +27,9 @@ use crate::seam::{Mutex, MutexGuard};
 use crate::store::{
     Append, Assembled, Claimed, DiskError, ReplicaId, Store, StoreError, Writer, assemble,
 };
-use crate::wire::{Identity, Memory, Pool, Role, Server};
+use crate::trust::Stage;
+use crate::trust::credential::Place;
+use crate::wire::{Identity, Memory, Pool, Role, Server, address};
 use masters::Masters;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -38,7 +42,8 @@ use tokio::sync::{Semaphore, watch};
 /// Configuration of a chunkserver.
 #[derive(Clone, Debug)]
 pub struct ChunkserverConfig {
-    /// Address on which the server listens, `host:port`; port 0 takes a free one.
+    /// Address on which the server listens, `host:port`; port 0 takes a free one, and the host may be
+    /// [`address::DEFAULT_HOST`].
     pub listen: String,
     /// Address at which masters, clients and other chunkservers reach the server; empty for the one it listens on.
     pub advertise: String,
@@ -52,6 +57,8 @@ pub struct ChunkserverConfig {
     pub cluster: Option<Uuid>,
     /// Registered disks that are lost for good. Any other registered disk that is missing aborts the start.
     pub forget_disks: Vec<Uuid>,
+    /// How the server gets its credential. Without this it talks in clear and answers every caller.
+    pub admission: Option<Admission>,
 }
 
 impl Default for ChunkserverConfig {
@@ -64,6 +71,7 @@ impl Default for ChunkserverConfig {
             limits: Arc::new(Limits::production()),
             cluster: None,
             forget_disks: Vec::new(),
+            admission: None,
         }
     }
 }
@@ -78,6 +86,9 @@ pub enum StartError {
     // The error begins with "listen on".
     #[error("cannot {0}; choose another address with --listen")]
     Listen(#[from] std::io::Error),
+    /// The credential cannot be used, or the cluster does not admit this server.
+    #[error("{0}")]
+    Credential(String),
     /// No data directory was given.
     #[error("a chunkserver needs at least one data directory: name it under data_dirs")]
     NoDisk,
@@ -90,6 +101,7 @@ pub struct Chunkserver {
     stop: watch::Sender<bool>,
     refused: watch::Receiver<Option<String>>,
     tasks: Vec<JoinHandle<()>>,
+    keeping: Option<Keeping>,
 }
 
 /// The state that all parts of a chunkserver share.
@@ -102,6 +114,7 @@ struct Shared {
     placing: Mutex<BTreeMap<ReplicaId, usize>>,
     pool: Arc<Pool>,
     terms: Terms,
+    tickets: tickets::Tickets,
     known: Mutex<Known>,
     /// One permit for each further rebuild that may run.
     rebuilds: Semaphore,
@@ -155,7 +168,7 @@ impl Chunkserver {
     /// Claims the disks and recovers them, while heartbeats tell the masters that the server is starting. Then the
     /// server listens and serves its replicas, and registers with the leader in the background.
     pub async fn start(
-        config: ChunkserverConfig,
+        mut config: ChunkserverConfig,
         disks: Vec<Arc<dyn Disk>>,
     ) -> Result<Chunkserver, StartError> {
         if disks.is_empty() {
@@ -167,8 +180,8 @@ impl Chunkserver {
         let known = Known { cluster: config.cluster.or(found), server };
         let incarnation = Incarnation(rng::random_u64() | 1);
         let identity = known.identity(incarnation);
-        let pool = Pool::new(identity, config.limits.clone());
         let (refuse, refused) = watch::channel(None);
+        let (pool, keeping) = enter(&mut config, identity, uuid, &disks, refuse.clone()).await?;
         let mut masters = Masters::new(&config, pool.clone(), refuse);
         let opening: Vec<_> = disks.iter().map(|d| (d.describe(), d.pulse().clone())).collect();
         let limits = config.limits.clone();
@@ -183,6 +196,7 @@ impl Chunkserver {
             incarnation,
             uuid,
             terms: Terms::load(writers[0].store()),
+            tickets: tickets::Tickets::default(),
             writers,
             placing: Mutex::default(),
             pool,
@@ -192,7 +206,8 @@ impl Chunkserver {
         });
         let handler = Arc::new(handler::Answers(shared.clone()));
         let limits = config.limits.clone();
-        let server = Arc::new(Server::start(&config.listen, identity, limits, handler).await?);
+        let listen = address::to_bind(&config.listen, shared.pool.trust());
+        let server = Arc::new(Server::start(&listen, identity, limits, handler).await?);
         let (stop, stopped) = watch::channel(false);
         let link = link::Link::new(shared.clone(), &config, server.clone(), masters);
         let mut tasks = vec![seam::spawn(until(stopped.clone(), link.run()))];
@@ -200,7 +215,7 @@ impl Chunkserver {
             let scrub = scrub::run(shared.clone(), writer.store().clone());
             tasks.push(seam::spawn(until(stopped.clone(), scrub)));
         }
-        Ok(Chunkserver { shared, server, stop, refused, tasks })
+        Ok(Chunkserver { shared, server, stop, refused, tasks, keeping })
     }
 
     /// Waits until the masters refuse this server for a reason that waiting does not cure. Returns one line that names
@@ -230,6 +245,11 @@ impl Chunkserver {
         self.shared.incarnation
     }
 
+    /// What this server believes about its cluster.
+    pub fn trust(&self) -> &crate::trust::Trust {
+        self.shared.pool.trust()
+    }
+
     /// The counters of this server.
     pub fn metrics(&self) -> Metrics {
         let counters = &self.shared.counters;
@@ -249,6 +269,7 @@ impl Chunkserver {
     /// Answers the requests under way, makes everything durable, and releases the disks.
     pub async fn stop(self) {
         let _ = self.stop.send(true);
+        drop(self.keeping);
         for task in self.tasks {
             let _ = task.await;
         }
@@ -275,6 +296,47 @@ impl Chunkserver {
             tracing::warn!("stopped while work under way still holds the disks");
         }
     }
+}
+
+/// Loads the server's credential, and keeps it up to date. Returns the pool for the server's calls.
+async fn enter(
+    config: &mut ChunkserverConfig,
+    identity: Identity,
+    uuid: Uuid,
+    disks: &[Claimed],
+    refuse: watch::Sender<Option<String>>,
+) -> Result<(Arc<Pool>, Option<Keeping>), StartError> {
+    let limits = config.limits.clone();
+    let Some(admission) = config.admission.clone() else {
+        return Ok((Pool::new(identity, limits), None));
+    };
+    let process = Process {
+        claim: Arc::new(move || uuid.bytes()),
+        places: disks.iter().map(|disk| Place::on(disk.disk())).collect(),
+        disks: disks.iter().map(Claimed::uuid).collect(),
+        ..Process::new(identity, config.masters.clone(), limits)
+    };
+    let mut keeper = seam::blocking(|| Keeper::load(admission, process))
+        .await
+        .map_err(StartError::Credential)?;
+    if config.masters.is_empty() {
+        config.masters = keeper.masters();
+    }
+    let pool = keeper.pool().clone();
+    // The default address depends on whether the cluster refuses strangers.
+    let mut patience = REFUSED_PAUSE;
+    while config.listen.starts_with(address::DEFAULT_HOST) && pool.trust().stage() == Stage::Waiting
+    {
+        match keeper.enter(patience).await {
+            Err(NotAdmitted::Refused(why)) => return Err(StartError::Credential(why)),
+            Err(why) => {
+                tracing::warn!("no master has answered for {} s: {why}", patience.as_secs())
+            }
+            Ok(()) => {}
+        }
+        patience = Duration::from_secs(60);
+    }
+    Ok((pool, Some(keeper.spawn_with(move |why| _ = refuse.send_replace(Some(why))))))
 }
 
 /// Runs `work` until it ends or the chunkserver is stopped or dropped.

@@ -33,6 +33,7 @@ enum Fault {
 struct Source {
     id: ReplicaId,
     address: String,
+    ticket: Bytes,
     fault: Option<Fault>,
 }
 
@@ -101,7 +102,13 @@ fn check<'a>(
         if id.chunk != target.chunk || !fits(id) {
             return Err(bad("a source is not a shard of the target's chunk"));
         }
-        let source = Source { id, address: source.address.clone(), fault: None };
+        shared.pool.trust().learn_server(source.server, &source.key);
+        let source = Source {
+            id,
+            address: source.address.clone(),
+            ticket: source.ticket.clone(),
+            fault: None,
+        };
         sources.insert((id.shard, id.generation.0), source);
     }
     Ok(Rebuild {
@@ -233,11 +240,16 @@ impl Rebuild<'_> {
     }
 
     async fn read(&self, index: usize, at: u64, len: usize) -> Result<Piece, Fault> {
-        let Source { id, address, .. } = &self.sources[index];
+        let Source { id, address, ticket, .. } = &self.sources[index];
         let left = seam::now().until(self.deadline);
         let deadline =
             self.shared.limits.chunk_read_deadline.min(left).max(Duration::from_millis(1));
-        let request = pb::ReadRequest { replica: Some(id.to_pb()), offset: at, len: len as u64 };
+        let request = pb::ReadRequest {
+            replica: Some(id.to_pb()),
+            offset: at,
+            len: len as u64,
+            ticket: ticket.clone(),
+        };
         let answer =
             self.shared.pool.call::<calls::Read>(address, &request, vec![], deadline).await;
         let (reply, data) = answer.map_err(|error| {

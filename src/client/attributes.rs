@@ -73,6 +73,7 @@ impl Client {
         if set.size.is_some_and(|size| size > FILE_BYTES_MAX) {
             return Err(Errno::EFBIG);
         }
+        self.permit_setattr(setattr_op(ino, &set)).await?;
         let inode = self.meta.table.get_or_new(ino);
         if let Some(size) = set.size {
             return self.resize(&inode, set, size, thread).await;

@@ -230,7 +230,7 @@ impl Client {
     ) -> Result<Vec<Placed>, Errno> {
         let (class, layout) = {
             let state = inode.lock();
-            (state.attr.map_or(0, |attr| attr.class), self.layout_of(&state))
+            (state.attr.map_or((0, 0), |attr| (attr.class, attr.volume)), self.layout_of(&state))
         };
         let (whole, rest) = split_stripes(runs, layout);
         let partial = partial_layout(layout);

@@ -31,6 +31,8 @@ pub struct Home {
     pub incarnation: u64,
     /// The id of the replica.
     pub replica: pb::ReplicaId,
+    /// The ticket for the replica.
+    pub ticket: Bytes,
 }
 
 #[derive(Debug)]
@@ -45,8 +47,8 @@ struct State {
     failed: bool,
     /// Whether a task has started to report the failure to the masters.
     reported: bool,
-    /// Whether a server's disk has no room for more of the chunk. The bytes that were acknowledged before can still be
-    /// synced and committed.
+    /// Whether the chunk takes no more appends, for example because a server's disk is full. The bytes that were
+    /// acknowledged before can still be synced and committed.
     full: bool,
     /// Whether a sync is under way.
     syncing: bool,
@@ -158,6 +160,11 @@ impl OpenChunk {
         first
     }
 
+    /// The chunk takes no more appends.
+    pub fn retire(&self) {
+        self.state().full = true;
+    }
+
     /// Counts a placement that a commit will refer to.
     pub fn begin_placement(&self) {
         self.state().placements += 1;
@@ -199,6 +206,7 @@ impl OpenChunk {
                 replica: Some(home.replica),
                 offset,
                 crcs: shard.crcs.clone(),
+                ticket: home.ticket.clone(),
                 create: offset == 0,
                 sync,
                 server: home.server.get(),
@@ -294,7 +302,12 @@ impl OpenChunk {
             self.state().incarnations.iter().map(|known| known.unwrap_or(0)).collect();
         let up_to = self.layout.shard_len(target);
         let calls = self.homes.iter().zip(incarnations).map(|(home, incarnation)| {
-            let request = pb::SyncRequest { replica: Some(home.replica), up_to, incarnation };
+            let request = pb::SyncRequest {
+                replica: Some(home.replica),
+                up_to,
+                incarnation,
+                ticket: home.ticket.clone(),
+            };
             let call = async move {
                 call_again::<calls::Sync>(pool, &home.address, &request, &[], deadline).await
             };
@@ -317,12 +330,15 @@ impl OpenChunk {
 
 /// Whether the refusal means that the masters have deleted the chunk, or sealed it, which cuts off uncommitted bytes.
 /// The server has not failed then. A server that has restarted and may have lost acknowledged bytes refuses the call
-/// with WrongIncarnation instead.
+/// with WrongIncarnation instead. A ticket that has ended counts the same: the next chunk brings a new one.
 fn is_sealed(error: &CallError) -> bool {
     let CallError::Refused(refusal) = error else { return false };
     matches!(
         refusal.code,
-        RefusalCode::WrongOffset | RefusalCode::NoSuchReplica | RefusalCode::NotDurable
+        RefusalCode::WrongOffset
+            | RefusalCode::NoSuchReplica
+            | RefusalCode::NotDurable
+            | RefusalCode::Unproven
     )
 }
 
@@ -387,6 +403,7 @@ pub fn homes(info: &pb::ChunkInfo) -> Vec<Home> {
             server: ServerId(replica.server),
             address: server.address.clone(),
             incarnation: server.incarnation,
+            ticket: server.ticket.clone(),
             replica: pb::ReplicaId {
                 chunk: chunk.id,
                 r#gen: replica.r#gen,
@@ -423,6 +440,7 @@ mod tests {
             address: format!("h{i}:1"),
             alive: true,
             incarnation: 0,
+            ..Default::default()
         };
         let chunk = pb::Chunk {
             id: 7,

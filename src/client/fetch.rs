@@ -57,7 +57,7 @@ enum Bad {
     Corrupt,
     /// The server reports that it cannot read the replica. A disk error may pass, and damage may be repaired.
     Unreadable,
-    /// The server did not answer, or is busy.
+    /// The server did not answer, is busy, or wants a newer ticket.
     Silent,
 }
 
@@ -150,6 +150,7 @@ impl Fetcher {
 
     /// Records an answer of the masters: the layouts of chunks, and where their replicas are.
     pub fn learn(&self, infos: &[pb::ChunkInfo]) {
+        infos.iter().for_each(|info| self.masters.learn_servers(info));
         let mut chunks = locked(&self.chunks);
         for (chunk, info) in infos.iter().filter_map(Info::read) {
             // A full table is emptied before the new chunk goes in, so that the new one stays.
@@ -391,7 +392,12 @@ impl Fetcher {
         offset: u64,
         len: u64,
     ) -> Result<Bytes, Bad> {
-        let request = pb::ReadRequest { replica: Some(home.replica), offset, len };
+        let request = pb::ReadRequest {
+            replica: Some(home.replica),
+            offset,
+            len,
+            ticket: home.ticket.clone(),
+        };
         let deadline = self.limits.chunk_read_deadline;
         let pool = &self.masters.pool;
         let answer = pool.call::<calls::Read>(&home.address, &request, Vec::new(), deadline).await;
@@ -433,7 +439,7 @@ impl Fetcher {
                 self.report(chunk, home);
                 Bad::Unreadable
             }
-            Some(RefusalCode::Busy) => Bad::Silent,
+            Some(RefusalCode::Busy | RefusalCode::Unproven) => Bad::Silent,
             _ => {
                 crate::mark!("replica did not answer a read");
                 let until = seam::now() + self.limits.server_suspect;

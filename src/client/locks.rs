@@ -91,7 +91,7 @@ impl From<Lost> for Refused {
         match lost {
             Lost::Expired => Refused::SessionOver,
             Lost::TimedOut => Refused::Unknown,
-            Lost::GivenUp | Lost::Closed => Refused::With(Errno::EIO),
+            Lost::GivenUp | Lost::Denied | Lost::Closed => Refused::With(Errno::EIO),
         }
     }
 }

@@ -35,6 +35,8 @@ pub enum MasterError {
     TimedOut(String),
     /// A master refused the call, and repeating it cannot help.
     Refused(String),
+    /// The masters do not know the client's credential, or it gives no right to the call.
+    Denied(String),
     /// The client is closed.
     Closed,
 }
@@ -43,15 +45,15 @@ impl std::fmt::Display for MasterError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             MasterError::TimedOut(why) => write!(f, "no answer in time: {why}"),
-            MasterError::Refused(why) => f.write_str(why),
+            MasterError::Refused(why) | MasterError::Denied(why) => f.write_str(why),
             MasterError::Closed => f.write_str("the client is closed"),
         }
     }
 }
 
 impl From<MasterError> for Errno {
-    fn from(_: MasterError) -> Errno {
-        Errno::EIO
+    fn from(error: MasterError) -> Errno {
+        if let MasterError::Denied(_) = error { Errno::EACCES } else { Errno::EIO }
     }
 }
 
@@ -112,6 +114,8 @@ pub struct Masters {
     pub clock: Clock,
     /// Number of the client's session; 0 before the first one.
     session: AtomicU64,
+    /// What that session may do.
+    grant: Mutex<pb::Grant>,
     targets: Mutex<Targets>,
     closed: Mutex<bool>,
     retries: AtomicU64,
@@ -126,6 +130,7 @@ impl Masters {
             limits,
             clock: Clock::default(),
             session: AtomicU64::new(0),
+            grant: Mutex::default(),
             targets: Mutex::new(targets),
             closed: Mutex::new(false),
             retries: 0.into(),
@@ -142,8 +147,14 @@ impl Masters {
     }
 
     /// The masters have opened another session for the client.
-    pub fn opened(&self, session: SessionId) {
-        self.session.store(session.get(), Ordering::Relaxed);
+    pub fn opened(&self, reply: &pb::OpenSessionReply) {
+        self.session.store(reply.session, Ordering::Relaxed);
+        *self.grant.lock() = reply.grant.unwrap_or_default();
+    }
+
+    /// What the client's session may do.
+    pub fn grant(&self) -> pb::Grant {
+        *self.grant.lock()
     }
 
     /// Calls that fail from now on are not repeated.
@@ -187,6 +198,11 @@ impl Masters {
                 }
             };
             tracing::debug!(call = C::NAME, %target, %error, "call to a master failed");
+            if let CallError::Refused(refusal) = &error
+                && refusal.code == RefusalCode::Denied
+            {
+                return Err(MasterError::Denied(refusal.message.clone()));
+            }
             let next = classify(&error);
             if next == Next::Stop {
                 return Err(MasterError::Refused(error.to_string()));
@@ -291,6 +307,7 @@ impl Masters {
 
     /// Makes the next master of the list the target, unless another call has found a leader meanwhile.
     fn turn(&self, failed: &str) {
+        self.add(self.pool.trust().addresses().iter());
         let mut targets = self.targets();
         let asked = targets.leader.clone();
         if asked.is_none() || asked.as_deref() == Some(failed) {
@@ -328,13 +345,24 @@ impl Masters {
         best.map(|(_, address)| address)
     }
 
+    /// Remembers the keys that the servers of a chunk must show.
+    pub fn learn_servers(&self, info: &pb::ChunkInfo) {
+        info.servers
+            .iter()
+            .for_each(|server| self.pool.trust().learn_server(server.server, &server.key));
+    }
+
     /// Remembers the addresses of these masters.
     fn learn(&self, masters: &[pb::RaftNode]) {
+        self.add(masters.iter().map(|master| &master.address));
+    }
+
+    fn add<'a>(&self, addresses: impl Iterator<Item = &'a String>) {
         let mut targets = self.targets();
-        for master in masters {
-            let new = !master.address.is_empty() && !targets.known.contains(&master.address);
+        for address in addresses {
+            let new = !address.is_empty() && !targets.known.contains(address);
             if new && targets.known.len() < MASTERS_MAX {
-                targets.known.push(master.address.clone());
+                targets.known.push(address.clone());
             }
         }
     }

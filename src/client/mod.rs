@@ -12,6 +12,7 @@ mod chunk;
 mod classes;
 mod clock;
 mod closing;
+mod commands;
 mod creating;
 mod cut;
 mod dirs;
@@ -49,6 +50,7 @@ mod readahead;
 mod recall;
 mod removals;
 mod resize;
+mod rights;
 mod session;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
@@ -61,8 +63,10 @@ mod xattrs;
 pub use attempts::{Attempt, Way};
 pub use listing::{ListedEntry, OpenDir};
 pub use locks::{LockFound, LockRequest};
+pub use rights::as_user;
 pub use types::*;
 
+use crate::admission::{Admission, Keeper, Keeping, NotAdmitted, Process};
 use crate::errno::Errno;
 use crate::ids::{InodeId, Uuid};
 use crate::limits::Limits;
@@ -79,7 +83,7 @@ use query::Queries;
 use removals::Removals;
 use session::Session;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use writers::Writers;
 
@@ -112,29 +116,39 @@ pub struct Client {
     /// Files that were closed or renamed a moment ago, and whose write-back begins soon.
     gathered: Mutex<Vec<Arc<inode::Inode>>>,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
+    keeping: Mutex<Option<Keeping>>,
     cluster: Uuid,
 }
 
 impl Client {
     /// Finds the leader and opens a session. Background tasks run on the calling tokio runtime.
+    ///
+    /// The client uses a credential that this user has for the cluster. Without one it logs the `mooseng admit` that
+    /// lets it in, and waits for that.
     pub async fn connect(config: ClientConfig) -> Result<Arc<Client>, ConnectError> {
-        if config.masters.is_empty() {
-            return Err(ConnectError::NoMasters);
-        }
+        #[cfg(not(any(feature = "sim", test)))]
+        let admission =
+            Some(Admission { shelf: crate::admission::Shelf::of_user(), ..Admission::default() });
+        #[cfg(any(feature = "sim", test))]
+        let admission = None;
+        Client::connect_with(config, admission).await
+    }
+
+    /// [`Client::connect`] with a credential or another way into the cluster. Without any the client talks in clear.
+    pub async fn connect_with(
+        mut config: ClientConfig,
+        admission: Option<Admission>,
+    ) -> Result<Arc<Client>, ConnectError> {
         let limits = config.limits.clone();
-        let identity = Identity {
-            cluster: config.cluster,
-            role: Role::Client,
-            node: 0,
-            incarnation: seam::rng::random_u64(),
-        };
-        let pool = Pool::new(identity, limits.clone());
+        let (pool, keeper) = enter(&mut config, admission).await?;
+        let nonce_of: Arc<OnceLock<Weak<Session>>> = Arc::default();
+        let keeping = keeper.map(|keeper| keep(keeper, nonce_of.clone()));
         let addresses = config.masters.clone();
         let masters = Arc::new(Masters::new(pool.clone(), limits.clone(), addresses));
         let meta = Arc::new(Meta::new(limits.clone()));
         let until = seam::now() + CONNECT_DEADLINE;
         let unreachable = |error: MasterError| match error {
-            MasterError::Refused(why) => ConnectError::Refused(why),
+            MasterError::Refused(why) | MasterError::Denied(why) => ConnectError::Refused(why),
             other => ConnectError::Unreachable {
                 masters: config.masters.join(", "),
                 reason: other.to_string(),
@@ -142,6 +156,7 @@ impl Client {
         };
         let session = Session::open(masters.clone(), meta.clone(), config.host.clone(), until);
         let session = session.await.map_err(unreachable)?;
+        let _ = nonce_of.set(Arc::downgrade(&session));
         let queries = Queries::new(masters.clone());
         let peer = pool.identify(&masters.target(), limits.connect_deadline).await;
         let cluster = peer.ok().and_then(|peer| peer.identity.cluster).or(config.cluster);
@@ -165,6 +180,7 @@ impl Client {
             sync_close: AtomicBool::new(false),
             gathered: Mutex::default(),
             tasks: Mutex::default(),
+            keeping: Mutex::new(keeping),
             cluster: cluster.unwrap_or(Uuid([0; 16])),
         });
         client.start();
@@ -202,6 +218,7 @@ impl Client {
         self.masters.close();
         let tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.iter().for_each(tokio::task::JoinHandle::abort);
+        self.keeping.lock().take();
         self.pool.close();
     }
 
@@ -259,6 +276,48 @@ impl Client {
             inodes_cached: self.meta.table.len() as u64,
         }
     }
+}
+
+/// Gets the client's credential, and adds the masters that it names to the configuration.
+async fn enter(
+    config: &mut ClientConfig,
+    admission: Option<Admission>,
+) -> Result<(Arc<Pool>, Option<Keeper>), ConnectError> {
+    if config.masters.is_empty()
+        && admission.as_ref().is_none_or(|given| given.credential.is_none())
+    {
+        return Err(ConnectError::NoMasters);
+    }
+    let identity = Identity {
+        cluster: config.cluster,
+        role: Role::Client,
+        node: 0,
+        incarnation: seam::rng::random_u64(),
+    };
+    let limits = config.limits.clone();
+    let Some(admission) = admission else { return Ok((Pool::new(identity, limits), None)) };
+    let process = Process::new(identity, config.masters.clone(), limits);
+    let mut keeper = Keeper::load(admission, process).map_err(ConnectError::Refused)?;
+    if keeper.masters().is_empty() {
+        return Err(ConnectError::NoMasters);
+    }
+    keeper.enter(CONNECT_DEADLINE).await.map_err(|error| match error {
+        NotAdmitted::Unreachable(reason) => {
+            ConnectError::Unreachable { masters: keeper.masters().join(", "), reason }
+        }
+        other => ConnectError::Refused(other.to_string()),
+    })?;
+    config.masters = keeper.masters();
+    Ok((keeper.pool().clone(), Some(keeper)))
+}
+
+/// Keeps the credential up to date. If the cluster gets its identity later, the masters know the client by its session.
+fn keep(mut keeper: Keeper, session: Arc<OnceLock<Weak<Session>>>) -> Keeping {
+    keeper.process.claim = Arc::new(move || {
+        let nonce = session.get().and_then(Weak::upgrade).map_or(0, |session| session.nonce());
+        nonce.to_le_bytes().to_vec().into()
+    });
+    keeper.spawn()
 }
 
 impl Drop for Client {

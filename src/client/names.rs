@@ -15,6 +15,7 @@ impl Client {
     /// Finds a name in a directory. If that directory was removed and another one has taken its place under the same
     /// path, searches the new one.
     pub async fn lookup(&self, parent: InodeId, name: &[u8]) -> Result<Attr, Errno> {
+        self.permit(parent, crate::namespace::rights::SEARCH).await?;
         if let Some(known) = self.lookup_cached(parent, name) {
             return known;
         }
@@ -100,6 +101,7 @@ impl Client {
             gid: new.gid,
             rdev: 0,
         };
+        let node = self.owned(node);
         if let Some((inode, attr)) = self.create_early(parent, name, node, &[]) {
             return Ok((attr, self.handles.open(inode, new.flags, seam::now())));
         }
@@ -173,6 +175,7 @@ impl Client {
         new: NewNode,
         target: &[u8],
     ) -> Result<Attr, Errno> {
+        let new = self.owned(new);
         if let Some((_, attr)) = self.create_early(parent, name, new, target) {
             return Ok(attr);
         }

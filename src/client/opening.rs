@@ -29,6 +29,7 @@ impl Client {
         flags: i32,
         attempt: Attempt,
     ) -> Result<Handle, Errno> {
+        self.permit_open(ino, flags).await?;
         let inode = self.meta.table.get_or_new(ino);
         let opening = self.removals.open();
         let held = inode.lock().held_content(seam::now());

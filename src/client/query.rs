@@ -5,9 +5,9 @@
 //! were answered early: their effects must be in the answer.
 
 use super::Client;
-use super::masters::Masters;
+use super::masters::{MasterError, Masters};
 use crate::errno::Errno;
-use crate::ids::InodeId;
+use crate::namespace::rights::subject;
 use crate::pb::{self, query::Query as Kind};
 use crate::seam::{self, Mono};
 use crate::seam::{Mutex, MutexGuard};
@@ -37,7 +37,7 @@ pub struct Answer {
 }
 
 struct Waiting {
-    query: Kind,
+    query: pb::Query,
     done: Done,
     /// One of `WAITING_MAX` places, held until the query is answered.
     _place: OwnedSemaphorePermit,
@@ -118,6 +118,7 @@ impl Queries {
         crate::maybe!(self.places.available_permits() == 0, "query waited for a place");
         let place = self.places.clone().acquire_owned().await.map_err(|_| Errno::EIO)?;
         let (done, answer) = oneshot::channel();
+        let query = pb::Query { query: Some(query), by_root: self.masters.is_squashed_root() };
         let begin = {
             let mut state = self.state();
             state.waiting.push_back(Waiting { query, done, _place: place });
@@ -150,8 +151,7 @@ impl Queries {
     }
 
     async fn send(&self, batch: Vec<Waiting>) {
-        let queries =
-            batch.iter().map(|w| pb::Query { query: Some(w.query.clone()) }).collect::<Vec<_>>();
+        let queries = batch.iter().map(|w| w.query.clone()).collect::<Vec<_>>();
         crate::maybe!(queries.len() > 1, "queries shared a call");
         let count = queries.len();
         let request = pb::QueryRequest { session: self.masters.session().get(), queries };
@@ -171,6 +171,7 @@ impl Queries {
                 batch.rev().for_each(|waiting| state.waiting.push_front(waiting));
             }
             Ok(_) => fail(batch, Errno::EPROTO),
+            Err(denied @ MasterError::Denied(_)) => fail(batch, denied.into()),
             Err(error) => {
                 tracing::warn!(%error, "queries got no answer and fail with EIO");
                 fail(batch, Errno::EIO);
@@ -196,22 +197,6 @@ impl Client {
         }
         self.queries.ask_raw(query).await
     }
-}
-
-/// The inode that the query is about.
-fn subject(query: &Kind) -> Option<InodeId> {
-    let id = match query {
-        Kind::Lookup(query) => query.parent,
-        Kind::Getattr(query) => query.inode,
-        Kind::Readdir(query) => query.inode,
-        Kind::Readlink(query) => query.inode,
-        Kind::Extents(query) => query.inode,
-        Kind::Getxattr(query) => query.inode,
-        Kind::Listxattr(query) => query.inode,
-        Kind::Lock(query) => query.lock?.inode,
-        Kind::Statfs(_) | Kind::Chunks(_) | Kind::Classes(_) => return None,
-    };
-    Some(InodeId(id))
 }
 
 fn fail(batch: Vec<Waiting>, errno: Errno) {

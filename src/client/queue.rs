@@ -33,6 +33,8 @@ pub struct Queued {
     pub waits: bool,
     /// The operation commits the last of the data that the following rename waits for.
     pub needed: bool,
+    /// Root has asked for it, and the export squashes root.
+    pub by_root: bool,
     /// Its place in the stream, from 1. Requests for inode ids have none (0), because they go ahead of the others.
     pub place: u64,
 }
@@ -52,7 +54,19 @@ impl Queued {
         let Operation { op, session, .. } = operation;
         let (asked, changes) = (seam::now(), Changes::default());
         let (early, waits, needed) = (false, false, false);
-        Queued { op, session, done, asked, at_ns, changes, early, waits, needed, place: 0 }
+        Queued {
+            op,
+            session,
+            done,
+            asked,
+            at_ns,
+            changes,
+            early,
+            waits,
+            needed,
+            by_root: false,
+            place: 0,
+        }
     }
 
     /// Whether the operation must stay in the queue, because data is missing that must be committed before it. `last`

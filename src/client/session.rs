@@ -11,6 +11,7 @@
 
 mod data;
 mod hurry;
+mod renewal;
 
 use super::ahead::Changes;
 use super::leases::{Lease, Leases};
@@ -26,7 +27,6 @@ use crate::seam::{self, Mono};
 use crate::seam::{Mutex, MutexGuard};
 use crate::wire::calls;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 /// Limit on the number of waiting operations, in full batches.
@@ -41,13 +41,15 @@ pub enum Lost {
     TimedOut,
     /// The operation was not sent, because one before it was given up.
     GivenUp,
+    /// The operation was not sent, because the masters give the client no session any more.
+    Denied,
     /// The client is closed.
     Closed,
 }
 
 impl From<Lost> for Errno {
-    fn from(_: Lost) -> Errno {
-        Errno::EIO
+    fn from(lost: Lost) -> Errno {
+        if lost == Lost::Denied { Errno::EACCES } else { Errno::EIO }
     }
 }
 
@@ -135,10 +137,10 @@ impl Session {
         until: Mono,
     ) -> Result<Arc<Session>, MasterError> {
         let limits = masters.limits.clone();
-        let (opened, nonce, asked) = open_session(&masters, &host, until).await?;
+        let (opened, nonce, asked) = renewal::open_session(&masters, &host, until).await?;
         let mut state = State::new();
         state.begin(&opened, nonce);
-        masters.opened(state.current.id);
+        masters.opened(&opened);
         let leases = Leases::new(limits.inodes_held_max);
         leases.begin_session(state.current.nth, asked);
         Ok(Arc::new(Session {
@@ -277,7 +279,9 @@ impl Session {
         let wanted = self.lease_with(&mut op.op);
         let (changes, follows) = (self.meta.begun(&op.op), self.meta.follows_only(&op.op));
         let (at_ns, rename, patient) = (self.masters.clock.now_ns(), op.rename, op.patient);
-        let entry = Queued { changes, ..Queued::new(op, Some(done), at_ns) };
+        // A commit may hold the writes of other users.
+        let by_root = !matches!(op.op, op::Op::Commit(_)) && self.masters.is_squashed_root();
+        let entry = Queued { changes, by_root, ..Queued::new(op, Some(done), at_ns) };
         let mut state = self.state();
         if let Some(lost) = state.refuses(entry.session) {
             drop(state);
@@ -374,6 +378,9 @@ impl Session {
         at_ns: i64,
         changes: Changes,
     ) -> Option<u64> {
+        if !self.masters.is_certain(&op) {
+            return None;
+        }
         let op = Operation::of(lease.session, op);
         let waits = changes.unwritten.is_some();
         let entry = Queued { changes, early: true, waits, ..Queued::new(op, None, at_ns) };
@@ -561,7 +568,7 @@ impl Session {
         state.sending = entries.iter().map(|entry| entry.place).find(|place| *place > 0);
         let op = |entry: &Queued| {
             let (op, at_ns) = (Some(entry.op.clone()), entry.at_ns);
-            pb::Op { op, at_ns, early: entry.early, needed: entry.needed }
+            pb::Op { op, at_ns, early: entry.early, needed: entry.needed, by_root: entry.by_root }
         };
         let ops = entries.iter().map(op).collect();
         let first_seq = state.next_seq;
@@ -689,100 +696,5 @@ impl Session {
             finish(entry.done, Err(why));
         }
         self.progress.notify_waiters();
-    }
-
-    // ---- the session's end ----
-
-    /// The masters ended this session. Everything that belongs to it is lost: dirty bytes, pins, queued commits.
-    pub fn expire(self: &Arc<Session>, nth: NthSession) {
-        let bound: Vec<Queued> = {
-            let mut state = self.state();
-            if state.ended || state.current.nth != nth {
-                return;
-            }
-            crate::mark!("client session expired");
-            state.ended = true;
-            // Do this under the state lock, so that a lock request and its operation belong to the same session.
-            self.grants.end_session();
-            self.leases.end_session();
-            let (bound, rest): (Vec<_>, Vec<_>) =
-                state.queue.drain(..).partition(|entry| entry.session.is_some());
-            state.queue = rest.into();
-            state.losing = bound.first().map(|entry| entry.place);
-            bound
-        };
-        self.meta.keep_nothing();
-        self.meta.session_lost(nth);
-        self.lose(bound, Lost::Expired);
-        self.state().losing = None;
-        self.progress.notify_waiters();
-        self.start_stream();
-    }
-
-    /// Opens the next session. Returns `false` if the client is closed before that succeeds.
-    async fn reopen(&self) -> bool {
-        loop {
-            if self.state().closed {
-                return false;
-            }
-            let until = seam::now() + self.limits.operation_deadline;
-            match open_session(&self.masters, &self.host, until).await {
-                Ok((opened, nonce, asked)) => {
-                    self.masters.opened(SessionId(opened.session));
-                    self.state().begin(&opened, nonce);
-                    self.opened.notify_waiters();
-                    self.leases.begin_session(self.current().nth, asked);
-                    return true;
-                }
-                Err(MasterError::Closed) => return false,
-                Err(error) => {
-                    tracing::error!(%error, "the masters opened no session; trying again");
-                    tokio::time::sleep(self.limits.retry_pause_max).await;
-                }
-            }
-        }
-    }
-
-    /// The masters have answered that the session is over. Treats that as an expiry unless the client itself is closed.
-    pub fn found_over(self: &Arc<Session>, nth: NthSession) {
-        if !self.state().closed {
-            self.expire(nth);
-        }
-    }
-
-    /// Sends one keepalive. If the masters answer that the session is over, the client ends it too.
-    pub async fn keepalive(self: &Arc<Session>) {
-        let current = self.current();
-        if self.is_over(current.nth) {
-            return;
-        }
-        let request = pb::KeepaliveRequest { session: current.id.get() };
-        let until = seam::now() + self.limits.keepalive.max(Duration::from_secs(1));
-        match self.masters.call::<calls::Keepalive>(&request, until).await {
-            Ok(reply) if reply.errno != 0 => self.found_over(current.nth),
-            Ok(_) => {}
-            Err(error) => tracing::debug!(%error, "keepalive without an answer"),
-        }
-    }
-}
-
-/// Opens a session. If the masters' answer was lost and the client asks again, the session may have ended meanwhile:
-/// then this function opens another. Also returns the nonce of the request, and when it was sent first.
-async fn open_session(
-    masters: &Masters,
-    host: &str,
-    until: Mono,
-) -> Result<(pb::OpenSessionReply, u64, Mono), MasterError> {
-    loop {
-        let asked = seam::now();
-        // The masters recognise a repeated request by this number. They refuse 0.
-        let client_nonce = seam::rng::random_u64() | 1;
-        let host = host.to_owned();
-        let request = pb::OpenSessionRequest { client_nonce, host, leases: true };
-        let reply = masters.call::<calls::OpenSession>(&request, until).await?;
-        if reply.errno == 0 {
-            return Ok((reply, client_nonce, asked));
-        }
-        crate::mark!("a session was over before its client knew of it");
     }
 }

@@ -257,6 +257,10 @@ impl Watcher {
                     lease.renewed(began);
                     lease.set_roomy(reply.roomy);
                 }
+                if reply.roster_version > 0 {
+                    pool.trust().hint(vec![master.to_owned()]);
+                    pool.trust().heard(reply.roster_version);
+                }
                 leases.recall(&reply.recalled);
                 self.session.grants.heard(&reply.granted);
                 if std::mem::replace(&mut self.since, reply.since) != reply.since {

@@ -1,6 +1,7 @@
 //! Packing: the bytes of many files go one after another into the open chunks of their storage class.
 //!
-//! Each class and layout has a queue and two lanes. A lane has one open chunk and one append under way, so the appends
+//! Each volume, class and layout has a queue and two lanes.
+//! A lane has one open chunk and one append under way, so the appends
 //! of a chunk stay in order while both lanes work at the same time. When a server of a chunk fails, the client gives
 //! the chunk up. Bytes that were not acknowledged go back into the queue, and from there into another chunk. Bytes that
 //! were acknowledged and not committed are placed again by their flight, which keeps them until the commit (rule A3).
@@ -117,6 +118,7 @@ struct Taken {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     class: u32,
+    volume: u64,
     layout: Layout,
 }
 
@@ -200,7 +202,7 @@ impl Writers {
     /// The caller must pass each placement to [`Writers::release`] in the end.
     pub async fn place(
         self: &Arc<Writers>,
-        class: u32,
+        (class, volume): (u32, u64),
         layout: Layout,
         runs: Vec<(u64, Rope)>,
         sync: bool,
@@ -219,7 +221,7 @@ impl Writers {
         };
         let (session, since) = (self.session.writing(), seam::now());
         let job = Arc::new(Job { session, sync, since, state: Mutex::new(state) });
-        let key = Key { class, layout };
+        let key = Key { class, volume, layout };
         self.queue(
             key,
             runs.into_iter().map(|(off, rope)| Segment { job: job.clone(), off, rope }),
@@ -430,9 +432,32 @@ impl Writers {
         {
             return Ok(chunk);
         }
+        self.retire_idle();
         let chunk = self.open(key, lane, current).await?;
         self.groups().entry(key).or_default().lanes[lane].chunk = Some(chunk.clone());
         Ok(chunk)
+    }
+
+    /// Seals the oldest chunks of idle lanes while half of the open chunks that a session may have are in use. A mount
+    /// that writes into many volumes would otherwise get no more.
+    fn retire_idle(&self) {
+        let mut groups = self.groups();
+        let mut lanes: Vec<&mut Lane> = groups
+            .values_mut()
+            .flat_map(|group| &mut group.lanes)
+            .filter(|lane| lane.chunk.is_some())
+            .collect();
+        let surplus = lanes.len().saturating_sub(crate::namespace::OPEN_CHUNKS_MAX / 2);
+        lanes.retain(|lane| !lane.busy);
+        lanes.sort_by_key(|lane| lane.chunk.as_ref().map(|chunk| chunk.id));
+        let retired: Vec<_> =
+            lanes.into_iter().take(surplus).filter_map(|lane| lane.chunk.take()).collect();
+        drop(groups);
+        for chunk in retired {
+            chunk.begin_placement();
+            chunk.retire();
+            self.end_placement(&chunk);
+        }
     }
 
     /// The number of the lane's request for a chunk. A request whose outcome is unknown is repeated with its number,
@@ -458,12 +483,13 @@ impl Writers {
             request: self.request_number(key, lane),
             layout: Some(key.layout.into()),
             class: key.class,
+            volume: key.volume,
             avoid: self.avoided(),
         };
         let until = seam::now() + self.limits.operation_deadline;
         let reply = match self.masters.call::<calls::OpenChunk>(&request, until).await {
             Ok(reply) => reply,
-            Err(MasterError::Closed) => return Err(OpenError::Closed),
+            Err(MasterError::Closed | MasterError::Denied(_)) => return Err(OpenError::Closed),
             Err(error) => {
                 tracing::warn!(%error, "the masters opened no chunk; written data waits in memory");
                 return Err(OpenError::Errno(Errno::EIO));
@@ -472,6 +498,10 @@ impl Writers {
         if reply.errno == Errno::ESTALE.get() {
             self.session.expire(current.nth);
             return Err(OpenError::Expired(current.nth));
+        }
+        if [Errno::EROFS.get(), Errno::EACCES.get()].contains(&reply.errno) {
+            // The export has changed since the file was opened. Waiting does not help.
+            return Err(OpenError::Closed);
         }
         if reply.errno == Errno::ENOSPC.get() {
             return Err(OpenError::NoRoom(self.patience(key.layout, &reply)));
@@ -482,7 +512,7 @@ impl Writers {
             self.groups().entry(key).or_default().lanes[lane].request = None;
         }
         Errno::check(reply.errno).map_err(OpenError::Errno)?;
-        let info = reply.chunk.as_ref();
+        let info = reply.chunk.as_ref().inspect(|info| self.masters.learn_servers(info));
         let opened = info.and_then(|info| OpenChunk::new(info, current.nth, &self.limits));
         opened.map(Arc::new).ok_or(OpenError::Errno(Errno::EIO))
     }
@@ -666,7 +696,7 @@ mod tests {
         let client = cluster.mount();
         cluster.block_on(async {
             let layout = Layout::new(1, 1).unwrap();
-            let (key, len) = (Key { class: 0, layout }, LEN as u64);
+            let (key, len) = (Key { class: 0, volume: 0, layout }, LEN as u64);
             let state = JobState {
                 queued: len,
                 left: len,

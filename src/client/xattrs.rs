@@ -89,6 +89,9 @@ impl State {
 impl Client {
     /// The value of an extended attribute; `ENODATA` if there is none.
     pub async fn getxattr(&self, ino: InodeId, name: &[u8]) -> Result<Bytes, Errno> {
+        if !name.starts_with(b"security.") {
+            self.permit(ino, crate::namespace::rights::READ).await?;
+        }
         if let Some(known) = self.getxattr_cached(ino, name) {
             return known;
         }

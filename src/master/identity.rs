@@ -9,6 +9,7 @@ use crate::pb;
 use crate::raft;
 use crate::seam::Mutex;
 use crate::seam::{self, Disk, DiskLock};
+use crate::trust::credential::{self, Place};
 use crate::wire::{Identity, Pool, Role};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +20,12 @@ const LOCK: &str = "LOCK";
 /// file system's root directory has `lost+found`.
 const IGNORED_IN_EMPTY: [&str; 3] = [LOCK, "superblock.new", "lost+found"];
 /// Files that stay in place when a master moves its old files aside to rejoin its group.
-pub(super) const KEPT: [&str; 4] = [LOCK, SUPERBLOCK, "superblock.new", "lost+found"];
+pub(super) const KEPT: [&str; 5] =
+    [LOCK, SUPERBLOCK, credential::FILE, "superblock.new", "lost+found"];
 /// Node id of a cluster's first master. The others get theirs from the log.
 const FOUNDER: u64 = 1;
 /// For how long a new master asks to be admitted before its start fails.
-const JOIN_DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const JOIN_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Why a data directory is refused: one line that names the directory and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -129,7 +131,18 @@ pub enum IdentityError {
     },
 }
 
-/// Makes `disk` the data directory of the first master of a new cluster.
+/// [`format()`] for a cluster that refuses strangers from its first start on. Returns its administrator's credential.
+pub fn found(
+    disk: &Arc<dyn Disk>,
+    cluster: Uuid,
+    layout: Layout,
+    limits: &Limits,
+) -> Result<pb::Credential, IdentityError> {
+    let (master, administrator) = super::authority::draw(cluster, FOUNDER);
+    format_with(disk, cluster, layout, limits, Some(&master)).map(|()| administrator)
+}
+
+/// Makes `disk` the data directory of the first master of a new cluster without an identity.
 ///
 /// `layout` is the cluster's default storage class.
 pub fn format(
@@ -137,6 +150,16 @@ pub fn format(
     cluster: Uuid,
     layout: Layout,
     limits: &Limits,
+) -> Result<(), IdentityError> {
+    format_with(disk, cluster, layout, limits, None)
+}
+
+fn format_with(
+    disk: &Arc<dyn Disk>,
+    cluster: Uuid,
+    layout: Layout,
+    limits: &Limits,
+    credential: Option<&pb::Credential>,
 ) -> Result<(), IdentityError> {
     let failed = |error| IdentityError::Disk { dir: disk.describe(), error };
     let _lock = lock(disk)?;
@@ -154,6 +177,9 @@ pub fn format(
         default_layout: Some(layout.into()),
         ..Default::default()
     };
+    if let Some(credential) = credential {
+        Place::on(disk).store(credential).map_err(failed)?;
+    }
     prepare(disk, limits)?;
     store(disk, &member)
 }

@@ -2,7 +2,7 @@
 //! chunks and collects garbage.
 
 use super::Shared;
-use super::{garbage, missing, punch, repair, rpc, servers, sessions};
+use super::{authority, garbage, missing, punch, repair, rpc, servers, sessions};
 use crate::errno::Errno;
 use crate::namespace;
 use crate::namespace::tables::Masters;
@@ -60,6 +60,8 @@ async fn rounds(shared: Arc<Shared>) {
                 "rules not recorded in the superblock, next round tries again: {error}"
             );
         }
+        // An error of the tables has ended this master.
+        let _ = authority::follow(&shared);
         let since = shared.raft.members_since();
         if noted_members != Some(since) && note_peers(&shared).await {
             noted_members = Some(since);
@@ -95,6 +97,7 @@ async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
         sessions::adopt(shared).map_err(|error| shared.broken(&error))?;
     }
     found_cluster(shared).await?;
+    authority::round(shared).await?;
     // A leader that is cut off from the majority must declare no server dead and expire no session.
     confirm_lead(shared).await?;
     let began = seam::now();
@@ -157,6 +160,7 @@ async fn found_cluster(shared: &Shared) -> Result<(), Refusal> {
         incarnation: member.incarnation.clone(),
         address: member.address.clone(),
         node: member.node,
+        ..Default::default()
     });
     for kind in (!known).then_some(init).into_iter().chain([register]) {
         let (_, _, outcome) =

@@ -2,12 +2,15 @@
 //! does the background work while it leads.
 //!
 //! - Calls: `rpc` hands them to `sessions`, `watch`, `recall`, `opening`, `servers` and `admin`.
+//! - Identity: `gate` judges each caller, `authority` keeps the cluster's root, roster and ticket keys.
 //! - Background work: `leader` runs the rounds of `servers`, `sessions`, `missing`, `repair`, `garbage` and `punch`.
 //! - Its own disk: `identity` keeps the superblock, `rejoin` replaces a damaged log or damaged tables, `space` refuses
 //!   operations that grow the metadata while the disk is nearly full.
 
 pub mod admin;
+mod authority;
 mod garbage;
+mod gate;
 mod identity;
 mod leader;
 mod locked;
@@ -28,8 +31,9 @@ mod testing;
 mod told;
 mod watch;
 
-pub use identity::{IdentityError, format};
+pub use identity::{IdentityError, format, found};
 
+use crate::admission::{Admission, Keeper, Keeping, Process};
 use crate::ids::{NodeId, Uuid};
 use crate::limits::Limits;
 use crate::namespace::Namespace;
@@ -38,7 +42,8 @@ use crate::raft::{FatalHook, Observe, RaftConfig, RaftNode};
 use crate::seam::{self, Disk};
 use crate::seam::{Mutex, MutexGuard};
 use crate::tables::TableError;
-use crate::wire::{Pool, Refusal, RefusalCode, Server};
+use crate::trust::credential::Place;
+use crate::wire::{Pool, Refusal, RefusalCode, Server, address};
 use identity::Superblock;
 use locked::Refused;
 use soft::Soft;
@@ -51,7 +56,7 @@ use watch::Watches;
 /// Configuration of a master.
 #[derive(Clone)]
 pub struct MasterConfig {
-    /// Address to bind, `host:port`; port 0 picks a free one.
+    /// Address to bind, `host:port`; port 0 picks a free one, and the host may be [`address::DEFAULT_HOST`].
     pub listen: String,
     /// Address at which other processes reach this master; the bound one if absent.
     pub advertise: Option<String>,
@@ -59,6 +64,8 @@ pub struct MasterConfig {
     pub cluster: Option<Uuid>,
     /// Masters to ask for admission when the data directory is empty.
     pub join: Vec<String>,
+    /// How the master gets its credential. Without this it talks in clear and answers every caller.
+    pub admission: Option<Admission>,
     /// Bounds and times.
     pub limits: Arc<Limits>,
     /// Called when this master can not go on, because its log or tables failed. The process must then end.
@@ -73,6 +80,9 @@ pub enum StartError {
     /// The master may not use this data directory.
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    /// The credential cannot be used, or the cluster does not admit this master.
+    #[error("{0}")]
+    Credential(String),
     /// The address can not be bound.
     #[error("cannot listen on {address}: {error}; choose another with --listen")]
     Listen {
@@ -91,6 +101,7 @@ pub struct Master {
     shared: Arc<Shared>,
     server: Server,
     leading: JoinHandle<()>,
+    _keeping: Option<Keeping>,
     _lock: Box<dyn seam::DiskLock>,
 }
 
@@ -172,15 +183,20 @@ impl Master {
         if member.set_aside {
             rejoin::start_empty(&disk, &mut member, &config.limits)?;
         }
+        let (pool, keeping) = enter(&config, &disk, &member).await?;
+        let trust = pool.trust();
         // The port is bound first, because the other masters are told the bound address. Calls that arrive before Raft
         // has started are refused as NotLeader.
-        let router = Arc::new(rpc::Router::default());
+        let router = Arc::new(rpc::Router::new(trust.clone()));
         let known = identity::on_the_wire(&member);
-        let server = Server::start(&config.listen, known, config.limits.clone(), router.clone())
+        let listen = address::to_bind(&config.listen, trust);
+        let server = Server::start(&listen, known, config.limits.clone(), router.clone())
             .await
-            .map_err(|error| StartError::Listen { address: config.listen.clone(), error })?;
-        let address = config.advertise.clone().unwrap_or_else(|| server.local_addr().to_string());
-        let pool = Pool::new(known, config.limits.clone());
+            .map_err(|error| StartError::Listen { address: listen.clone(), error })?;
+        let address = config
+            .advertise
+            .clone()
+            .unwrap_or_else(|| advertised(&config, &member, server.local_addr(), trust));
         if member.node == 0 {
             identity::join(&disk, &mut member, &config, &pool, &address).await?;
         }
@@ -193,26 +209,35 @@ impl Master {
         // the group may have admitted it although the reply was lost.
         if !member.damage.is_empty() {
             let why = member.damage.clone();
-            rejoin::rejoin(&disk, &mut member, &config, &why, Duration::ZERO).await?;
+            rejoin::rejoin(&disk, &mut member, &config, trust, &why, Duration::ZERO).await?;
         }
         let shared = match Shared::start(&config, &disk, &member, &server, &pool).await {
             Err(StartError::Raft(error)) if error.is_damage() => {
                 let why = error.to_string();
-                if !rejoin::rejoin(&disk, &mut member, &config, &why, rejoin::PATIENCE).await? {
+                if !rejoin::rejoin(&disk, &mut member, &config, trust, &why, rejoin::PATIENCE)
+                    .await?
+                {
                     return Err(error.into());
                 }
                 Shared::start(&config, &disk, &member, &server, &pool).await?
             }
             started => started?,
         };
+        // If the tables cannot be read, this master ends by its hook.
+        let _ = authority::follow(&shared);
         router.open(shared.clone());
         let leading = seam::spawn(leader::run(shared.clone()));
-        Ok(Master { shared, server, leading, _lock: lock })
+        Ok(Master { shared, server, leading, _keeping: keeping, _lock: lock })
     }
 
     /// The address that clients and chunkservers use.
     pub fn address(&self) -> String {
-        self.server.local_addr().to_string()
+        self.shared.superblock.member().address
+    }
+
+    /// What this master believes about its cluster.
+    pub fn trust(&self) -> &Arc<crate::trust::Trust> {
+        self.shared.pool.trust()
     }
 
     /// This master's id in the group.
@@ -242,6 +267,46 @@ impl Master {
         self.server.stop().await;
         self.shared.raft.shutdown().await;
     }
+}
+
+/// Loads the master's credential. A new master waits here until it is admitted. Returns the pool for its calls.
+async fn enter(
+    config: &MasterConfig,
+    disk: &Arc<dyn Disk>,
+    member: &pb::MasterSuperblock,
+) -> Result<(Arc<Pool>, Option<Keeping>), StartError> {
+    let (mut known, limits) = (identity::on_the_wire(member), config.limits.clone());
+    let Some(admission) = config.admission.clone() else {
+        return Ok((Pool::new(known, limits), None));
+    };
+    known.cluster = known.cluster.or(config.cluster);
+    let mut process = Process::new(known, rejoin::peers(member, config), limits);
+    let incarnation = member.incarnation.clone();
+    (process.claim, process.places) =
+        (Arc::new(move || incarnation.clone()), vec![Place::on(disk)]);
+    let mut keeper = Keeper::load(admission, process).map_err(StartError::Credential)?;
+    if member.node == 0 {
+        let refused =
+            |why| StartError::Credential(format!("no master has admitted this one: {why}"));
+        keeper.enter(identity::JOIN_DEADLINE).await.map_err(refused)?;
+    }
+    Ok((keeper.pool().clone(), Some(keeper.spawn())))
+}
+
+/// The address for others if the configuration names none. A member of a group keeps the one under which it joined.
+fn advertised(
+    config: &MasterConfig,
+    member: &pb::MasterSuperblock,
+    local: std::net::SocketAddr,
+    trust: &crate::trust::Trust,
+) -> String {
+    if local.ip().is_unspecified() && !member.peers.is_empty() {
+        return member.address.clone();
+    }
+    let mut others = trust.credential().roster().addresses();
+    others.retain(|address| *address != member.address);
+    others.extend(config.join.iter().cloned());
+    address::to_advertise(local, &others)
 }
 
 /// Makes the hook that is called when this master can not go on. If its log or tables are damaged, the hook first

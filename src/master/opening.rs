@@ -4,13 +4,14 @@
 use super::Shared;
 use super::leader::confirm_lead;
 use super::rpc::{Answer, must_lead, refusal};
-use super::{servers, space};
+use super::{authority, gate, servers, space};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, ServerId};
 use crate::namespace;
 use crate::pb;
 use crate::placement::{self, NoRoom, ServerView};
 use crate::seam::{self, Mono};
+use crate::trust::ticket::Right;
 use crate::wire::{Outgoing, Refusal, calls};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,14 +19,18 @@ use std::time::Duration;
 /// Shortest time between two log lines that say that there is no room.
 const WARN_AGAIN: Duration = Duration::from_secs(10);
 
-pub(super) async fn open_chunk(shared: &Shared, request: pb::OpenChunkRequest) -> Answer {
+pub(super) async fn open_chunk(
+    shared: &Shared,
+    pass: &gate::Pass,
+    request: pb::OpenChunkRequest,
+) -> Answer {
     must_lead(shared)?;
     let layout = request.layout.unwrap_or_default();
     if crate::erasure::Layout::try_from(&layout).is_err() {
         return refuse(Errno::EINVAL, Duration::ZERO);
     }
-    // Before this master answers that there is no room, it confirms that it still leads. If it is cut off from the other
-    // masters, it may also be cut off from the chunkservers, while a new leader reaches them.
+    // Before this master answers that there is no room, it confirms that it still leads. If it is cut off from the
+    // other masters, it may also be cut off from the chunkservers, while a new leader reaches them.
     if let Err(errno) = space::vet_growth(shared) {
         confirm_lead(shared).await?;
         return refuse(errno, shared.limits.server_suspect);
@@ -50,11 +55,15 @@ pub(super) async fn open_chunk(shared: &Shared, request: pb::OpenChunkRequest) -
             return refuse(Errno::ENOSPC, patience);
         }
     };
+    // The key is from before the commit. If the export is removed right after that, the key ends too.
+    let key = authority::ticket_key(shared, &shared.raft.view())?;
     let command = pb::OpenChunkCmd {
         session: request.session,
         request: request.request,
         layout: Some(layout),
         class: request.class,
+        // Older masters would ignore the field (rule V1).
+        volume: if key.is_some() { request.volume } else { 0 },
         servers: chosen.iter().map(|s| s.get()).collect(),
     };
     let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::OpenChunk(command)) };
@@ -72,6 +81,9 @@ pub(super) async fn open_chunk(shared: &Shared, request: pb::OpenChunkRequest) -
         index: index.get(),
         ..Default::default()
     };
+    if let Some(key) = &key {
+        authority::add_tickets(key, &pass.key, reply.chunk.as_mut_slice(), Right::Write);
+    }
     let soft = shared.soft();
     for server in reply.chunk.iter_mut().flat_map(|c| &mut c.servers) {
         let id = ServerId(server.server);

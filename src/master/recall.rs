@@ -95,7 +95,8 @@ impl Recalled {
 /// Answers when other sessions have given these inodes back, and at the latest after [`WAIT_MAX`].
 pub(super) async fn recall(
     shared: &Shared,
-    request: pb::RecallRequest,
+    pass: &super::gate::Pass,
+    mut request: pb::RecallRequest,
     deadline: Mono,
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
@@ -104,6 +105,7 @@ pub(super) async fn recall(
             format!("{} inodes recalled at once, at most {INODES_MAX}", request.inodes.len());
         return Err(Refusal::new(RefusalCode::BadRequest, text));
     }
+    request.inodes.retain(|inode| pass.sees(shared, *inode) == Ok(true));
     let session = SessionId(request.session);
     let errno = if sessions::is_live(shared, session)? {
         sessions::renew(shared, session);

@@ -23,6 +23,7 @@ use crate::limits::Limits;
 use crate::pb;
 use crate::raft;
 use crate::seam::{self, Disk, OpenMode};
+use crate::trust::Trust;
 use crate::wire::Pool;
 use std::io;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ const LOG: &str = "wal";
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The other masters: those that the superblock names and those of `--join`.
-fn peers(member: &pb::MasterSuperblock, config: &MasterConfig) -> Vec<String> {
+pub(super) fn peers(member: &pb::MasterSuperblock, config: &MasterConfig) -> Vec<String> {
     let mut peers = member.peers.clone();
     peers.extend(config.join.iter().filter(|given| !member.peers.contains(given)).cloned());
     peers.retain(|address| *address != member.address);
@@ -50,6 +51,7 @@ pub(super) async fn rejoin(
     disk: &Arc<dyn Disk>,
     member: &mut pb::MasterSuperblock,
     config: &MasterConfig,
+    trust: &Arc<Trust>,
     why: &str,
     patience: Duration,
 ) -> Result<bool, IdentityError> {
@@ -73,7 +75,8 @@ pub(super) async fn rejoin(
         set_aside: true,
         ..Default::default()
     };
-    let pool = Pool::new(identity::on_the_wire(&successor), config.limits.clone());
+    let pool =
+        Pool::with_trust(identity::on_the_wire(&successor), config.limits.clone(), trust.clone());
     let mine = identity::incarnation(disk, &successor)?;
     let give_up = seam::now() + patience;
     loop {

@@ -422,8 +422,10 @@ async fn rebuild(
     let mut from = Vec::with_capacity(sources.len());
     for source in sources {
         let address = address_of(ServerId(source.server))?;
-        from.push(pb::RebuildSource { replica: Some(replica_id(chunk, source)), address });
+        let (replica, server) = (Some(replica_id(chunk, source)), source.server);
+        from.push(pb::RebuildSource { replica, address, server, ..Default::default() });
     }
+    super::authority::add_source_tickets(shared, target, &mut from).map_err(text)?;
     let request = pb::RebuildRequest {
         target: Some(replica_id(chunk, &replica)),
         layout: chunk.layout,
@@ -480,6 +482,7 @@ pub(super) fn address(shared: &Shared, server: ServerId) -> Option<String> {
         return None;
     }
     shared.pool.expect(&row.address, Role::Chunkserver, server.get());
+    shared.pool.trust().learn_server(server.get(), &row.key);
     Some(row.address)
 }
 

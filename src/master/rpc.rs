@@ -2,13 +2,16 @@
 
 use super::Shared;
 use super::{
-    admin, locked, opening, recall, repair, servers, sessions, space, statfs, told, watch,
+    admin, authority, gate, locked, opening, recall, repair, servers, sessions, space, statfs,
+    told, watch,
 };
 use crate::errno::Errno;
 use crate::ids::{ChunkId, ServerId, SessionId};
 use crate::namespace;
 use crate::pb;
 use crate::raft::ProposeError;
+use crate::trust::Trust;
+use crate::trust::ticket::Right;
 use crate::wire::{Call, Handler, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use prost::Message;
 use std::future::Future;
@@ -19,12 +22,16 @@ use std::sync::{Arc, OnceLock};
 const QUERIES_MAX: usize = 1024;
 
 /// Hands each call to its handler, once the master has started.
-#[derive(Default)]
 pub(super) struct Router {
+    trust: Arc<Trust>,
     shared: OnceLock<Arc<Shared>>,
 }
 
 impl Router {
+    pub(super) fn new(trust: Arc<Trust>) -> Router {
+        Router { trust, shared: OnceLock::new() }
+    }
+
     /// Begins to answer calls.
     pub(super) fn open(&self, shared: Arc<Shared>) {
         let _ = self.shared.set(shared);
@@ -34,12 +41,20 @@ impl Router {
 pub(super) type Answer = Result<Outgoing, Refusal>;
 
 impl Handler for Router {
+    fn trust(&self) -> Arc<Trust> {
+        self.trust.clone()
+    }
+
     fn handle(
         self: Arc<Self>,
         peer: Arc<Peer>,
         request: Incoming,
     ) -> Pin<Box<dyn Future<Output = Answer> + Send>> {
         Box::pin(async move {
+            if request.method == calls::Vouch::METHOD {
+                let roster = self.trust.credential().roster.clone();
+                return Ok(Outgoing::new::<calls::Vouch>(&pb::VouchReply { roster }));
+            }
             let Some(shared) = self.shared.get().cloned() else {
                 // This master may take long to start. With this answer the caller asks the other masters meanwhile.
                 return Err(Refusal::new(RefusalCode::NotLeader, ""));
@@ -51,41 +66,92 @@ impl Handler for Router {
 
 async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answer {
     match request.method {
-        calls::SubmitBatch::METHOD => {
-            let batch = request.decode::<calls::SubmitBatch>()?;
-            submit(&shared, batch).await
+        calls::OpenSession::METHOD..=calls::Recall::METHOD => {
+            return of_mount(&shared, &peer, request).await;
         }
-        calls::Query::METHOD => query(&shared, request.decode::<calls::Query>()?).await,
+        calls::Register::METHOD..=calls::Report::METHOD => {
+            return of_chunkserver(&shared, &peer, request).await;
+        }
+        calls::Admin::METHOD => return admin::forwarded(&shared, &peer, request).await,
+        calls::Enrol::METHOD => return admin::enrol(&shared, &peer, request).await,
+        calls::Leader::METHOD => gate::known(&shared, &peer)?,
+        calls::Join::METHOD => gate::joining(&shared, &peer).await?,
+        _ => gate::raft(&shared, &peer)?,
+    }
+    shared.raft.handle(peer, request).await
+}
+
+async fn of_mount(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -> Answer {
+    let pass = |session| gate::mount(shared, peer, session);
+    match incoming.method {
+        calls::SubmitBatch::METHOD => {
+            let batch = incoming.decode::<calls::SubmitBatch>()?;
+            pass(batch.session).await?;
+            submit(shared, batch).await
+        }
+        calls::Query::METHOD => query(shared, peer, incoming.decode::<calls::Query>()?).await,
         calls::OpenSession::METHOD => {
-            sessions::open(&shared, request.decode::<calls::OpenSession>()?, request.deadline).await
+            let request = incoming.decode::<calls::OpenSession>()?;
+            sessions::open(shared, pass(0).await?, request, incoming.deadline).await
         }
         calls::Keepalive::METHOD => {
-            sessions::keepalive(&shared, request.decode::<calls::Keepalive>()?).await
+            let request = incoming.decode::<calls::Keepalive>()?;
+            pass(request.session).await?;
+            sessions::keepalive(shared, request).await
         }
         calls::Watch::METHOD => {
-            watch::watch(&shared, request.decode::<calls::Watch>()?, request.deadline).await
+            let request = incoming.decode::<calls::Watch>()?;
+            pass(request.session).await?;
+            watch::watch(shared, request, incoming.deadline).await
         }
         calls::Recall::METHOD => {
-            recall::recall(&shared, request.decode::<calls::Recall>()?, request.deadline).await
+            let request = incoming.decode::<calls::Recall>()?;
+            recall::recall(shared, &pass(request.session).await?, request, incoming.deadline).await
         }
         calls::CloseSession::METHOD => {
-            sessions::close(&shared, request.decode::<calls::CloseSession>()?).await
+            let request = incoming.decode::<calls::CloseSession>()?;
+            pass(request.session).await?;
+            sessions::close(shared, request).await
         }
         calls::OpenChunk::METHOD => {
-            opening::open_chunk(&shared, request.decode::<calls::OpenChunk>()?).await
+            let request = incoming.decode::<calls::OpenChunk>()?;
+            opening::open_chunk(shared, &pass(request.session).await?, request).await
         }
         calls::ReportChunk::METHOD => {
-            servers::report_chunk(&shared, request.decode::<calls::ReportChunk>()?).await
+            let request = incoming.decode::<calls::ReportChunk>()?;
+            servers::report_chunk(shared, &pass(request.session).await?, request).await
         }
+        method => Err(Refusal::not_served(method)),
+    }
+}
+
+async fn of_chunkserver(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -> Answer {
+    // The server registers again after this answer.
+    let errno = Errno::ESTALE.get();
+    match incoming.method {
         calls::Register::METHOD => {
-            servers::register(&shared, request.decode::<calls::Register>()?).await
+            let request = incoming.decode::<calls::Register>()?;
+            let key = gate::registering(shared, peer, &request.uuid).await?;
+            servers::register(shared, key, request).await
         }
         calls::Heartbeat::METHOD => {
-            servers::heartbeat(&shared, request.decode::<calls::Heartbeat>()?)
+            let request = incoming.decode::<calls::Heartbeat>()?;
+            if !gate::server(shared, peer, request.server).await? {
+                return Ok(Outgoing::new::<calls::Heartbeat>(&pb::HeartbeatReply {
+                    errno,
+                    ..Default::default()
+                }));
+            }
+            servers::heartbeat(shared, request)
         }
-        calls::Report::METHOD => servers::report(&shared, request.decode::<calls::Report>()?).await,
-        calls::Admin::METHOD => admin::forwarded(&shared, request).await,
-        _ => shared.raft.handle(peer, request).await,
+        calls::Report::METHOD => {
+            let request = incoming.decode::<calls::Report>()?;
+            if !gate::server(shared, peer, request.server).await? {
+                return Ok(Outgoing::new::<calls::Report>(&pb::ReportReply { errno }));
+            }
+            servers::report(shared, request).await
+        }
+        method => Err(Refusal::not_served(method)),
     }
 }
 
@@ -155,11 +221,13 @@ async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer {
 /// operations, and would remember another errno in their tables than this master (rule V1).
 fn refuse_unknown(shared: &Shared, batch: &mut pb::Batch) {
     use pb::op::Op;
-    if shared.raft.rules() >= namespace::RULES_LOCKS.max(namespace::RULES_LEASES) {
-        return;
-    }
-    let is_unknown = |op: &&mut pb::Op| {
-        matches!(op.op, Some(Op::Lock(_) | Op::Unlock(_) | Op::Hold(_) | Op::Release(_)))
+    let rules = shared.raft.rules();
+    let is_unknown = |op: &&mut pb::Op| match op.op {
+        Some(Op::Lock(_) | Op::Unlock(_)) => rules < namespace::RULES_LOCKS,
+        Some(Op::Hold(_) | Op::Release(_)) => rules < namespace::RULES_LEASES,
+        // Only the administration makes volumes, after it has checked that the cluster is ready for them.
+        Some(Op::MakeVolume(_)) => true,
+        _ => false,
     };
     for op in batch.ops.iter_mut().filter(is_unknown) {
         op.op = Some(Op::Refused(pb::RefusedOp { errno: Errno::EOPNOTSUPP.get() }));
@@ -175,7 +243,7 @@ fn sealed_by(op: &pb::Op) -> Option<ChunkId> {
 }
 
 /// Answers queries from one linearizable view.
-async fn query(shared: &Shared, request: pb::QueryRequest) -> Answer {
+async fn query(shared: &Shared, peer: &Peer, request: pb::QueryRequest) -> Answer {
     if request.queries.len() > QUERIES_MAX {
         return Err(Refusal::new(
             RefusalCode::BadRequest,
@@ -186,9 +254,11 @@ async fn query(shared: &Shared, request: pb::QueryRequest) -> Answer {
     if request.queries.iter().any(statfs::asks) {
         statfs::await_heartbeats(shared).await?;
     }
+    // The caller is judged last, so that the answer holds nothing from after its rights have changed.
+    let pass = gate::mount(shared, peer, request.session).await?;
     let session = SessionId(request.session);
     let (reply, held) = loop {
-        let (reply, held) = answer(shared, session, &request.queries)?;
+        let (reply, held) = answer(shared, &pass, session, &request.queries)?;
         if told::tell(shared, session, &reply.results) {
             break (reply, held);
         }
@@ -201,6 +271,7 @@ async fn query(shared: &Shared, request: pb::QueryRequest) -> Answer {
 /// The answer to queries from the current state, without the term, and the held inodes that the session needs.
 fn answer(
     shared: &Shared,
+    pass: &gate::Pass,
     session: SessionId,
     queries: &[pb::Query],
 ) -> Result<(pb::QueryReply, Vec<u64>), Refusal> {
@@ -214,13 +285,18 @@ fn answer(
             crate::mark!("not all queries of a call answered");
             break;
         }
-        let mut result =
-            namespace::query_by(session, &view, query).map_err(|error| shared.broken(&error))?;
+        let mut result = namespace::rights::query_within(&pass.grant, session, &view, query)
+            .map_err(|error| shared.broken(&error))?;
         if result.held != 0 {
             held.push(result.held);
             held.extend(&result.also_held);
         }
         mark_alive(shared, &mut result);
+        if let chunks @ [_, ..] = chunks_in(&mut result)
+            && let Some(key) = authority::ticket_key(shared, &view)?
+        {
+            authority::add_tickets(&key, &pass.key, chunks, Right::Read);
+        }
         statfs::fill(shared, &view, &mut result)?;
         bytes += result.encoded_len();
         results.push(result);
@@ -233,15 +309,19 @@ fn answer(
 
 /// Marks the servers that are alive, so that the client reads from those first.
 pub(super) fn mark_alive(shared: &Shared, result: &mut pb::QueryResult) {
-    let chunks = match &mut result.result {
-        Some(pb::query_result::Result::Extents(extents)) => &mut extents.chunks,
-        Some(pb::query_result::Result::Chunks(chunks)) => &mut chunks.chunks,
-        _ => return,
-    };
+    let chunks @ [_, ..] = chunks_in(result) else { return };
     let soft = shared.soft();
     for info in chunks {
         for server in &mut info.servers {
             server.alive = soft.alive(ServerId(server.server), &shared.limits);
         }
+    }
+}
+
+fn chunks_in(result: &mut pb::QueryResult) -> &mut [pb::ChunkInfo] {
+    match &mut result.result {
+        Some(pb::query_result::Result::Extents(extents)) => &mut extents.chunks,
+        Some(pb::query_result::Result::Chunks(chunks)) => &mut chunks.chunks,
+        _ => &mut [],
     }
 }

@@ -2,10 +2,10 @@
 //! a committed command.
 
 use super::Shared;
-use super::leader;
 use super::repair;
 use super::rpc::{must_lead, refusal};
 use super::soft::{Beat, PagePosition, clock};
+use super::{authority, gate, leader};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, ServerId, Uuid};
 use crate::namespace;
@@ -45,9 +45,11 @@ pub(super) fn candidates(shared: &Shared) -> Result<Vec<Candidate>, Refusal> {
 /// Registers a chunkserver that starts: a new one gets a number, a known one keeps its own.
 pub(super) async fn register(
     shared: &Shared,
+    key: bytes::Bytes,
     request: pb::RegisterRequest,
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
+    stop_if_old_copy(shared, request.server, request.highest_term)?;
     check_registration(&request)?;
     let founded = namespace::cluster(&shared.raft.view()).map_err(|error| shared.broken(&error))?;
     if founded.is_none() {
@@ -60,13 +62,14 @@ pub(super) async fn register(
     let refused =
         refused.or_else(|| known.as_ref().and_then(|row| contradiction(row, &request))).or(taken);
     if refused.is_some() {
-        return Ok(registered(shared, ServerId(0), refused));
+        return registered(shared, ServerId(0), refused);
     }
     let disks: Vec<_> = request.disks.iter().map(|d| d.disk.clone()).collect();
     let current = known.as_ref().is_some_and(|row| {
         row.address == request.address
             && row.labels == request.labels
             && row.disks == disks
+            && (key.is_empty() || row.key == key)
             && row.state() != pb::ServerState::Dead
     });
     // A known server that sends number 0 never received the reply to its first registration.
@@ -77,12 +80,13 @@ pub(super) async fn register(
             address: request.address,
             labels: request.labels,
             disks,
+            key,
         };
         let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::RegisterServer(command)) };
         let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
         let Some(pb::outcome::Kind::Id(id)) = outcome.kind else {
             let error = format!("registration refused: {}", Errno::new(outcome.errno));
-            return Ok(registered(shared, ServerId(0), Some(error)));
+            return registered(shared, ServerId(0), Some(error));
         };
         server = ServerId(id);
     }
@@ -92,7 +96,31 @@ pub(super) async fn register(
     let (incarnation, disks) = (request.incarnation, request.disks);
     let beat = Beat { at: clock(), incarnation, disks, starting: None };
     shared.soft().servers.insert(server, beat);
-    Ok(registered(shared, server, None))
+    registered(shared, server, None)
+}
+
+/// Ends the only voter of a group if a chunkserver has seen a higher term (rule B4). No other master can have led since
+/// this one, so its directory is an old copy, and what it acknowledged would be lost when the real one returns.
+fn stop_if_old_copy(shared: &Shared, server: u64, term: u64) -> Result<(), Refusal> {
+    let own = shared.raft.term();
+    let is_alone = || {
+        shared
+            .raft
+            .members()
+            .iter()
+            .all(|member| member.voter == (member.node == shared.raft.node()))
+    };
+    // In clear any process could end the master in this way.
+    if term <= own.get() || server == 0 || !shared.pool.trust().is_enforced() || !is_alone() {
+        return Ok(());
+    }
+    let why = format!(
+        "chunkserver {server} has seen term t{term}, this master only {own}: its data directory \
+         is an old copy; start the newer one, or if that is lost, stop the chunkservers and \
+         remove their files `term`"
+    );
+    (shared.fatal)(&why);
+    Err(Refusal::new(RefusalCode::ShuttingDown, why))
 }
 
 fn check_registration(request: &pb::RegisterRequest) -> Result<(), Refusal> {
@@ -165,15 +193,20 @@ fn address_taken(row: &pb::ServerRow, request: &pb::RegisterRequest) -> Option<S
     ))
 }
 
-fn registered(shared: &Shared, server: ServerId, error: Option<String>) -> Outgoing {
+fn registered(
+    shared: &Shared,
+    server: ServerId,
+    error: Option<String>,
+) -> Result<Outgoing, Refusal> {
     let reply = pb::RegisterReply {
         errno: if error.is_some() { Errno::EPERM.get() } else { 0 },
+        ticket_keys: authority::for_server(shared, server)?.0,
         server: server.get(),
         cluster: shared.cluster.0.to_vec().into(),
         error: error.unwrap_or_default(),
         heartbeat_ms: u64::try_from(shared.limits.server_heartbeat.as_millis()).unwrap_or(1000),
     };
-    Outgoing::new::<calls::Register>(&reply)
+    Ok(Outgoing::new::<calls::Register>(&reply))
 }
 
 /// Takes a chunkserver's heartbeat. ESTALE means that the server must register again.
@@ -183,8 +216,14 @@ pub(super) fn heartbeat(
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
     let server = ServerId(request.server);
-    let mut reply =
-        pb::HeartbeatReply { errno: 0, term: shared.raft.term().get(), send_report: false };
+    stop_if_old_copy(shared, request.server, request.highest_term)?;
+    let (ticket_keys, roster_version) = authority::for_server(shared, server)?;
+    let mut reply = pb::HeartbeatReply {
+        term: shared.raft.term().get(),
+        ticket_keys,
+        roster_version,
+        ..Default::default()
+    };
     let known =
         shared.raft.view().get::<Servers>(&server).map_err(|error| shared.broken(&error))?;
     let active = known.is_some_and(|row| {
@@ -202,6 +241,7 @@ pub(super) fn heartbeat(
     let beat = Beat { at: clock(), incarnation, disks, starting: None };
     let reported = {
         let mut soft = shared.soft();
+        soft.access.servers.insert(server, (request.roster_version, request.ticket_epoch));
         soft.servers.insert(server, beat);
         soft.reports.has_reported(server, incarnation)
     };
@@ -259,6 +299,7 @@ pub(super) async fn report(
 /// could not read.
 pub(super) async fn report_chunk(
     shared: &std::sync::Arc<Shared>,
+    pass: &gate::Pass,
     request: pb::ReportChunkRequest,
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
@@ -270,6 +311,7 @@ pub(super) async fn report_chunk(
     let mut errno = 0;
     match chunk {
         None => errno = Errno::ENOENT.get(),
+        Some(chunk) if !pass.covers(shared, chunk.volume)? => errno = Errno::ENOENT.get(),
         Some(chunk) if request.writing => {
             if chunk.session == request.session && chunk.state() == pb::ChunkState::Open {
                 repair::seal(shared, &chunk).await?;

@@ -32,6 +32,7 @@ pub(super) fn renew(shared: &Shared, session: SessionId) {
 
 pub(super) async fn open(
     shared: &Shared,
+    pass: super::gate::Pass,
     request: pb::OpenSessionRequest,
     deadline: Mono,
 ) -> Result<Outgoing, Refusal> {
@@ -41,8 +42,15 @@ pub(super) async fn open(
             "a session needs a nonce and a host name of at most 255 bytes",
         ));
     }
+    // Such a session would take the leases of all other mounts away (rule G5).
+    if !request.leases && !pass.export.is_empty() {
+        return Err(Refusal::new(
+            RefusalCode::BadRequest,
+            "the client of an export must know leases",
+        ));
+    }
     let (client_nonce, host, leases) = (request.client_nonce, request.host, request.leases);
-    let command = pb::OpenSessionCmd { client_nonce, host, leases };
+    let command = pb::OpenSessionCmd { client_nonce, host, leases, export: pass.export };
     let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::OpenSession(command)) };
     let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
     // An earlier request with this nonce has opened a session, but its reply was lost. The session has expired since.

@@ -49,6 +49,8 @@ pub(crate) struct Soft {
     pub(crate) cleared: Cleared,
     /// Whether there is room for what clients may answer early.
     pub(crate) room: Room,
+    /// Ticket keys, and processes that wait for their admission.
+    pub(crate) access: super::authority::Soft,
 }
 
 /// Most incomplete open chunks that are remembered. Beyond that the oldest is dropped: most likely it is sealed by now.

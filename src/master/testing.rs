@@ -48,6 +48,7 @@ pub(super) fn config(listen: &str, join: Vec<String>, limits: Limits) -> MasterC
         limits: Arc::new(limits),
         fatal: Arc::new(|why| panic!("{why}")),
         observe: None,
+        admission: None,
     }
 }
 

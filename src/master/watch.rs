@@ -302,6 +302,7 @@ pub(super) async fn watch(
         granted,
         recalled: recall::to_tell(shared, session)?,
         roomy: space::is_roomy(shared)?,
+        roster_version: shared.pool.trust().credential().roster().version,
     };
     Ok(Outgoing::new::<calls::Watch>(&reply))
 }
@@ -542,7 +543,7 @@ mod lock_tests {
             let (session, inode) = (self.session, ROOT.get());
             let lock = Some(pb::Lock { inode, owner: 1, ..Default::default() });
             let query = pb::query::Query::Lock(pb::LockQuery { lock, session, request });
-            let queries = vec![pb::Query { query: Some(query) }];
+            let queries = vec![pb::Query { query: Some(query), by_root: false }];
             let request = pb::QueryRequest { session, queries };
             self.call::<calls::Query>(&request).await.results[0].errno
         }

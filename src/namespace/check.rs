@@ -5,6 +5,7 @@ mod files;
 mod leases;
 mod locks;
 mod tree;
+mod volumes;
 
 use crate::tables::{Read, Table, TableError};
 use std::collections::BTreeMap;
@@ -53,12 +54,15 @@ use hold;
 /// - Locks: no two locks exclude each other. Each waiting request has something to wait for. Locks and requests belong
 ///   to an inode that is not gone, and to a session that has no tombstone. Their indexes agree with them.
 /// - Leases: inodes are held only by sessions whose clients know leases.
+/// - Volumes: an inode is in the volume of its directories or is the root of one inside it, and its bytes are in chunks
+///   of its volume. Each open session has the present grant of its export.
 /// - Totals agree with the rows.
 pub fn check(read: &impl Read) -> Result<(), Violation> {
     let inodes = tree::check(read)?;
     files::check(read, &inodes)?;
     chunks::check(read)?;
     leases::check(read, &inodes)?;
+    volumes::check(read, &inodes)?;
     locks::check(read, &inodes)
 }
 

@@ -85,6 +85,13 @@ impl State<'_> {
         if cmd.request <= floor {
             return Err(Errno::EPROTO.into());
         }
+        let grant = session.grant.unwrap_or_default();
+        if grant.read_only {
+            return Err(Errno::EROFS.into());
+        }
+        if !grant.covers(self.db, cmd.volume)? {
+            return Err(Errno::EACCES.into());
+        }
         self.vet_servers(cmd)?;
         if self.chunks_of(id)?.len() >= OPEN_CHUNKS_MAX {
             return Err(Errno::EBUSY.into());
@@ -117,6 +124,7 @@ impl State<'_> {
             committed_len: 0,
             session: cmd.session,
             class: cmd.class,
+            volume: cmd.volume,
         }
     }
 

@@ -5,7 +5,7 @@ use super::effects;
 use super::files::Content;
 use super::sessions::note_used;
 use super::state::{Inode, Outcome, State, vet_name};
-use super::tables::{Cookies, Dentries};
+use super::tables::{Cookies, Dentries, Volumes};
 use crate::errno::Errno;
 use crate::ids::{InodeId, SessionId};
 use crate::limits::LINKS_MAX;
@@ -84,6 +84,9 @@ impl State<'_> {
         if inode.attr.nlink == 0 {
             return Err(Errno::ENOENT.into());
         }
+        if inode.attr.volume != dir.attr.volume {
+            return Err(Errno::EXDEV.into());
+        }
         if inode.attr.nlink >= LINKS_MAX {
             return Err(Errno::EMLINK.into());
         }
@@ -117,6 +120,9 @@ impl State<'_> {
         effects::name_removed(&mut inode.attr, self.at);
         // Only directories have a parent, and only one name.
         inode.row.parent = 0;
+        if inode.attr.volume == inode.attr.inode {
+            self.db.delete::<Volumes>(&inode.id())?;
+        }
         match pin {
             Some(session) => self.pin(session, &mut inode)?,
             None => inode.forgotten_by(self.session),

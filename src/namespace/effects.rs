@@ -94,6 +94,7 @@ pub(crate) fn new_inode(dir: &Attr, op: &CreateOp, at: Moment) -> Result<InodeRo
         ctime_ns: at.at_ns,
         change: 1,
         class: if op.class == 0 { dir.class } else { op.class },
+        volume: dir.volume,
         ..Attr::default()
     };
     if matches!(kind, FileKind::CharDevice | FileKind::BlockDevice) {

@@ -76,6 +76,10 @@ impl State<'_> {
             extents = (extents + 1).saturating_sub_signed(fewer);
             inline -= freed;
         }
+        // A ticket opens a whole replica, so a chunk holds bytes of one volume only.
+        if guard!(MIXED, chunks.values().any(|chunk| chunk.volume != inode.attr.volume)) {
+            return Err(Errno::EXDEV.into());
+        }
         let too_big = end.max(content.size) > FILE_BYTES_MAX
             || inline > self.limits.inline_total_bytes_max
             || extents > self.limits.extents_max;
@@ -198,6 +202,7 @@ impl State<'_> {
         let content = Content { extents: &op.extents, epochs: &op.epochs, size: op.size_at_least };
         let chunks = self.vet_content(session, &inode, &content)?;
         self.put_content(&mut inode, &content, chunks)?;
+        self.content_changed(&mut inode);
         if effects::commit(&mut inode.attr, op, self.at) {
             self.drop_capabilities(&mut inode)?;
         }
@@ -217,12 +222,19 @@ impl State<'_> {
             }
             let old = inode.attr.size;
             self.cut(&mut inode, size, old)?;
+            self.content_changed(&mut inode);
         }
         if effects::setattr(&mut inode.attr, op, self.at) {
             self.drop_capabilities(&mut inode)?;
         }
         let attr = Some(self.save(inode)?);
         Ok(OpResult { attr, ..OpResult::default() })
+    }
+
+    fn content_changed(&self, inode: &mut Inode) {
+        if self.squashed {
+            inode.attr.mode = effects::without_privileges(inode.attr.mode);
+        }
     }
 
     /// Removes the file's capabilities, because they were granted to its old content or owner.

@@ -12,6 +12,7 @@
 //! told a program that an operation succeeded, and that fails after all, the session ends there (rule G4). And if the
 //! commit fails that a rename of the same file needs, the rename and the rest of the batch are refused (rule B5).
 
+mod access;
 mod check;
 mod chunks;
 mod dirs;
@@ -23,6 +24,7 @@ mod leases;
 mod locks;
 mod query;
 mod rename;
+pub mod rights;
 mod servers;
 mod sessions;
 mod state;
@@ -30,6 +32,7 @@ pub mod tables;
 #[cfg(test)]
 mod tests;
 mod touch;
+mod volumes;
 mod xattrs;
 
 pub use check::{Violation, check};
@@ -79,6 +82,8 @@ const RULES_LINGER: u32 = 1;
 pub const RULES_LOCKS: u32 = 1;
 /// From these rules on, sessions hold inodes, and an operation that was answered early ends its session if it fails.
 pub const RULES_LEASES: u32 = 1;
+/// From these rules on, a cluster can have an identity, volumes and exports.
+pub const RULES_ACCESS: u32 = 2;
 /// The first cookie of a directory entry; 1 and 2 are "." and "..".
 pub const FIRST_COOKIE: u64 = 3;
 
@@ -163,6 +168,7 @@ impl State<'_> {
             Kind::RegisterMaster(cmd) => Reply::Id(self.register_master(cmd)?),
             Kind::PunchChunk(cmd) => Reply::Id(self.punch_chunk(cmd)?),
             Kind::Punched(cmd) => Reply::Id(self.punched(cmd)?),
+            Kind::Access(cmd) => return self.access(cmd).map(|()| None),
         };
         Ok(Some(reply))
     }

@@ -105,7 +105,8 @@ pub fn chunk_info(read: &impl Read, id: ChunkId) -> Result<Option<ChunkInfo>, Ta
                 server: row.id,
                 address: row.address,
                 alive,
-                incarnation: 0,
+                key: row.key,
+                ..ServerAddr::default()
             });
         }
     }

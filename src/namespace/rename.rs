@@ -38,6 +38,9 @@ impl State<'_> {
         let exchange = op.flags == EXCHANGE;
         let old = self.live_dir(op.parent)?;
         let new = self.live_dir(op.new_parent)?;
+        if guard!(CROSSING, old.attr.volume != new.attr.volume) {
+            return Err(Errno::EXDEV.into());
+        }
         vet_name(&op.name)?;
         vet_name(&op.new_name)?;
         let source = self.side(&old, &op.name, true)?.ok_or(Errno::ENOENT)?;

@@ -94,12 +94,27 @@ impl State<'_> {
             }
             None => cmd.node,
         };
+        let (incarnation, address) = (cmd.incarnation.clone(), cmd.address.clone());
+        let mut row = MasterRow { node, incarnation, address, ..MasterRow::default() };
+        if !cmd.key.is_empty() {
+            self.bind_master(&mut row, &cmd.key)?;
+        }
         self.counters.next_node = self.counters.next_node.max(node + 1);
-        let row =
-            MasterRow { node, incarnation: cmd.incarnation.clone(), address: cmd.address.clone() };
         self.db.put::<Masters>(&NodeId(node), &row)?;
         self.db.put::<MasterIncarnations>(&cmd.incarnation.to_vec(), &IdRow { id: node })?;
         Ok(node)
+    }
+
+    /// Gives the row of a master that joins its key. The master waits for its vote, unless this key has had one under
+    /// an earlier number. EEXIST if the number belongs to another key.
+    fn bind_master(&mut self, row: &mut MasterRow, key: &bytes::Bytes) -> Outcome<()> {
+        let party = self.party(key)?;
+        if self.db.get::<Masters>(&NodeId(row.node))?.is_some_and(|known| known.key != *key) {
+            return Err(Errno::EEXIST.into());
+        }
+        row.waits =
+            self.db.get::<Masters>(&NodeId(party.node))?.is_none_or(|earlier| earlier.waits);
+        self.bind(pb::PartyRow { node: row.node, ..party }, &mut row.key)
     }
 
     /// Registers a chunkserver by its uuid and updates its address, labels and disks. A dead server becomes active
@@ -108,6 +123,7 @@ impl State<'_> {
         if Uuid::from_bytes(&cmd.uuid).is_none() {
             return Err(Errno::EINVAL.into());
         }
+        let party = (!cmd.key.is_empty()).then(|| self.party(&cmd.key)).transpose()?;
         let uuid = cmd.uuid.to_vec();
         let mut row = match self.db.get::<ServerUuids>(&uuid)? {
             Some(known) => self.db.get::<Servers>(&ServerId(known.id))?.ok_or(Errno::ESTALE)?,
@@ -122,6 +138,9 @@ impl State<'_> {
             ServerState::Removed => return Err(Errno::ESTALE.into()),
             _ if row.draining => row.set_state(ServerState::Draining),
             _ => row.set_state(ServerState::Active),
+        }
+        if let Some(party) = party {
+            self.bind(pb::PartyRow { node: row.id, ..party }, &mut row.key)?;
         }
         row.address.clone_from(&cmd.address);
         row.labels.clone_from(&cmd.labels);
@@ -170,6 +189,7 @@ impl State<'_> {
                     self.doom_on_server(*chunk, id)?;
                 }
                 if chunks.len() < most {
+                    self.revoke(&row.key)?;
                     row.set_state(ServerState::Removed);
                     self.db.put::<Servers>(&id, &row)?;
                 }

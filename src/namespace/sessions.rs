@@ -4,8 +4,8 @@
 use super::effects::Moment;
 use super::state::{Fault, Inode, Outcome, State};
 use super::tables::{
-    ChunkRequests, Inodes, OpenChunks, Pins, Replies, SessionNonces, SessionPins, Sessions,
-    Tombstones,
+    ChunkRequests, Exports, Inodes, OpenChunks, Pins, Replies, SessionNonces, SessionPins,
+    Sessions, Tombstones,
 };
 use super::{INODE_RANGES_MAX, RULES_LEASES, TOMBSTONES_MAX};
 use crate::errno::Errno;
@@ -21,14 +21,23 @@ impl State<'_> {
         if let Some(known) = self.db.get::<SessionNonces>(&cmd.client_nonce)? {
             crate::mark!("session opened again by nonce");
             let session = self.db.get::<Sessions>(&SessionId(known.id))?.ok_or(Errno::ESTALE)?;
-            return if session.ended {
+            // A mount also asks for the session of a dead one, which may be from before the cluster had an identity.
+            let is_foreign = !session.export.is_empty() && session.export != cmd.export;
+            return if session.ended || is_foreign {
                 Err(Errno::ESTALE.into())
             } else {
                 Ok(self.session_reply(&session))
             };
         }
+        let mut grant = None;
+        if !cmd.export.is_empty() {
+            let export = self.db.get::<Exports>(&cmd.export.clone().into_bytes())?;
+            grant = Some(export.ok_or(Errno::EACCES)?.grant.unwrap_or_default());
+        }
         let mut session = SessionRow {
             id: self.next_id(),
+            export: cmd.export.clone(),
+            grant,
             client_nonce: cmd.client_nonce,
             host: cmd.host.clone(),
             ..SessionRow::default()
@@ -53,6 +62,7 @@ impl State<'_> {
             inode_count: u32::try_from(count).unwrap_or(u32::MAX),
             errno: 0,
             rules: self.rules,
+            grant: session.grant,
         }
     }
 
@@ -77,7 +87,7 @@ impl State<'_> {
 
     /// Drops at most `most` pins, and about as many locks, of a session that has ended. The session becomes a tombstone
     /// when none are left. Returns how many pins were dropped.
-    fn drop_claims(&mut self, id: SessionId, most: usize) -> Outcome<u64> {
+    pub fn drop_claims(&mut self, id: SessionId, most: usize) -> Outcome<u64> {
         let pins = self.pinned_by(id, most + 1)?;
         if guard!(LOCKSTAY, self.has_locks(id)?) {
             self.drop_locks_of(id, most)?;
@@ -107,7 +117,7 @@ impl State<'_> {
 
     /// Marks the session as ended, so that no operation of it is accepted from now on. Seals its open chunks, and
     /// forgets its replies and requests.
-    fn close_session(&mut self, id: SessionId, mut session: SessionRow) -> Outcome<()> {
+    pub fn close_session(&mut self, id: SessionId, mut session: SessionRow) -> Outcome<()> {
         for chunk in self.chunks_of(id)? {
             self.seal(chunk)?;
             self.sealed.push(chunk.get());
@@ -266,7 +276,12 @@ impl State<'_> {
         self.session = id;
         self.at = Moment::new(self.now, op.at_ns, self.rules);
         self.early = op.early;
-        match op.op.as_ref().ok_or(Errno::EINVAL)? {
+        self.squashed = session.grant.is_some_and(|grant| grant.squash);
+        let kind = op.op.as_ref().ok_or(Errno::EINVAL)?;
+        if let Some(grant) = &session.grant {
+            self.vet_rights(grant, kind, op.by_root)?;
+        }
+        match kind {
             op::Op::Create(op) => self.create(session, op),
             op::Op::Link(op) => self.link(op),
             op::Op::Unlink(op) => self.unlink(id, op),
@@ -284,6 +299,7 @@ impl State<'_> {
             op::Op::Unlock(op) => self.unlock(id, op),
             op::Op::Hold(op) => self.hold(op),
             op::Op::Release(op) => self.release(op),
+            op::Op::MakeVolume(op) => self.make_volume(op),
             // The leader refused an operation, and put this one in its place to keep the sequence without a gap.
             op::Op::Refused(op) => Err(Errno::new(op.errno.max(1)).into()),
         }

@@ -145,6 +145,8 @@ pub(super) struct State<'a> {
     pub at: Moment,
     /// Whether the client has told a program already that the operation succeeded.
     pub early: bool,
+    /// Whether the session's export squashes root. Then no file keeps setuid when the session changes its content.
+    pub squashed: bool,
     /// Whether an inode that loses its last name and pin lingers. While the leader's disk is nearly full, such an inode
     /// is freed at once, so that removing files makes room.
     pub lingers: bool,
@@ -200,6 +202,7 @@ impl<'a> State<'a> {
             session: SessionId(0),
             at: Moment::new(now, 0, rules),
             early: false,
+            squashed: false,
             lingers: rules >= RULES_LINGER && !command.frugal,
             counters,
             limits,

@@ -100,4 +100,14 @@ tables! {
     SessionLocks = 36: (SessionId, InodeId) => pb::EmptyRow;
     /// (session, owner, number) -> the inode whose lock the owner waits for; `number` as in `Locks`.
     LockWaits = 37: (SessionId, u64, u64) => pb::IdRow;
+    /// One row, key 0, once the cluster has an identity: its root, roster and tokens.
+    Authority = 38: u64 => pb::AuthorityRow;
+    /// One row, key 0, beside that of `Authority`: the ticket keys, and whether strangers are refused.
+    Gate = 39: u64 => pb::GateRow;
+    /// The fingerprint of each admitted key -> its role.
+    Parties = 40: Vec<u8> => pb::PartyRow;
+    /// Exports by their names.
+    Exports = 41: Vec<u8> => pb::ExportRow;
+    /// Volumes by their root directories.
+    Volumes = 42: InodeId => pb::VolumeRow;
 }

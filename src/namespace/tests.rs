@@ -110,7 +110,12 @@ impl Rig {
     }
 
     pub fn open_session(&mut self, client_nonce: u64) -> pb::OpenSessionReply {
-        let cmd = pb::OpenSessionCmd { client_nonce, host: "here".to_owned(), leases: true };
+        let cmd = pb::OpenSessionCmd {
+            client_nonce,
+            host: "here".to_owned(),
+            leases: true,
+            ..Default::default()
+        };
         let outcome = self.ask(Kind::OpenSession(cmd));
         match outcome.kind {
             Some(outcome::Kind::Session(reply)) => reply,
@@ -196,7 +201,7 @@ impl Rig {
     }
 
     pub fn query(&self, query: Query) -> QueryResult {
-        let query = pb::Query { query: Some(query) };
+        let query = pb::Query { query: Some(query), by_root: false };
         super::query(self.ns.db(), &query).unwrap()
     }
 

@@ -72,6 +72,7 @@ pub fn touched(op: &Op) -> impl Iterator<Item = Touched<'_>> {
         Op::Commit(op) => one(inode(op.inode, Touch::Content)),
         Op::Setxattr(op) => one(inode(op.inode, Touch::Attributes)),
         Op::Removexattr(op) => one(inode(op.inode, Touch::Attributes)),
+        Op::MakeVolume(op) => one(inode(op.inode, Touch::Attributes)),
         Op::Pin(op) => one(inode(op.inode, Touch::Uses)),
         Op::Unpin(op) => one(inode(op.inode, Touch::Uses)),
         Op::Lock(op) => one(op.lock.as_ref().and_then(|lock| inode(lock.inode, Touch::Uses))),

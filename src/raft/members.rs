@@ -1,5 +1,5 @@
 //! Masters join and leave at run time. A new master gets a node id through the log, follows as a learner, and
-//! becomes a voter when it has caught up.
+//! becomes a voter when it has caught up and, in a cluster with an identity, an administrator has said so.
 //!
 //! **A damaged master** joins again as a new member: with a new id and an empty log, but at its old address. A single
 //! change of the membership later makes the new id a voter and removes the old one.
@@ -10,6 +10,9 @@ use super::machine::Machine;
 use super::types::{Master, Types};
 use crate::ids::{NodeId, Uuid};
 use crate::limits::Limits;
+use crate::namespace::tables::Masters;
+use crate::tables::Read;
+use crate::trust::Stage;
 use crate::wire::{CallError, Pool, RefusalCode, calls};
 use crate::{fault, mark};
 use crate::{namespace, pb};
@@ -87,6 +90,7 @@ pub async fn add<M: Machine>(
     core: &Core<M>,
     address: String,
     incarnation: Uuid,
+    key: bytes::Bytes,
 ) -> Result<NodeId, ProposeError> {
     // Only the first master's disk holds the settings of the new cluster. No other master may lead before they are
     // in the log.
@@ -98,6 +102,7 @@ pub async fn add<M: Machine>(
         incarnation: incarnation.bytes(),
         address: address.clone(),
         node: 0,
+        key,
     };
     let kind = Some(pb::proposal::Kind::RegisterMaster(command));
     let (_, _, outcome) = core.propose(pb::Proposal { kind }).await?;
@@ -273,6 +278,7 @@ fn is_successor(other: &Member, member: &Member) -> bool {
 /// On the leader: a learner that has caught up and can become a voter.
 fn learner_to_promote<M: Machine>(core: &Core<M>) -> Option<NodeId> {
     let members = core.members();
+    let waiting = waiting_learners(core, &members);
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow();
     if metrics.state != ServerState::Leader {
@@ -287,6 +293,25 @@ fn learner_to_promote<M: Machine>(core: &Core<M>) -> Option<NodeId> {
     // A replaced learner does not answer any more, even if it had caught up before.
     let is_replaced = |member: &&Member| members.iter().any(|other| is_successor(other, member));
     let mut learners = members.iter().filter(|member| !member.voter);
-    let ready = learners.find(|member| has_caught_up(member) && !is_replaced(member));
+    let ready = learners.find(|member| {
+        has_caught_up(member) && !is_replaced(member) && !waiting.contains(&member.node)
+    });
     ready.map(|member| member.node)
+}
+
+/// The learners that wait for `mooseng master add`. One that takes the place of a voter does not wait.
+fn waiting_learners<M: Machine>(core: &Core<M>, members: &[Member]) -> Vec<NodeId> {
+    let waits = |member: &&Member| {
+        let view = core.shared.lock().machine.db().view();
+        let is_added =
+            view.get::<Masters>(&member.node).is_ok_and(|row| row.is_some_and(|row| !row.waits));
+        !is_added && !members.iter().any(|old| old.voter && is_successor(member, old))
+    };
+    let has_identity = crate::guard!(SELFMADE, core.pool.trust().stage() == Stage::Member);
+    members
+        .iter()
+        .filter(|member| has_identity && !member.voter)
+        .filter(waits)
+        .map(|member| member.node)
+        .collect()
 }

@@ -373,7 +373,7 @@ impl<M: Machine> RaftNode<M> {
         address: String,
         incarnation: Uuid,
     ) -> Result<NodeId, ProposeError> {
-        members::add(&self.core, address, incarnation).await
+        members::add(&self.core, address, incarnation, bytes::Bytes::new()).await
     }
 
     /// Removes a master from the group. Leader only.

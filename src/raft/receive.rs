@@ -106,7 +106,7 @@ impl<M: Machine> Core<M> {
             calls::RaftAppend::METHOD => self.handle_append(peer, &request).await,
             calls::RaftSnapshot::METHOD => self.handle_snapshot(peer, &request).await,
             calls::StandForElection::METHOD => self.handle_stand(peer, &request).await,
-            calls::Join::METHOD => self.handle_join(&request).await,
+            calls::Join::METHOD => self.handle_join(peer, &request).await,
             calls::Leader::METHOD => Ok(Outgoing::new::<calls::Leader>(&self.leader_reply())),
             method => Err(Refusal::not_served(method)),
         }
@@ -318,7 +318,7 @@ impl<M: Machine> Core<M> {
         Ok(())
     }
 
-    async fn handle_join(&self, request: &Incoming) -> Result<Outgoing, Refusal> {
+    async fn handle_join(&self, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
         let request = request.decode::<calls::Join>()?;
         // A new master may not know the cluster's id yet. It learns the id from the answer.
         if !request.cluster.is_empty() && request.cluster[..] != self.cluster.0 {
@@ -327,7 +327,8 @@ impl<M: Machine> Core<M> {
         }
         let incarnation = Uuid::from_bytes(&request.incarnation)
             .ok_or_else(|| bad("an incarnation has 16 bytes".to_owned()))?;
-        let added = members::add(self, request.address, incarnation).await.map_err(refusal)?;
+        let added =
+            members::add(self, request.address, incarnation, peer.key()).await.map_err(refusal)?;
         let reply = pb::JoinReply {
             errno: 0,
             node: added.0,

@@ -126,7 +126,7 @@ fn home(name: &str, node: u64, limits: Limits) -> Home {
 /// A proposal that adds a row of more than 200 bytes.
 fn session(nonce: u64) -> pb::Proposal {
     let host = "x".repeat(200);
-    let open = pb::OpenSessionCmd { client_nonce: nonce, host, leases: true };
+    let open = pb::OpenSessionCmd { client_nonce: nonce, host, leases: true, ..Default::default() };
     pb::Proposal { kind: Some(Kind::OpenSession(open)) }
 }
 
@@ -146,6 +146,7 @@ fn register(home: &Home) -> pb::Proposal {
             incarnation: home.incarnation.bytes(),
             address: home.address.clone(),
             node: home.node,
+            ..Default::default()
         })),
     }
 }
@@ -316,6 +317,9 @@ async fn masters_join_fail_over_and_leave() {
             identity: wiped.identity(),
             rules: crate::limits::RULES,
             address: String::new(),
+            proof: None,
+            is_own_user: false,
+            export: String::new(),
         }),
         vote_request(&wiped, leader),
     );
@@ -372,6 +376,9 @@ async fn a_complete_snapshot_is_installed_even_if_its_handler_is_dropped() {
             identity: homes[0].identity(),
             rules: crate::limits::RULES,
             address: String::new(),
+            proof: None,
+            is_own_user: false,
+            export: String::new(),
         });
         let node = second.node.clone();
         seam::spawn(async move { node.handle(peer, request).await })

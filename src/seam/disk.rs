@@ -50,6 +50,10 @@ pub trait Disk: Send + Sync + 'static {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
     /// Whether a file or directory of this name exists.
     fn exists(&self, path: &str) -> io::Result<bool>;
+    /// Whether only its owner may read or write the file. Files that [`Disk::open`] creates are private.
+    fn is_private(&self, _path: &str) -> io::Result<bool> {
+        Ok(true)
+    }
     /// Names in a directory, sorted. `""` is the disk's own directory.
     fn list(&self, dir: &str) -> io::Result<Vec<String>>;
     /// Creates a directory and its missing parents; succeeds if it exists.

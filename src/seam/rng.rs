@@ -18,3 +18,11 @@ pub fn random_uuid() -> crate::ids::Uuid {
     bytes[8..].copy_from_slice(&random_u64().to_le_bytes());
     crate::ids::Uuid(bytes)
 }
+
+/// Random bytes that are fit for secrets.
+#[expect(clippy::disallowed_methods, reason = "the seam itself")]
+pub fn random_bytes(len: usize) -> bytes::Bytes {
+    let mut bytes = vec![0; len];
+    getrandom::fill(&mut bytes).expect("the operating system gives random numbers");
+    bytes.into()
+}

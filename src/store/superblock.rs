@@ -51,7 +51,8 @@ pub struct Assembled {
 }
 
 impl Claimed {
-    pub(super) fn disk(&self) -> &Arc<dyn Disk> {
+    /// The directory.
+    pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
 
@@ -65,7 +66,8 @@ impl Claimed {
         &self.pulse
     }
 
-    pub(super) fn uuid(&self) -> Uuid {
+    /// The disk's id.
+    pub fn uuid(&self) -> Uuid {
         Uuid::from_bytes(&self.superblock.disk).expect("checked when it was claimed")
     }
 

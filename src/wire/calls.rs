@@ -82,6 +82,10 @@ calls! {
     37 Admin(AdminCall) -> AdminAnswer;
     /// Leader to a follower: stand for election.
     38 StandForElection(StandRequest) -> StandReply;
+    /// Any process to any master: which root and which masters does the cluster have?
+    39 Vouch(VouchRequest) -> VouchReply;
+    /// Any process to any master: admit this key, or sign it anew.
+    40 Enrol(EnrolRequest) -> EnrolReply;
     /// Chunkserver to leader: register this server with its disks.
     64 Register(RegisterRequest) -> RegisterReply;
     /// Chunkserver to leader: this server is alive; the state of its disks.
@@ -113,6 +117,11 @@ fn row(method: u16) -> Option<&'static Row> {
 /// The call's name; `None` if this version of the program does not know the call.
 pub fn name(method: u16) -> Option<&'static str> {
     row(method).map(|row| row.name)
+}
+
+/// Whether chunkservers answer the call. Masters answer all others.
+pub(super) fn is_for_chunkserver(method: u16) -> bool {
+    method >= Append::METHOD
 }
 
 /// Whether the call travels on the connection for bulk data.

@@ -5,6 +5,7 @@
 use super::frame::{self, Decoder, Frame, Head, Kind};
 use super::hook::{self, FrameInfo, Verdict};
 use super::out::{OutFrame, OutQueue};
+use super::transport::{self, ReadHalf, WriteHalf};
 use super::{CallError, Identity, Peer, Refusal, RefusalCode};
 use crate::limits::Limits;
 use crate::seam::{self, Mono, Mutex};
@@ -19,18 +20,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::Sleep;
-
-#[cfg(not(feature = "sim"))]
-type ReadHalf = tokio::net::tcp::OwnedReadHalf;
-#[cfg(not(feature = "sim"))]
-type WriteHalf = tokio::net::tcp::OwnedWriteHalf;
-#[cfg(feature = "sim")]
-type ReadHalf = tokio::io::ReadHalf<TcpStream>;
-#[cfg(feature = "sim")]
-type WriteHalf = tokio::io::WriteHalf<TcpStream>;
 
 /// A calling task writes at most this many batches of frames, which may include frames of other calls. Then the
 /// connection's task takes over.
@@ -96,16 +87,13 @@ pub struct Waiting<'a> {
 impl Conn {
     /// Takes over a connection after its handshake and starts its task.
     pub fn start(
-        stream: TcpStream,
+        stream: transport::Stream,
         decoder: Decoder,
         local: Identity,
         peer: Peer,
         limits: &Limits,
     ) -> Arc<Conn> {
-        #[cfg(not(feature = "sim"))]
-        let (read, write) = stream.into_split();
-        #[cfg(feature = "sim")]
-        let (read, write) = tokio::io::split(stream);
+        let (read, write) = transport::split(stream);
         let out = Out { queue: OutQueue::default(), io: Some(write), blocked: false, dead: false };
         let conn = Arc::new(Conn {
             local,

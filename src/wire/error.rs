@@ -66,6 +66,10 @@ codes! {
     Internal = 15 "internal error";
     /// The peers speak different protocol versions.
     WrongVersion = 16 "wrong protocol version";
+/// The caller has no right to this call.
+Denied = 17 "not allowed";
+/// The caller has shown no credential or no valid ticket, or the process that was called does not know its key yet.
+Unproven = 18 "no valid credential or ticket";
 }
 
 /// The answer of a peer that refused a call.
@@ -116,6 +120,15 @@ impl CallError {
     /// Whether the peer may have executed the call, or may still do so.
     pub fn outcome_unknown(&self) -> bool {
         matches!(self, CallError::Lost(_) | CallError::Deadline)
+    }
+
+    /// Whether the peer wants a credential or a newer ticket.
+    pub fn is_unproven(&self) -> bool {
+        match self {
+            CallError::Refused(refusal) => refusal.code == RefusalCode::Unproven,
+            CallError::NotSent(why) => why.contains(RefusalCode::Unproven.text()),
+            CallError::Lost(_) | CallError::Deadline => false,
+        }
     }
 
     /// Whether there was no connection because the peers belong to different clusters.

@@ -4,14 +4,15 @@
 use super::frame::{self, Decoder, Frame, FrameError, FrameLimits, Head, Kind};
 use super::hook::{self, FrameInfo, Verdict};
 use super::out::{OutFrame, OutQueue};
-use super::{Identity, Refusal, RefusalCode, Role};
+use super::{Identity, Link, Peer, Refusal, RefusalCode, Role, transport};
 use crate::ids::Uuid;
 use crate::pb;
+use crate::trust::{Stage, Trust};
 use bytes::Bytes;
 use prost::Message;
 use std::future::poll_fn;
 use std::io;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::io::AsyncReadExt;
 
 /// The node that the dialler expects at an address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,7 +49,8 @@ fn same_cluster(caller: &Identity, called: &Identity) -> Result<(), Refusal> {
 }
 
 impl Role {
-    fn to_pb(self) -> pb::NodeRole {
+    /// The role as messages name it.
+    pub fn to_pb(self) -> pb::NodeRole {
         match self {
             Role::Master => pb::NodeRole::Master,
             Role::Chunkserver => pb::NodeRole::Chunkserver,
@@ -57,7 +59,8 @@ impl Role {
         }
     }
 
-    fn from_pb(role: pb::NodeRole) -> Option<Role> {
+    /// The role that a message names.
+    pub fn from_pb(role: pb::NodeRole) -> Option<Role> {
         match role {
             pb::NodeRole::Unspecified => None,
             pb::NodeRole::Master => Some(Role::Master),
@@ -68,7 +71,7 @@ impl Role {
     }
 }
 
-fn hello(me: &Identity, rules: u32, expect: &Expect) -> Vec<u8> {
+fn hello(me: &Identity, rules: u32, expect: &Expect) -> pb::Hello {
     let cluster = me.cluster.map_or(Bytes::new(), |uuid| Bytes::copy_from_slice(&uuid.0));
     pb::Hello {
         cluster,
@@ -78,17 +81,14 @@ fn hello(me: &Identity, rules: u32, expect: &Expect) -> Vec<u8> {
         expect_role: expect.role.map_or(0, |role| role.to_pb() as i32),
         expect_node: expect.node,
         rules: if me.role == Role::Master { rules } else { 0 },
+        ..Default::default()
     }
-    .encode_to_vec()
 }
 
 /// What a peer says about itself in its hello.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Introduced {
-    /// Its identity.
-    pub identity: Identity,
-    /// The highest apply rules that a master knows; 0 for other roles.
-    pub rules: u32,
+struct Introduced {
+    identity: Identity,
+    hello: pb::Hello,
 }
 
 fn parse(body: &[u8]) -> Result<(Introduced, Expect), Refusal> {
@@ -102,7 +102,7 @@ fn parse(body: &[u8]) -> Result<(Introduced, Expect), Refusal> {
     };
     let identity = Identity { cluster, role, node: hello.node, incarnation: hello.incarnation };
     let expect = Expect { role: Role::from_pb(hello.expect_role()), node: hello.expect_node };
-    Ok((Introduced { identity, rules: hello.rules }, expect))
+    Ok((Introduced { identity, hello }, expect))
 }
 
 /// How a handshake failed.
@@ -126,9 +126,11 @@ impl From<io::Error> for HelloError {
 }
 
 /// What both sides need for a handshake.
-pub struct Greeter<'a, S> {
+pub struct Greeter<'a> {
     /// The connection.
-    pub io: &'a mut S,
+    pub link: &'a mut Link,
+    /// This process's credential.
+    pub trust: &'a Trust,
     /// Decodes the hello, and keeps bytes that were read after it.
     pub decoder: &'a mut Decoder,
     /// This process's identity.
@@ -139,13 +141,17 @@ pub struct Greeter<'a, S> {
     pub remote: &'a str,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Greeter<'_, S> {
+impl Greeter<'_> {
     /// The dialler's side. Returns what the peer says about itself.
-    pub async fn dial(mut self, expect: Expect) -> Result<Introduced, HelloError> {
-        self.send(Kind::Hello, 0, &hello(&self.me, self.rules, &expect), None, true).await?;
+    pub async fn dial(mut self, expect: Expect) -> Result<Peer, HelloError> {
+        let own = self.own_hello(&expect);
+        self.send(Kind::Hello, 0, &own.encode_to_vec(), None, true).await?;
         let (peer, _) = self.receive(false).await?;
+        let peer = self.peer(&own, peer);
         let who = &peer.identity;
-        let verdict = same_cluster(&self.me, who).and_then(|()| expect.check(who));
+        let verdict = same_cluster(&self.me, who)
+            .and_then(|()| expect.check(who))
+            .and_then(|()| self.check_proof(&peer));
         self.conclude(verdict, peer.identity, true).await?;
         Ok(peer)
     }
@@ -155,16 +161,56 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Greeter<'_, S> {
     pub async fn accept(
         mut self,
         admit: impl Fn(&Identity) -> Result<(), Refusal>,
-    ) -> Result<Introduced, HelloError> {
+    ) -> Result<Peer, HelloError> {
         let (peer, expect) = self.receive(true).await?;
+        let own = self.own_hello(&Expect::default());
+        let peer = self.peer(&own, peer);
         let who = peer.identity;
         let verdict = same_cluster(&who, &self.me)
             .and_then(|()| expect.check(&self.me))
+            .and_then(|()| self.check_proof(&peer))
             .and_then(|()| admit(&who));
         self.conclude(verdict, who, false).await?;
-        let answer = hello(&self.me, self.rules, &Expect::default());
-        self.send(Kind::Hello, 0, &answer, Some(who), false).await?;
+        self.send(Kind::Hello, 0, &own.encode_to_vec(), Some(who), false).await?;
         Ok(peer)
+    }
+
+    fn own_hello(&self, expect: &Expect) -> pb::Hello {
+        let (export, chain) =
+            (self.trust.credential().export.clone(), transport::chain(self.trust));
+        pb::Hello { export, chain, ..hello(&self.me, self.rules, expect) }
+    }
+
+    fn peer(&self, own: &pb::Hello, Introduced { identity, hello }: Introduced) -> Peer {
+        Peer {
+            identity,
+            rules: hello.rules,
+            address: self.remote.to_owned(),
+            proof: transport::proof(self.link, &own.chain, &hello.chain),
+            is_own_user: self.link.is_own_user,
+            export: hello.export,
+        }
+    }
+
+    /// Refuses a peer without a certificate if the cluster wants one, and a hello that contradicts the certificate. An
+    /// administrator may mount.
+    fn check_proof(&self, peer: &Peer) -> Result<(), Refusal> {
+        let role = peer.identity.role.to_pb();
+        let why = match &peer.proof {
+            None if self.trust.stage() == Stage::Waiting => {
+                return Err(Refusal::new(RefusalCode::Busy, "the process waits for its admission"));
+            }
+            None if self.trust.is_enforced() => {
+                "the cluster takes no calls in clear: use version 0.2.0 or later, with a credential"
+            }
+            None => return Ok(()),
+            Some(proof) if proof.role == role => return Ok(()),
+            Some(proof) if (proof.role, role) == (pb::NodeRole::Tool, pb::NodeRole::Client) => {
+                return Ok(());
+            }
+            Some(_) => "the hello names another role than the certificate",
+        };
+        Err(Refusal::new(RefusalCode::Unproven, why))
     }
 
     /// If `verdict` is a refusal, sends it to the peer and returns it as an error.
@@ -212,7 +258,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Greeter<'_, S> {
         }
         let mut out = OutQueue::default();
         out.push(OutFrame { id: 0, head: frame::encode(head, body), payload: Vec::new() });
-        poll_fn(|cx| out.poll_write(&mut *self.io, cx)).await?;
+        poll_fn(|cx| out.poll_write(&mut self.link.stream, cx)).await?;
         Ok(())
     }
 
@@ -270,7 +316,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Greeter<'_, S> {
                     return Err(HelloError::ByUs(refusal));
                 }
             }
-            if self.io.read_buf(&mut self.decoder.target()).await? == 0 {
+            if self.link.stream.read_buf(&mut self.decoder.target()).await? == 0 {
                 return Err(HelloError::Io("closed during the handshake".into()));
             }
         }

@@ -7,12 +7,16 @@
 //! Every call has a deadline, and its request carries the time that is left. It ends in a reply or in a [`CallError`]
 //! that tells whether the peer may have executed it. This layer never sends a call twice.
 
+pub mod address;
 pub mod calls;
 mod conn;
 mod error;
 pub mod frame;
+mod handshakes;
 mod hello;
 pub mod hook;
+#[cfg(not(feature = "sim"))]
+mod local;
 mod memory;
 mod out;
 mod pool;
@@ -20,15 +24,21 @@ mod serve;
 mod server;
 #[cfg(test)]
 mod tests;
+#[cfg(not(feature = "sim"))]
+pub mod tls;
+#[cfg_attr(feature = "sim", path = "transport_sim.rs")]
+mod transport;
 
 pub use calls::Call;
 pub use error::{CallError, Refusal, RefusalCode};
+pub use handshakes::Handshakes;
 pub use memory::Memory;
 pub use pool::Pool;
 pub use server::{Handler, Server};
 
 use crate::ids::Uuid;
 use crate::seam::Mono;
+use crate::trust::Proof;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 
@@ -68,6 +78,27 @@ pub struct Peer {
     pub rules: u32,
     /// The dialled address, or the socket address from which the peer connected.
     pub address: String,
+    /// What the handshake has proved; `None` on a connection in clear.
+    pub proof: Option<Proof>,
+    /// The peer runs on this machine, as root or as this process's user.
+    pub is_own_user: bool,
+    /// The open export that a mount without a signed key uses.
+    pub export: String,
+}
+
+impl Peer {
+    /// Fingerprint of the peer's key; empty on a connection in clear.
+    pub fn key(&self) -> Bytes {
+        self.proof.as_ref().map(|proof| proof.key.clone()).unwrap_or_default()
+    }
+}
+
+/// A connection that is ready for the hellos.
+struct Link {
+    stream: transport::Stream,
+    #[cfg_attr(feature = "sim", expect(dead_code, reason = "the hellos bring the proof"))]
+    proof: Option<Proof>,
+    is_own_user: bool,
 }
 
 /// A request as it reaches a [`Handler`].

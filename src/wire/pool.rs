@@ -5,10 +5,11 @@ use super::conn::{Conn, Outbound};
 use super::frame::{self, Frame, Head, Kind};
 use super::hello::{self, Expect, Greeter};
 use super::hook;
-use super::{Call, CallError, Identity, Peer, Role, calls, check_lengths};
+use super::{Call, CallError, Identity, Link, Peer, Role, calls, check_lengths, transport};
 use crate::limits::Limits;
 use crate::seam::{self, Mono};
 use crate::seam::{Mutex, MutexGuard};
+use crate::trust::{Stage, Trust};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use prost::Message;
@@ -30,6 +31,7 @@ type Dialled = Result<Arc<Conn>, Arc<str>>;
 /// Connections to any number of peers, and the calls over them.
 pub struct Pool {
     limits: Arc<Limits>,
+    trust: Arc<Trust>,
     next_id: AtomicU64,
     state: Mutex<State>,
 }
@@ -38,6 +40,8 @@ struct State {
     identity: Identity,
     /// Number of changes of the identity. A dial that began before the last one gives no usable connection.
     generation: u64,
+    /// The [`Trust::epoch`] of all connections.
+    epoch: u64,
     peers: BTreeMap<String, Entry>,
 }
 
@@ -80,14 +84,30 @@ enum Begun {
 impl Pool {
     /// A pool that introduces itself as `identity`. It dials when the first call needs a connection.
     pub fn new(identity: Identity, limits: Arc<Limits>) -> Arc<Pool> {
-        let state = State { identity, generation: 0, peers: BTreeMap::new() };
+        Pool::with_trust(identity, limits, Arc::default())
+    }
+
+    /// A pool that shows the credential of `trust`, and calls only peers that `trust` believes.
+    pub fn with_trust(identity: Identity, limits: Arc<Limits>, trust: Arc<Trust>) -> Arc<Pool> {
+        let state = State { identity, generation: 0, epoch: trust.epoch(), peers: BTreeMap::new() };
         // Each process begins at another random id, so that a log of calls is unambiguous.
         let first = seam::rng::random_u64() >> 1 & !0xffff_ffff | 1;
-        Arc::new(Pool { limits, next_id: AtomicU64::new(first), state: Mutex::new(state) })
+        Arc::new(Pool { limits, trust, next_id: AtomicU64::new(first), state: Mutex::new(state) })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+        let mut state = self.state.lock();
+        let epoch = self.trust.epoch();
+        if std::mem::replace(&mut state.epoch, epoch) != epoch {
+            state.generation += 1;
+            state.peers.values_mut().for_each(Entry::retire);
+        }
+        state
+    }
+
+    /// What this process believes about its cluster.
+    pub fn trust(&self) -> &Arc<Trust> {
+        &self.trust
     }
 
     /// How this process introduces itself.
@@ -157,11 +177,47 @@ impl Pool {
     ) -> Result<(C::Reply, Bytes), CallError> {
         let mut buffer = frame::body_buffer(request.encoded_len());
         request.encode(&mut buffer).expect("BytesMut grows");
-        let frame = self.exchange((address, rules), C::METHOD, buffer, payload, deadline).await?;
+        let (frame, _) =
+            self.exchange((address, rules), C::METHOD, buffer, payload, deadline).await?;
         match C::Reply::decode(&frame.body[..]) {
             Ok(reply) => Ok((reply, frame.payload)),
             Err(error) => Err(CallError::Lost(format!("{} reply: {error}", C::NAME))),
         }
+    }
+
+    /// Asks the process at `address` for its roster. Returns that with the key of the process, which may be any.
+    pub async fn vouch(
+        self: &Arc<Pool>,
+        address: &str,
+        deadline: Duration,
+    ) -> Result<(Bytes, crate::pb::VouchReply), CallError> {
+        let (method, body) = (calls::Vouch::METHOD, frame::body_buffer(0));
+        let (frame, conn) = self.exchange((address, 0), method, body, Vec::new(), deadline).await?;
+        let reply = Message::decode(&frame.body[..]);
+        Ok((
+            conn.peer().key(),
+            reply.map_err(|error| CallError::Lost(format!("Vouch reply: {error}")))?,
+        ))
+    }
+
+    /// Keeps a call from a peer that has not proved to be a master or chunkserver of this cluster (rule H1).
+    fn check_callee(&self, peer: &Peer, method: u16) -> Result<(), CallError> {
+        let (proof, address) = (peer.proof.as_ref(), &peer.address);
+        let is_known = if calls::is_for_chunkserver(method) {
+            self.trust.is_server(proof, peer.identity.node)
+        } else {
+            method == calls::Vouch::METHOD || self.trust.is_master(proof, None)
+        };
+        if !crate::guard!(IMPOSTOR, !is_known) {
+            return Ok(());
+        }
+        if !self.trust.is_usable() {
+            let why = "no majority of the masters in this process's credential has answered";
+            return Err(CallError::NotSent(why.to_owned()));
+        }
+        // The peer may have got its key or its number since it introduced itself.
+        self.renew(address);
+        Err(CallError::NotSent(format!("{address} shows a key that the masters have not named")))
     }
 
     async fn exchange(
@@ -171,7 +227,7 @@ impl Pool {
         buffer: BytesMut,
         payload: Vec<Bytes>,
         deadline: Duration,
-    ) -> Result<Frame, CallError> {
+    ) -> Result<(Frame, Arc<Conn>), CallError> {
         let (most, body) = (frame::FrameLimits::REQUESTS, buffer.len() - frame::HEADER_BYTES);
         check_lengths(most, body, &payload).map_err(CallError::NotSent)?;
         let until = seam::now() + deadline;
@@ -183,6 +239,7 @@ impl Pool {
         if conn.is_dead() {
             conn = self.connect_until(address, bulk, until).await?;
         }
+        self.check_callee(conn.peer(), method)?;
         if conn.peer().rules < rules {
             crate::mark!("call kept from a master that does not know its rules");
             let known = conn.peer().rules;
@@ -200,7 +257,12 @@ impl Pool {
         };
         let head_bytes = frame::finish(buffer, head, &payload);
         let request = Outbound { id: head.id, method, head: head_bytes, payload };
-        conn.send(request, permit)?.answer(remaining).await
+        let answer = conn.send(request, permit)?.answer(remaining).await;
+        if conn.peer().proof.is_none() && answer.as_ref().is_err_and(CallError::is_unproven) {
+            // The peer takes no more calls in clear.
+            self.renew(address);
+        }
+        Ok((answer?, conn))
     }
 
     async fn connect_until(
@@ -266,6 +328,7 @@ impl Pool {
         *slot = Slot::Dialling(dialling.clone());
         let dial = Dial {
             pool: Arc::downgrade(self),
+            trust: self.trust.clone(),
             limits: self.limits.clone(),
             address: address.to_owned(),
             bulk,
@@ -330,6 +393,7 @@ fn no_connection(address: &str) -> CallError {
 /// A dial, with the identity and expectation that held when it began.
 struct Dial {
     pool: Weak<Pool>,
+    trust: Arc<Trust>,
     limits: Arc<Limits>,
     address: String,
     bulk: bool,
@@ -395,15 +459,31 @@ impl Dial {
         {
             tokio::time::sleep(time).await;
         }
-        answer
+        answer.inspect(|stream| _ = stream.set_nodelay(true))
+    }
+
+    /// Connects with TLS if this process has a credential.
+    async fn link(&self) -> std::io::Result<Link> {
+        let stream = self.stream().await?;
+        match self.trust.stage() {
+            Stage::Off | Stage::Clear => Ok(transport::clear(stream)),
+            Stage::Waiting => Err(std::io::Error::other("this process is not admitted yet")),
+            Stage::Member => match transport::dial(stream, &self.trust.credential(), &self.limits)
+                .await
+            {
+                // Until `mooseng ca enforce` the peer may be an older program.
+                Err(_) if !self.trust.is_enforced() => Ok(transport::clear(self.stream().await?)),
+                dialled => dialled,
+            },
+        }
     }
 
     async fn dial(&self) -> Result<Arc<Conn>, String> {
-        let mut stream = self.stream().await.map_err(|error| error.to_string())?;
-        let _ = stream.set_nodelay(true);
+        let mut link = self.link().await.map_err(|error| error.to_string())?;
         let mut decoder = hello::decoder();
         let greeter = Greeter {
-            io: &mut stream,
+            link: &mut link,
+            trust: &self.trust,
             decoder: &mut decoder,
             me: self.identity,
             rules: self.limits.rules_known,
@@ -414,8 +494,6 @@ impl Dial {
             error.to_string()
         })?;
         decoder.set_limits(frame::FrameLimits::FULL);
-        let hello::Introduced { identity, rules } = peer;
-        let peer = Peer { identity, rules, address: self.address.clone() };
-        Ok(Conn::start(stream, decoder, self.identity, peer, &self.limits))
+        Ok(Conn::start(link.stream, decoder, self.identity, peer, &self.limits))
     }
 }

@@ -6,6 +6,7 @@ use super::frame::{self, Decoder, Frame, FrameLimits, Head, Kind};
 use super::hook::{self, FrameInfo, Verdict};
 use super::out::{OutFrame, OutQueue};
 use super::server::{Answer, Shared};
+use super::transport;
 use super::{Identity, Incoming, Memory, Outgoing, Peer, Refusal, RefusalCode, calls};
 use crate::seam::{self, Mono};
 use futures_util::stream::{FuturesUnordered, Stream};
@@ -16,7 +17,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Sleep;
 
@@ -49,7 +49,7 @@ struct Call {
 
 /// An accepted connection after its handshake.
 pub(super) struct Serving {
-    io: TcpStream,
+    io: transport::Stream,
     decoder: Decoder,
     out: OutQueue,
     me: Identity,
@@ -84,7 +84,7 @@ enum Receiving {
 impl Serving {
     /// A connection after its handshake. `decoder` may already hold bytes of the first request.
     pub fn new(
-        io: TcpStream,
+        io: transport::Stream,
         mut decoder: Decoder,
         me: Identity,
         peer: Arc<Peer>,

@@ -2,10 +2,11 @@
 
 use super::hello::{self, Greeter, HelloError};
 use super::serve::Serving;
-use super::{Identity, Incoming, Outgoing, Peer, Refusal};
+use super::{Handshakes, Identity, Incoming, Outgoing, Peer, Refusal, transport};
 use crate::limits::Limits;
 use crate::seam;
 use crate::seam::Mutex;
+use crate::trust::Trust;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -13,7 +14,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
+
+/// Most handshakes at once. A peer can make one take about 150 KiB.
+const HANDSHAKES_MAX: usize = 512;
 
 /// The future that a handler returns for a request.
 pub type Answer = Pin<Box<dyn Future<Output = Result<Outgoing, Refusal>> + Send>>;
@@ -27,6 +31,11 @@ pub type Answer = Pin<Box<dyn Future<Output = Result<Outgoing, Refusal>> + Send>
 pub trait Handler: Send + Sync + 'static {
     /// Begins to answer a request.
     fn handle(self: Arc<Self>, peer: Arc<Peer>, request: Incoming) -> Answer;
+
+    /// The credential with which the server answers. Without one it talks in clear.
+    fn trust(&self) -> Arc<Trust> {
+        Arc::default()
+    }
 
     /// Whether the server accepts a peer. Called in the handshake, after cluster and version were found to agree.
     fn admit(&self, _peer: &Identity) -> Result<(), Refusal> {
@@ -121,6 +130,7 @@ async fn accept(
     room: Arc<Semaphore>,
     mut stopped: watch::Receiver<bool>,
 ) {
+    let mut handshakes = Handshakes::new(HANDSHAKES_MAX);
     loop {
         let accepted = tokio::select! {
             biased;
@@ -140,37 +150,51 @@ async fn accept(
             tracing::warn!(%from, "too many connections; a new one is closed");
             continue;
         };
-        seam::spawn(serve(stream, from.to_string(), shared.clone(), stopped.clone(), permit));
+        let displaced = handshakes.begin();
+        seam::spawn(serve(
+            stream,
+            from.to_string(),
+            shared.clone(),
+            stopped.clone(),
+            permit,
+            displaced,
+        ));
     }
 }
 
 async fn serve(
-    mut stream: TcpStream,
+    stream: TcpStream,
     address: String,
     shared: Arc<Shared>,
     mut stopped: watch::Receiver<bool>,
     permit: OwnedSemaphorePermit,
+    displaced: oneshot::Receiver<()>,
 ) {
     let _ = stream.set_nodelay(true);
     let mut decoder = hello::decoder();
-    let me = shared.identity();
-    let greeter = Greeter {
-        io: &mut stream,
-        decoder: &mut decoder,
-        me,
-        rules: shared.limits.rules_known,
-        remote: &address,
+    let (me, trust) = (shared.identity(), shared.handler.trust());
+    let greeting = async {
+        let mut link = transport::accept(stream, &trust, &shared.limits).await?;
+        let greeter = Greeter {
+            link: &mut link,
+            trust: &trust,
+            decoder: &mut decoder,
+            me,
+            rules: shared.limits.rules_known,
+            remote: &address,
+        };
+        let peer = greeter.accept(|peer| shared.handler.admit(peer)).await?;
+        Ok((link.stream, peer))
     };
-    let greeting = greeter.accept(|peer| shared.handler.admit(peer));
     let greeted = tokio::select! {
         biased;
         _ = stopped.wait_for(|stop| *stop) => return,
+        _ = displaced => return,
         greeted = tokio::time::timeout(shared.limits.connect_deadline, greeting) => greeted,
     };
     match greeted {
-        Ok(Ok(hello::Introduced { identity, rules })) => {
-            let peer = Arc::new(Peer { identity, rules, address });
-            Serving::new(stream, decoder, me, peer, shared).run(stopped, permit).await;
+        Ok(Ok((stream, peer))) => {
+            Serving::new(stream, decoder, me, Arc::new(peer), shared).run(stopped, permit).await;
         }
         Ok(Err(HelloError::Io(why))) => {
             tracing::debug!(from = %address, %why, "connection broke during the handshake");

@@ -53,7 +53,9 @@ pub(super) async fn master(common: &Common, command: MasterCommand) -> Result<()
                 let request = request.clone();
                 async move { client.add_master(request).await }
             };
-            let node = common.connect()?.call(ask).await?.id;
+            let masters = common.connect()?;
+            let node = masters.call(ask).await?.id;
+            masters.update_credential().await;
             done(common, "node", node, format!("m{node} at {address} is a voter"));
         }
         MasterCommand::Remove { node } => {
@@ -61,7 +63,9 @@ pub(super) async fn master(common: &Common, command: MasterCommand) -> Result<()
             let ask = |mut client: Client| async move {
                 client.remove_master(pb::RemoveMasterRequest { node }).await
             };
-            common.connect()?.call(ask).await?;
+            let masters = common.connect()?;
+            masters.call(ask).await?;
+            masters.update_credential().await;
             done(common, "node", node, format!("m{node} is removed from the group: stop it"));
         }
         MasterCommand::List => {

@@ -1,7 +1,7 @@
 //! `mooseng class`.
 
 use super::connect::{Client, Masters};
-use super::{Common, file, out};
+use super::{Common, out, target};
 use crate::cli::out::say;
 use crate::fail::Fail;
 use clap::Subcommand;
@@ -70,30 +70,25 @@ async fn list(common: &Common) -> Result<(), Fail> {
 }
 
 async fn set(common: &Common, path: &Path, class: &str) -> Result<(), Fail> {
-    let target = file::resolve(common, path)?;
-    let known = classes(&target.masters).await?;
-    let name = match known.classes.iter().find(|one| one.name == class) {
-        Some(named) => named.name.clone(),
+    let target = target::resolve(common, path)?;
+    let known = target.classes().await?;
+    let (name, layout) = match known.classes.iter().find(|one| one.name == class) {
+        Some(named) => (named.name.clone(), named.layout.unwrap_or_default()),
         // No class has that name, so the text must be a layout. If no class has the layout, one is created and named
         // after it.
         None => {
             let layout = parse(class)?;
             let has_layout = |one: &&pb::StorageClass| one.layout == Some(layout);
             match known.classes.iter().find(has_layout) {
-                Some(fitting) => fitting.name.clone(),
+                Some(fitting) => (fitting.name.clone(), layout),
                 None => {
                     create(&target.masters, class, layout).await?;
-                    class.to_owned()
+                    (class.to_owned(), layout)
                 }
             }
         }
     };
-    let request = pb::SetClassRequest { path: target.path.clone(), class: name.clone() };
-    let ask = |mut client: Client| {
-        let request = request.clone();
-        async move { client.set_class(request).await }
-    };
-    target.masters.call(ask).await?;
+    target.set_class(&name, layout).await?;
     if common.json {
         out::json(&json!({ "path": path, "class": name }));
     } else {
@@ -103,9 +98,9 @@ async fn set(common: &Common, path: &Path, class: &str) -> Result<(), Fail> {
 }
 
 async fn get(common: &Common, path: &Path) -> Result<(), Fail> {
-    let target = file::resolve(common, path)?;
-    let info = file::fetch(&target).await?;
-    let known = classes(&target.masters).await?;
+    let target = target::resolve(common, path)?;
+    let info = target.info().await?;
+    let known = target.classes().await?;
     let id = info.attr.map(|attr| attr.class).unwrap_or_default();
     let own = known.classes.iter().find(|class| class.id == id);
     // Class 0 is the cluster's default.
@@ -132,7 +127,7 @@ async fn create(masters: &Masters, name: &str, layout: pb::Layout) -> Result<u64
     Ok(masters.call(ask).await?.id)
 }
 
-async fn classes(masters: &Masters) -> Result<pb::ListClassesReply, Fail> {
+pub(super) async fn classes(masters: &Masters) -> Result<pb::ListClassesReply, Fail> {
     let ask =
         |mut client: Client| async move { client.list_classes(pb::ListClassesRequest {}).await };
     masters.call(ask).await

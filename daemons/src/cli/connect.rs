@@ -1,21 +1,20 @@
 //! Calls to the masters' gRPC services.
 
+use super::channel::{self, CONNECT, Login, TOOL};
 use crate::fail::Fail;
-use crate::{address, config};
+use crate::{address, config, credentials};
 use mooseng::limits::Limits;
 use mooseng::pb;
 use mooseng::pb::admin_client::AdminClient;
-use mooseng::wire::{Identity, Pool, Role};
+use mooseng::trust::Trust;
+use mooseng::trust::credential::Place;
+use mooseng::wire::{Pool, Role};
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-/// Longest wait for the connection to one master.
-const CONNECT: Duration = Duration::from_secs(2);
-/// Longest wait for the answer to one call.
-const CALL: Duration = Duration::from_secs(30);
 /// How often a call is tried at all masters.
 const ROUNDS: usize = 5;
 /// Pause between two rounds. An election takes less time than all pauses together.
@@ -29,6 +28,7 @@ pub(crate) type Client = AdminClient<Channel>;
 /// The gRPC services of a cluster's masters. Each of them can carry out every call.
 pub(crate) struct Masters {
     services: Vec<Service>,
+    login: tokio::sync::Mutex<Login>,
 }
 
 /// A master's gRPC service.
@@ -48,18 +48,60 @@ struct Failure {
 
 impl Masters {
     /// Uses the gRPC addresses in `services`. If there are none, uses the services of `masters`, and if there are no
-    /// `masters` either, that of a master at the default address on this machine.
+    /// `masters` either, that of a master at the default address on this machine, then those of the cluster that this
+    /// user has made or changed last.
     pub(crate) fn new(services: &[String], masters: &[String]) -> Result<Masters, Fail> {
+        let mut login = Login::default();
         if !services.is_empty() {
+            login.masters = masters.to_vec();
             let named = |grpc: &String| Service { master: None, grpc: grpc.clone() };
-            return Ok(Masters { services: services.iter().map(named).collect() });
+            return Ok(Masters {
+                services: services.iter().map(named).collect(),
+                login: login.into(),
+            });
         }
-        let here = [config::MASTER_LISTEN.to_owned()];
-        let masters = if masters.is_empty() { &here } else { masters };
+        let mut masters = masters.to_vec();
+        if masters.is_empty() {
+            masters.push(config::MASTER_LISTEN.to_owned());
+            masters.extend(credentials::latest_masters().unwrap_or_default());
+            masters.dedup();
+        }
+        login.masters.clone_from(&masters);
         let of_master = |master: &String| -> Result<Service, Fail> {
             Ok(Service { master: Some(master.clone()), grpc: address::grpc_of(master)? })
         };
-        Ok(Masters { services: masters.iter().map(of_master).collect::<Result<_, _>>()? })
+        Ok(Masters {
+            services: masters.iter().map(of_master).collect::<Result<_, _>>()?,
+            login: login.into(),
+        })
+    }
+
+    /// Calls with this credential and no other.
+    pub(crate) fn with_credential(mut self, place: Place) -> Result<Masters, Fail> {
+        self.login.get_mut().name(place)?;
+        Ok(self)
+    }
+
+    /// Brings the credential up to date after a command has changed the masters or their root.
+    pub(crate) async fn update_credential(&self) {
+        self.login.lock().await.update().await;
+    }
+
+    /// Makes a call about identity, volumes or exports.
+    pub(crate) async fn access(
+        &self,
+        kind: pb::access_request::Kind,
+    ) -> Result<pb::AccessReply, Fail> {
+        let ask = |mut client: Client| {
+            let request = pb::AccessRequest { kind: Some(kind.clone()) };
+            async move { client.access(request).await }
+        };
+        self.call(ask).await
+    }
+
+    /// All admitted keys, exports and volumes.
+    pub(crate) async fn list_access(&self) -> Result<pb::AccessReply, Fail> {
+        self.access(pb::access_request::Kind::List(pb::EmptyRow {})).await
     }
 
     /// Sends a request to one master after the other until one carries it out.
@@ -68,19 +110,20 @@ impl Masters {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let mut last = Failure { line: String::new(), answered: true };
+        let mut login = self.login.lock().await;
         for round in 0..ROUNDS {
             if round > 0 {
                 tokio::time::sleep(PAUSE).await;
             }
-            for Service { grpc, .. } in &self.services {
+            for Service { grpc, master } in &self.services {
                 let failed = |reason: &str, answered| {
                     let line = format!("the last one tried was {grpc}: {reason}");
                     Failure { line, answered }
                 };
-                let client = match connect(grpc).await {
-                    Ok(client) => client,
-                    Err(reason) => {
-                        last = failed(&reason, false);
+                let client = match login.connect(grpc, master.as_deref()).await {
+                    Ok(channel) => Client::new(channel),
+                    Err(error) => {
+                        last = failed(&root_cause(&error), false);
                         continue;
                     }
                 };
@@ -92,6 +135,15 @@ impl Masters {
                     }
                     Err(status) if may_succeed_later(status.code()) => {
                         last = failed(status.message(), true);
+                    }
+                    Err(status) if status.code() == Code::Unauthenticated => {
+                        login.refused(status.message()).await?;
+                        last = failed(status.message(), true);
+                    }
+                    Err(status) if status.code() == Code::Unimplemented => {
+                        return Err(Fail::new(format!(
+                            "the master at {grpc} does not know this command: upgrade it"
+                        )));
                     }
                     Err(status) => return Err(Fail::new(status.message())),
                 }
@@ -107,12 +159,14 @@ impl Masters {
     /// Finds out whether the user named the port of another service of the cluster. That is a frequent mistake, and the
     /// error of the HTTP/2 client does not help to correct it.
     async fn wrong_port(&self) -> Option<String> {
-        let me = Identity { cluster: None, role: Role::Tool, node: 0, incarnation: 0 };
-        let pool = Pool::new(me, Arc::new(Limits::production()));
+        let unknown = Trust::fixed(pb::Credential::draw(pb::NodeRole::Tool));
+        let pool = Pool::with_trust(TOOL, Arc::new(Limits::production()), unknown);
         let mut found = None;
         for Service { master, grpc } in &self.services {
             let named = master.as_ref().unwrap_or(grpc);
-            if let Ok(peer) = pool.identify(named, CONNECT).await {
+            if is_grpc(grpc).await {
+                continue;
+            } else if let Ok(peer) = pool.identify(named, CONNECT).await {
                 found = wrong_service(named, master.is_some(), peer.identity.role);
             } else if master.is_some() && is_grpc(named).await {
                 found = Some(format!("{named} is a master's gRPC service: name it with --grpc"));
@@ -131,7 +185,7 @@ impl Masters {
 
 /// Whether a master's gRPC service answers at this address.
 async fn is_grpc(address: &str) -> bool {
-    let Ok(mut client) = connect(address).await else { return false };
+    let Ok(mut client) = channel::clear(address).await.map(Client::new) else { return false };
     client.health(pb::HealthRequest {}).await.is_ok()
 }
 
@@ -156,14 +210,6 @@ fn wrong_service(named: &str, as_master: bool, role: Role) -> Option<String> {
 /// Whether the call may succeed at another master, or at this one a little later.
 fn may_succeed_later(code: Code) -> bool {
     matches!(code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
-}
-
-async fn connect(address: &str) -> Result<Client, String> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|e| e.to_string())?;
-    match endpoint.connect_timeout(CONNECT).timeout(CALL).connect().await {
-        Ok(channel) => Ok(Client::new(channel)),
-        Err(error) => Err(root_cause(&error)),
-    }
 }
 
 /// The innermost reason of an error. The outermost one only says "transport error".

@@ -1,73 +1,14 @@
-//! `mooseng file`, and how commands find the cluster of a path.
-//!
-//! The root of a mount names its masters in an extended attribute, so commands on paths need no flags.
+//! `mooseng file`.
 
-use super::connect::{Client, Masters};
-use super::{Common, out};
+use super::{Common, out, target};
 use crate::cli::out::say;
 use crate::fail::Fail;
-use bytes::Bytes;
 use mooseng::pb;
-use mooseng_fuse::mountinfo;
 use serde_json::{Value, json};
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// A path in a cluster's filesystem.
-pub(super) struct Target {
-    pub(super) masters: Masters,
-    /// From the root of the filesystem, without a leading slash.
-    pub(super) path: Bytes,
-}
-
-/// Finds the cluster of a path that the user typed, and the path in its filesystem. With --masters or --grpc the typed
-/// path begins at the root of that cluster's filesystem, otherwise it leads to a file on a mount.
-pub(super) fn resolve(common: &Common, path: &Path) -> Result<Target, Fail> {
-    if !common.masters.is_empty() || !common.grpc.is_empty() {
-        let rest = path.strip_prefix("/").unwrap_or(path);
-        return Ok(Target { masters: common.connect()?, path: path_bytes(rest) });
-    }
-    let failed = |e: std::io::Error| Fail::new(format!("{}: {e}", path.display()));
-    let real = std::fs::canonicalize(path).map_err(failed)?;
-    let mount = mountinfo::containing(&real).map_err(failed)?;
-    let Some(mount) = mount.filter(|mount| mount.kind == "fuse.mooseng") else {
-        return Err(Fail::new(format!("{}: not on a MooseNG mount", path.display())));
-    };
-    let masters = masters_of(&mount.point)?;
-    let rest = real.strip_prefix(&mount.point).unwrap_or(&real);
-    Ok(Target { masters: Masters::new(&[], &masters)?, path: path_bytes(rest) })
-}
-
-fn path_bytes(path: &Path) -> Bytes {
-    Bytes::copy_from_slice(path.as_os_str().as_bytes())
-}
-
-/// The masters of the mount at `point`.
-fn masters_of(point: &Path) -> Result<Vec<String>, Fail> {
-    let json = read_xattr(point, mooseng_fuse::MOUNT)?;
-    let mount: Value = serde_json::from_slice(&json)
-        .map_err(|e| Fail::new(format!("{}: {}: {e}", point.display(), mooseng_fuse::MOUNT)))?;
-    let list = mount["masters"].as_array().map(Vec::as_slice).unwrap_or_default();
-    Ok(list.iter().filter_map(|item| item.as_str().map(str::to_owned)).collect())
-}
-
-fn read_xattr(path: &Path, name: &str) -> Result<Vec<u8>, Fail> {
-    let mut value = Vec::with_capacity(64 << 10);
-    rustix::fs::getxattr(path, name, rustix::buffer::spare_capacity(&mut value))
-        .map_err(|e| Fail::new(format!("{}: {name}: {e}", path.display())))?;
-    Ok(value)
-}
-
-pub(super) async fn fetch(target: &Target) -> Result<pb::FileInfoReply, Fail> {
-    let ask = |mut client: Client| {
-        let request = pb::FileInfoRequest { path: target.path.clone() };
-        async move { client.file_info(request).await }
-    };
-    target.masters.call(ask).await
-}
-
 pub(super) async fn info(common: &Common, path: &Path) -> Result<(), Fail> {
-    let info = fetch(&resolve(common, path)?).await?;
+    let info = target::resolve(common, path)?.info().await?;
     if common.json {
         out::json(&as_json(&info));
         return Ok(());
@@ -162,6 +103,7 @@ fn as_json(info: &pb::FileInfoReply) -> Value {
         "size": attr.size,
         "allocated": attr.allocated,
         "class": attr.class,
+        "volume": attr.volume,
         "change": attr.change,
         "extents": info.extents.iter().map(extent).collect::<Value>(),
         "extents_complete": left_out(info).is_none(),

@@ -20,6 +20,9 @@ pub(super) struct InitArgs {
     /// How files without a storage class are stored: 1+1 is two copies, 4+2 is four data and two parity shards
     #[arg(long, value_name = "K+M", default_value = "1+1")]
     layout: String,
+    /// Make a cluster that talks in clear and answers every process, as programs of version 0.1.0 need it
+    #[arg(long)]
+    without_identity: bool,
 }
 
 pub(super) fn run(common: &Common, args: &InitArgs) -> Result<(), Fail> {
@@ -36,12 +39,23 @@ pub(super) fn run(common: &Common, args: &InitArgs) -> Result<(), Fail> {
     let cluster = wanted.unwrap_or_else(seam::rng::random_uuid);
     let layout = super::class::parse(&args.layout)?;
     let layout = Layout::new(layout.data, layout.parity).map_err(Fail::usage)?;
-    crate::nodes::format_master(&dir, cluster, layout, &config.limits.limits()?)?;
+    let limits = config.limits.limits()?;
+    let credential =
+        crate::nodes::format_master(&dir, cluster, layout, &limits, !args.without_identity)?;
     if common.json {
-        out::json(&serde_json::json!({ "cluster": cluster.to_string(), "data": dir }));
+        out::json(
+            &serde_json::json!({ "cluster": cluster.to_string(), "data": dir, "credential": credential }),
+        );
     } else {
         say!("cluster {cluster}");
         say!("start its first master: mooseng-master --data {}", dir.display());
+        if !args.without_identity {
+            say!("then each of these prints the one command for another machine:");
+            say!("  mooseng token master");
+            say!("  mooseng token chunkserver");
+            say!("  mooseng export create all --volume / --root");
+        }
+        credential.inspect(|path| say!("the administrator's credential is {path}"));
     }
     Ok(())
 }

@@ -1,17 +1,21 @@
 //! `mooseng`: creates a cluster, shows its state and changes it.
 
 mod admin;
+mod ca;
+mod channel;
 mod class;
 pub(crate) mod connect;
+mod export;
 mod file;
 mod init;
 pub(crate) mod out;
 mod status;
+mod target;
 mod umount;
 
 use crate::config::Config;
 use crate::fail::{self, Fail};
-use crate::{address, bench, dev};
+use crate::{address, bench, credentials, dev};
 use clap::{Args, Parser, Subcommand};
 use connect::Masters;
 use std::path::PathBuf;
@@ -38,6 +42,9 @@ pub(crate) struct Common {
     /// Configuration file
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// An administrator's credential [default: the one that this user has for the cluster]
+    #[arg(long, global = true, value_name = "FILE")]
+    credential: Option<PathBuf>,
     /// Print JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
@@ -49,10 +56,28 @@ impl Common {
     }
 
     /// The masters that the flags or the configuration name. Commands on a path of a mount find them with
-    /// [`file::resolve`].
+    /// [`target::resolve`].
     fn connect(&self) -> Result<Masters, Fail> {
+        self.connect_to(self.load()?.masters_or(&self.masters)?)
+    }
+
+    /// These masters, or if there are none those of the credential.
+    fn connect_to(&self, mut masters: Vec<String>) -> Result<Masters, Fail> {
         let services = address::list(&self.grpc, address::GRPC_PORT)?;
-        Masters::new(&services, &self.load()?.masters_or(&self.masters)?)
+        // The configuration may name the credential of this machine's mounts.
+        let is_own = |path: &PathBuf| {
+            credentials::load(path)
+                .is_ok_and(|(_, found)| found.role() == mooseng::pb::NodeRole::Tool)
+        };
+        let Some(path) = self.credential.clone().or(self.load()?.cluster.credential.filter(is_own))
+        else {
+            return Masters::new(&services, &masters);
+        };
+        let (place, credential) = credentials::load(&path)?;
+        if masters.is_empty() {
+            masters = credential.roster().addresses();
+        }
+        Masters::new(&services, &masters)?.with_credential(place)
     }
 }
 
@@ -76,6 +101,19 @@ enum Command {
     /// Show where files are stored
     #[command(subcommand)]
     File(FileCommand),
+    /// Print the word with which a new master or chunkserver joins
+    Token(ca::TokenArgs),
+    /// Let a process in that waits and has printed its code
+    Admit(ca::AdmitArgs),
+    /// Give the cluster an identity, renew it, and show or revoke the keys that it knows
+    #[command(subcommand)]
+    Ca(ca::CaCommand),
+    /// Create and show volumes: directories that can be exported by themselves
+    #[command(subcommand)]
+    Volume(export::VolumeCommand),
+    /// Say which machines may mount which volume, and with which rights
+    #[command(subcommand)]
+    Export(export::ExportCommand),
     /// Measure how fast a directory is, on a mount or anywhere else
     Bench(bench::BenchArgs),
     /// Unmount a directory, also after its mount process was killed
@@ -106,6 +144,11 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Status => wait(status::run(&common)),
         Command::Master(command) => wait(admin::master(&common, command)),
         Command::Chunkserver(command) => wait(admin::chunkserver(&common, command)),
+        Command::Token(args) => wait(ca::token(&common, args)),
+        Command::Admit(args) => wait(ca::admit(&common, args)),
+        Command::Ca(command) => wait(ca::run(&common, command)),
+        Command::Volume(command) => wait(export::volume(&common, command)),
+        Command::Export(command) => wait(export::export(&common, command)),
         Command::Class(command) => wait(class::run(&common, command)),
         Command::File(FileCommand::Info { path }) => wait(file::info(&common, &path)),
     }

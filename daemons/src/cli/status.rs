@@ -32,6 +32,12 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
     if !status.warning.is_empty() {
         say!("warning: {}", status.warning);
     }
+    if !status.has_identity {
+        say!("the cluster has no identity yet and answers every process: run `mooseng ca create`");
+    } else if !status.enforced {
+        say!("the cluster answers every process until `mooseng ca enforce`");
+        status.in_clear.iter().for_each(|process| say!("  in clear: {process}"));
+    }
     say!("");
     masters_table(&status);
     say!("");
@@ -160,6 +166,9 @@ fn as_json(status: &pb::StatusReply) -> Value {
         "log_fsyncs": status.log_fsyncs,
         "log_operations": status.log_operations,
         "warning": status.warning,
+        "has_identity": status.has_identity,
+        "enforced": status.enforced,
+        "in_clear": status.in_clear,
     })
 }
 

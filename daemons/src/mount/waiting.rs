@@ -1,8 +1,11 @@
 //! Tells the user why a mount waits for its masters.
 
+use mooseng::admission::Admission;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 
 /// The mount gives up after this time: the limit of [`mooseng::client::Client::connect`].
 const CONNECT: Duration = Duration::from_secs(30);
@@ -11,8 +14,29 @@ const SILENCE: Duration = Duration::from_secs(5);
 /// Longest wait for the connection to one master.
 const PROBE: Duration = Duration::from_secs(2);
 
-/// Prints once, for each master, why the mount waits. The future never ends.
-pub(super) async fn report(masters: &[String]) -> Infallible {
+/// The admission, and a future that prints why the mount waits, unless it has printed that it waits for an
+/// administrator. The future never ends.
+pub(super) fn watched(
+    admission: Admission,
+    masters: &[String],
+) -> (Admission, impl Future<Output = Infallible>) {
+    let (announced, print) = (Arc::new(Notify::new()), admission.announce.clone());
+    let silence = announced.clone();
+    let announce = Arc::new(move |code: &str| {
+        print(code);
+        silence.notify_one();
+    });
+    let report = async move {
+        tokio::select! {
+            () = announced.notified() => std::future::pending().await,
+            never = report(masters) => never,
+        }
+    };
+    (Admission { announce, ..admission }, report)
+}
+
+/// Prints once, for each master, why the mount waits.
+async fn report(masters: &[String]) -> Infallible {
     let began = Instant::now();
     tokio::time::sleep(SILENCE).await;
     let probes: Vec<_> = masters.iter().cloned().map(|at| tokio::spawn(probe(at))).collect();

@@ -72,8 +72,7 @@ fn files_are_kept_across_restarts() {
         common::json("mooseng", &["--masters", &format!("127.0.0.1:{port}"), "--json", "status"]);
     assert_eq!(cluster::count(&status["servers"], |server| server["alive"] == true), 3);
     assert_eq!(status["under_replicated"], 0, "{status:#}");
-    let said = dev.daemon.as_ref().unwrap().log();
-    assert!(said.contains("no authentication yet"), "{said}");
+    assert_eq!(status["enforced"], true, "{status:#}");
     dev.stop();
 
     let dev = Dev::start(&temp, port, &[]);

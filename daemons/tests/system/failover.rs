@@ -1,11 +1,14 @@
 //! How long a writer waits when the leader dies.
 //!
-//! `MOOSENG_TEST_FAILOVERS=20` kills 20 leaders.
+//! `MOOSENG_TEST_FAILOVERS=20` kills 20 leaders. `MOOSENG_TEST_SESSIONS=500` connects as many other clients over TLS.
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::{Stop, alone, knob, need_fuse, pause, until};
+use mooseng::client::{Client, ClientConfig};
+use mooseng::limits::Limits;
 use std::fs::File;
 use std::io::Write;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -16,6 +19,8 @@ fn the_leader_dies_and_the_writer_hardly_notices() {
     let failovers = knob("MOOSENG_TEST_FAILOVERS", 5) as usize;
     let mut cluster = Cluster::start("failover", Options::new(3, 3));
     let mount = cluster.mount("mount");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _others = runtime.block_on(connect(&cluster, knob("MOOSENG_TEST_SESSIONS", 20)));
     let dir = mount.path("written");
     std::fs::create_dir(&dir).unwrap();
     let (stop, longest, written) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
@@ -63,4 +68,20 @@ fn the_leader_dies_and_the_writer_hardly_notices() {
         assert!(median < Duration::from_secs(1), "median of {gaps:?} ms");
         assert!(worst < 2000, "{gaps:?} ms");
     }
+}
+
+async fn connect(cluster: &Cluster, count: u64) -> Vec<Arc<Client>> {
+    let limits = Arc::new(Limits { local_sockets: false, ..Limits::production() });
+    let config = ClientConfig {
+        masters: vec![cluster.master_address(0)],
+        cluster: None,
+        host: "idle".into(),
+        limits,
+    };
+    let mut clients = Vec::new();
+    for _ in 0..count {
+        clients
+            .push(Client::connect(config.clone()).await.expect("the user's credential is found"));
+    }
+    clients
 }

@@ -3,11 +3,10 @@
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::probe::{Peak, rss};
-use crate::common::{knob, need_fuse, turn};
+use crate::common::{identity, knob, need_fuse, turn};
 use mooseng::ids::ROOT;
-use mooseng::limits::Limits;
 use mooseng::pb::{self, op::Op};
-use mooseng::wire::{Identity, Pool, Role, calls};
+use mooseng::wire::{Pool, calls};
 use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,9 +26,8 @@ struct Greedy {
 }
 
 impl Greedy {
-    async fn open(master: String) -> Greedy {
-        let me = Identity { cluster: None, role: Role::Client, node: 0, incarnation: 7 };
-        let pool = Pool::new(me, Arc::new(Limits::production()));
+    async fn open(master: String, export: &str) -> Greedy {
+        let pool = identity::pool(&identity::credential(export), 0);
         let host = "greedy".to_owned();
         let request = pb::OpenSessionRequest { client_nonce: 7, host, leases: true };
         let wait = Duration::from_secs(10);
@@ -74,7 +72,10 @@ fn a_client_that_keeps_everything_harms_no_other() {
     let files = knob("MOOSENG_HELD_FILES", 10_000);
     let cluster = Cluster::start("greedy", Options::new(1, 2));
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let mut greedy = runtime.block_on(Greedy::open(cluster.master_address(0)));
+    let mut greedy = runtime.block_on(Greedy::open(
+        cluster.master_address(0),
+        &cluster.export("all", "--volume / --root"),
+    ));
     let dir = greedy.make(ROOT.get(), pb::FileKind::Directory, vec!["greedy".to_owned()]);
     let dir = runtime.block_on(dir);
     let mount = cluster.mount("mount");

@@ -19,6 +19,8 @@ use std::time::{Duration, Instant};
 
 /// Most bytes by which a daemon's memory may grow.
 const GROWTH_MAX: u64 = 16 << 20;
+/// Memory of the handshakes that a daemon has under way at most.
+const HANDSHAKES_BYTES: u64 = 64 << 20;
 /// Random bytes for each port.
 const NOISE_BYTES: usize = 10_000_000;
 
@@ -171,6 +173,54 @@ fn longest_frames(address: &str, noise: &mut Noise) {
     drop(held);
 }
 
+/// Begins 5,000 TLS handshakes and keeps their connections open. An honest one succeeds meanwhile.
+fn half_handshakes(address: &str, noise: &mut Noise) {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    let half = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc], &noise.bytes(250)[..]].concat();
+    let mut open = Vec::new();
+    for number in 0..5000 {
+        let mut stream = dial(address);
+        send(&mut stream, &half);
+        open.push(stream);
+        // If the listener's queue overflows, the kernel makes this thread wait for a second.
+        pause(if number % 50 == 0 { 10 } else { 0 });
+    }
+    assert!(
+        handshake(address, &pb::Credential::draw(pb::NodeRole::Client)),
+        "an honest peer is served"
+    );
+}
+
+/// Shows certificates of 1 MB.
+fn huge_certificates(address: &str, noise: &mut Noise) {
+    let huge = pb::Credential {
+        issuer: noise.bytes(1_000_000).into(),
+        ..pb::Credential::draw(pb::NodeRole::Client)
+    };
+    assert!((0..20).all(|_| !handshake(address, &huge)), "the daemon refuses them");
+}
+
+/// Whether the daemon completes a handshake and answers what follows.
+fn handshake(address: &str, own: &pb::Credential) -> bool {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    let talk = async {
+        let stream = tokio::net::TcpStream::connect(address).await?;
+        let (mut stream, _) = mooseng::wire::tls::connect(stream, own, &[]).await?;
+        let hello = pb::Hello { role: own.role, ..pb::Hello::default() };
+        stream.write_all(&encode(Head::bare(Kind::Hello, 0), &hello.encode_to_vec())).await?;
+        stream.flush().await?;
+        stream.read_u8().await
+    };
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap()
+        .block_on(talk)
+        .is_ok()
+}
+
 /// Writes and reads files on the mount until `stop` is set, and counts them in `done`.
 fn work(dir: &Path, stop: &AtomicBool, done: &AtomicU64) -> std::io::Result<()> {
     std::fs::create_dir_all(dir)?;
@@ -195,9 +245,19 @@ struct Target<'a> {
 
 #[test]
 fn random_bytes_and_wrong_frames_harm_no_daemon() {
+    // In clear the frames reach all handlers.
+    attack_cluster(true);
+}
+
+#[test]
+fn random_bytes_and_bad_handshakes_harm_no_daemon() {
+    attack_cluster(false);
+}
+
+fn attack_cluster(in_clear: bool) {
     let _turn = turn();
     need_fuse();
-    let cluster = Cluster::start("hostile", Options::new(1, 2));
+    let cluster = Cluster::start("hostile", Options { in_clear, ..Options::new(1, 2) });
     let mount = cluster.mount("mount");
     let (stop, done) = (AtomicBool::new(false), AtomicU64::new(0));
     let targets = [
@@ -222,7 +282,7 @@ fn random_bytes_and_wrong_frames_harm_no_daemon() {
             (done.load(Relaxed) > 200).then_some(())
         });
         for target in &targets {
-            attack(target, &done);
+            attack(target, &done, in_clear);
         }
         drop(stopper);
         worker.join().unwrap().expect("the worker sees no error");
@@ -235,7 +295,7 @@ fn random_bytes_and_wrong_frames_harm_no_daemon() {
 
 type Attack = fn(&str, &mut Noise);
 
-fn attack(target: &Target<'_>, done: &AtomicU64) {
+fn attack(target: &Target<'_>, done: &AtomicU64, in_clear: bool) {
     let Target { name: target, daemon, wire, other } = target;
     let pid = daemon.pid();
     let before = rss(pid);
@@ -244,9 +304,18 @@ fn attack(target: &Target<'_>, done: &AtomicU64) {
     ports.extend(other);
     let mut attacks: Vec<(&str, &String, Attack)> =
         ports.into_iter().map(|port| ("random bytes", port, flood as Attack)).collect();
-    attacks.push(("valid frames with random bodies", wire, valid_frames));
-    attacks.push(("frames with wrong lengths", wire, frames_with_wrong_lengths));
-    attacks.push(("the longest frames", wire, longest_frames));
+    if in_clear {
+        attacks.push(("valid frames with random bodies", wire, valid_frames));
+        attacks.push(("frames with wrong lengths", wire, frames_with_wrong_lengths));
+        attacks.push(("the longest frames", wire, longest_frames));
+    } else {
+        // All but the port of the counters speak TLS.
+        for port in [wire].into_iter().chain(&other[..other.len() - 1]) {
+            attacks.push(("half handshakes", port, half_handshakes));
+            attacks.push(("huge certificates", port, huge_certificates));
+        }
+    }
+    let most = if in_clear { GROWTH_MAX } else { GROWTH_MAX + HANDSHAKES_BYTES };
     for (name, port, attack) in attacks {
         let peak = Peak::of(pid);
         let worked = done.load(Relaxed);
@@ -264,7 +333,7 @@ fn attack(target: &Target<'_>, done: &AtomicU64) {
             done.load(Relaxed) - worked
         );
         assert!(
-            peak < before + GROWTH_MAX,
+            peak < before + most,
             "{target}: {name} made its memory grow by {} KiB",
             grown(peak)
         );

@@ -3,7 +3,9 @@
 #![cfg(not(feature = "sim"))]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod admission;
 mod bad_input;
+mod callers;
 mod command_line;
 mod common;
 mod conformance;
@@ -11,6 +13,7 @@ mod content;
 mod damage;
 mod dev;
 mod durable;
+mod exports;
 mod failover;
 mod full;
 mod greedy;
@@ -23,5 +26,6 @@ mod main_job;
 mod mounting;
 mod order;
 mod races;
+mod released;
 mod rot;
 mod stored;

@@ -84,6 +84,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         expect_role: 1,
         expect_node: 2,
         rules: 1,
+        ..Default::default()
     };
     let hello = encode(Head::bare(Kind::Hello, 0), &hello.encode_to_vec());
     let refusal = encode(Head { code: 3, ..Head::bare(Kind::Refusal, 9) }, b"not the leader");

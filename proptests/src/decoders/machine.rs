@@ -92,7 +92,8 @@ pub(super) fn queries() -> pb::QueryRequest {
             request: 0,
         }),
     ];
-    let queries = all.into_iter().map(|query| pb::Query { query: Some(query) }).collect();
+    let queries =
+        all.into_iter().map(|query| pb::Query { query: Some(query), by_root: false }).collect();
     pb::QueryRequest { queries, ..Default::default() }
 }
 

@@ -5,6 +5,7 @@
 //! corrected first, so that the code behind them runs too.
 
 mod bytes;
+mod credentials;
 mod disks;
 mod frames;
 mod machine;
@@ -61,6 +62,13 @@ pub const ALL: &[Decoder] = &[
         about: "framed records and the message in each",
         run: messages::run_records,
         seeds: messages::record_seeds,
+        fixed_bytes: LITTLE,
+    },
+    Decoder {
+        name: "credentials",
+        about: "a credential file or a token",
+        run: credentials::run,
+        seeds: credentials::seeds,
         fixed_bytes: LITTLE,
     },
     Decoder {

@@ -60,6 +60,11 @@ tables!(
     Locks,
     SessionLocks,
     LockWaits,
+    Authority,
+    Gate,
+    Parties,
+    Exports,
+    Volumes,
 );
 
 /// The input has a byte that chooses the table, a byte with the length of the key, the key, and the row.

@@ -16,6 +16,7 @@ impl Machine {
             layout: Some(pb::Layout { data: 1, parity: 1 }),
             class: 0,
             servers: vec![first + 1, (first + 1) % SERVERS + 1],
+            volume: 0,
         };
         if !cmd.request.is_multiple_of(2) {
             self.open_on_dead_server(&cmd);

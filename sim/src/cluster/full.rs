@@ -9,6 +9,7 @@ use crate::stats;
 use crate::trace;
 use crate::world::absence::Why;
 use crate::world::damage::Operator;
+use crate::world::newcomers::Identified;
 use crate::world::{NodeContext, NodeSpec, Options, Power, Role, World};
 use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
 use mooseng::client::{Client, ClientConfig};
@@ -141,6 +142,7 @@ impl Cluster {
                 listen: format!("{}:{CHUNK_PORT}", context.ip),
                 masters: masters.clone(),
                 limits: limits.clone(),
+                admission: context.admission(),
                 cluster: Some(CLUSTER),
                 ..ChunkserverConfig::default()
             };
@@ -173,13 +175,20 @@ impl Cluster {
         let fresh = !disk.exists("superblock").map_err(|e| text(&e))?;
         if number == 1 && fresh && !self.founded.load(Ordering::Relaxed) {
             let layout = Layout::new(options.data, options.parity).map_err(|e| text(&e))?;
-            master::format(&disk, CLUSTER, layout, &limits).map_err(|e| text(&e))?;
+            let identified =
+                context.world.upgrade().and_then(|world| world.newcomers.identified.get().copied());
+            if identified == Some(Identified::FromTheStart) {
+                master::found(&disk, CLUSTER, layout, &limits).map_err(|e| text(&e))?;
+            } else {
+                master::format(&disk, CLUSTER, layout, &limits).map_err(|e| text(&e))?;
+            }
         }
         let (name, appliers) = (context.name.clone(), self.appliers.clone());
         let aborts = context.aborts();
         let config = MasterConfig {
             listen: format!("{}:{MASTER_PORT}", context.ip),
             advertise: None,
+            admission: context.admission(),
             cluster: Some(CLUSTER),
             join: master_addresses(options.masters),
             limits,
@@ -276,7 +285,7 @@ impl Cluster {
             let Some(leader) = self.leader(world) else { continue };
             let known = leader.view().range::<Servers>(&ServerId(0), None).count();
             let grown = is_settled(&leader) && voters(&leader) == world.names(Role::Master).len();
-            if grown && known == servers {
+            if grown && known == servers && self.is_announced(world, &leader).await {
                 self.founded.store(true, Ordering::Relaxed);
                 trace::line("-", &format!("{} masters, {known} chunkservers", voters(&leader)));
                 return;
@@ -369,6 +378,27 @@ impl Cluster {
     pub async fn remove_master(&self, world: &World, node: NodeId) -> Result<(), String> {
         let call = Call::RemoveMaster(pb::RemoveMasterRequest { node: node.get() });
         self.administer(world, call).await
+    }
+
+    /// Whether `mooseng master add` has returned for the last master, so that the chunkservers know all voters.
+    async fn is_announced(&self, world: &World, leader: &RaftNode) -> bool {
+        let address = leader.members().pop().map(|member| member.address).unwrap_or_default();
+        world.newcomers.identified.get().is_none()
+            || self
+                .administer(world, Call::AddMaster(pb::AddMasterRequest { address }))
+                .await
+                .is_ok()
+    }
+
+    /// The machine of the leader, and its administration.
+    pub fn admin(&self, world: &World) -> Option<(String, Admin)> {
+        // A deposed leader may not know it yet.
+        let names =
+            world.names(Role::Master).into_iter().filter(|name| world.power(name) == Power::Up);
+        let leaders = names
+            .filter_map(|name| Some((self.running(&name)?, name)))
+            .filter(|(one, _)| one.raft.is_leader_ready());
+        leaders.max_by_key(|(one, _)| one.raft.term()).map(|(one, name)| (name, one.admin))
     }
 
     async fn administer(&self, world: &World, call: Call) -> Result<(), String> {
@@ -569,7 +599,7 @@ impl Errand {
 /// machine.
 pub async fn connect(context: &NodeContext, config: &ClientConfig) -> Arc<Client> {
     loop {
-        match Client::connect(config.clone()).await {
+        match Client::connect_with(config.clone(), context.admission()).await {
             Ok(client) => {
                 end_predecessors(context, &client).await;
                 tokio::spawn(remember(context.clone(), Arc::downgrade(&client)));

@@ -1,5 +1,6 @@
 //! The library's servers and mounts on simulated machines.
 
+pub mod administrator;
 pub mod full;
 pub mod old_mount;
 pub mod raft_only;

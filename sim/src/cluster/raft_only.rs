@@ -154,7 +154,7 @@ async fn found_cluster(raft: &RaftNode, incarnation: Uuid, address: &str) -> Res
         limits: None,
     };
     let (incarnation, address) = (incarnation.bytes(), address.to_owned());
-    let register = pb::RegisterMasterCmd { incarnation, address, node: 1 };
+    let register = pb::RegisterMasterCmd { incarnation, address, node: 1, ..Default::default() };
     for kind in
         [pb::proposal::Kind::InitCluster(init), pb::proposal::Kind::RegisterMaster(register)]
     {
@@ -274,6 +274,7 @@ impl Shell {
                     client_nonce: asked.client_nonce,
                     host: asked.host,
                     leases: asked.leases,
+                    ..Default::default()
                 });
                 match propose(kind).await? {
                     Some(pb::outcome::Kind::Session(reply)) => {

@@ -17,6 +17,7 @@
 //! | | what is lost with a session is the end of its work | `journal` |
 //! | O15 | locks exclude each other on all mounts, and a program that waits for one gets it | `locks` |
 //! | O16 | no two sessions act as holders of one inode | `namespace` |
+//! | O17 | no result and no byte outside of a grant | `grants` |
 //!
 //! `log` combines the oracles of the masters' log (O5, O13).
 //!
@@ -50,6 +51,7 @@ pub mod chunks;
 pub mod early;
 pub mod errors;
 pub mod garbage;
+pub mod grants;
 pub mod journal;
 pub mod ledger;
 pub mod linear;

@@ -29,6 +29,11 @@ impl CalmDay {
         CalmDay { options, patience: CONVERGED }
     }
 
+    /// A day with these options, whose faults the scenario starts itself.
+    pub fn of(options: Options) -> CalmDay {
+        CalmDay { options, patience: CONVERGED * 4 }
+    }
+
     pub fn masters(mut self, masters: u32) -> CalmDay {
         self.options.masters = masters;
         self

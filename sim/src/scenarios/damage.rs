@@ -224,6 +224,7 @@ impl Group {
             limits,
             fatal: Arc::new(fatal),
             observe: None,
+            admission: None,
         };
         match Master::start(config, disk).await {
             Ok(master) => {
@@ -249,7 +250,12 @@ impl Group {
         while done < commands {
             self.state().sessions += 1;
             let nonce = self.state().sessions;
-            let open = pb::OpenSessionCmd { client_nonce: nonce, host: host(), leases: true };
+            let open = pb::OpenSessionCmd {
+                client_nonce: nonce,
+                host: host(),
+                leases: true,
+                ..Default::default()
+            };
             let kind = pb::proposal::Kind::OpenSession(open);
             let answered = match self.leader() {
                 Some(leader) => {

@@ -51,16 +51,15 @@ pub const SCENARIO: Scenario = Scenario {
         "fault: bytes rotted",
         "fault: frame vanished",
     ],
-    run: |seed| Box::pin(run(seed)),
+    run: |seed| Box::pin(cluster_chaos::work(options(seed))),
 };
 
-async fn run(seed: u64) {
+pub(super) fn options(seed: u64) -> Options {
     let drawn = cluster_chaos::options(seed);
     // One server more than the layout needs, so that another one can take the shards of a lost one.
     let parity = drawn.parity.max(1);
     let chunkservers = drawn.chunkservers.max(drawn.data + parity + 1);
     let damage = DamageOptions::draw(seed, (drawn.data, parity));
     let chaos_ms = drawn.chaos_ms * 2;
-    let options = Options { parity, chunkservers, damage, chaos_ms, tiny: true, ..drawn };
-    cluster_chaos::work(options).await;
+    Options { parity, chunkservers, damage, chaos_ms, tiny: true, ..drawn }
 }

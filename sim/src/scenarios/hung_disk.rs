@@ -145,6 +145,7 @@ async fn append(
         sync: true,
         server: 0,
         incarnation: 0,
+        ..Default::default()
     };
     let address = format!("{}:{PORT}", chunkserver_ip(1));
     pool.call::<calls::Append>(&address, &request, vec![data], deadline).await.map(drop)

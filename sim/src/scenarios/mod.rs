@@ -35,6 +35,7 @@ mod given_up;
 mod half_changed;
 mod holder_cut_off;
 mod hung_disk;
+mod identity_chaos;
 mod journal;
 mod kept_open;
 mod late_cut;
@@ -55,6 +56,7 @@ mod namespace_model;
 mod next_session;
 mod no_majority;
 mod no_room;
+mod old_keys;
 mod opened_again;
 mod outlived;
 mod placement_model;
@@ -64,6 +66,7 @@ mod raft_chaos;
 mod removed_elsewhere;
 mod removed_master;
 mod replaced_under_open;
+mod rights;
 mod rot_while_away;
 mod rotten_source;
 mod same_address;
@@ -177,6 +180,9 @@ pub static ALL: &[Scenario] = &[
     locks::SCENARIO,
     leases::SCENARIO,
     holder_cut_off::SCENARIO,
+    identity_chaos::SCENARIO,
+    rights::SCENARIO,
+    old_keys::SCENARIO,
 ];
 
 /// Every planted bug.

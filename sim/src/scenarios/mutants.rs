@@ -538,4 +538,134 @@ pub const ALL: &[Planted] = &[
         about: "a mount that cannot reach the masters relies on what it holds for minutes",
         hunted_in: &[("holder_cut_off", 4)],
     },
+    Planted {
+        bug: "ANYONE",
+        about: "the masters answer a key that they do not know",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "ALLOPEN",
+        about: "the name of an export suffices although the export has a key",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "ANYWHERE",
+        about: "an export serves addresses outside of its networks",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "HIJACK",
+        about: "a mount may use the session of another export",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "OLDKEY",
+        about: "the key of a removed export stays admitted",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "OLDGRANT",
+        about: "a session keeps its rights when those of its export change",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "READWRITE",
+        about: "a read-only export may change files",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "PRIVILEGED",
+        about: "an export that squashes root may make setuid files and devices",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "ROOTPASSES",
+        about: "squashed root passes the check of modes",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "TRESPASS",
+        about: "an operation may change an inode of another volume",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "PEEK",
+        about: "a query may name an inode of another volume",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "UPWARDS",
+        about: "the parent of an export's root is shown",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "ANYCHUNK",
+        about: "a mount gets tickets for chunks of another volume",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "CROSSING",
+        about: "a rename may leave its volume",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "MIXED",
+        about: "a file may have bytes in a chunk of another volume",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "NOTICKET",
+        about: "a chunkserver takes any ticket",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "ANYRIGHT",
+        about: "a ticket for reading is good for writing",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "FOREVER",
+        about: "the leader never draws a new ticket key",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "NOTNOW",
+        about: "a ticket key that is withdrawn stays good for one more period",
+        hunted_in: &[("rights", 20)],
+    },
+    Planted {
+        bug: "ANYMASTER",
+        about: "a chunkserver obeys a key that is not in its roster",
+        hunted_in: &[("old_keys", 4)],
+    },
+    Planted {
+        bug: "ONEVOICE",
+        about: "a process believes the roster of a single master",
+        hunted_in: &[("old_keys", 4)],
+    },
+    Planted {
+        bug: "IMPOSTOR",
+        about: "a process calls a master whose key is not in its roster",
+        hunted_in: &[("old_keys", 4)],
+    },
+    Planted {
+        bug: "SAMEROOT",
+        about: "the root stays when a master is removed",
+        hunted_in: &[("old_keys", 4)],
+    },
+    Planted {
+        bug: "OLDTOKEN",
+        about: "a token stays good after it was rotated away",
+        hunted_in: &[("old_keys", 4)],
+    },
+    Planted {
+        bug: "OLDDISK",
+        about: "a chunkserver keeps the key that a discarded disk has",
+        hunted_in: &[("old_keys", 4)],
+    },
+    Planted {
+        bug: "SELFMADE",
+        about: "a new master votes without the word of an administrator",
+        hunted_in: &[("old_keys", 4)],
+    },
 ];

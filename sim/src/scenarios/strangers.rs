@@ -83,6 +83,7 @@ async fn strangers(machine: Machine) {
         limits,
         fatal: Arc::new(|why: &str| violation("O7", format!("the stranger ended: {why}"))),
         observe: None,
+        admission: None,
     };
     match Master::start(master, disk("other master")).await {
         Ok(_) => violation("O5", "a master of another cluster has joined"),

@@ -8,6 +8,7 @@ pub mod frames;
 pub mod inject;
 mod mounts;
 mod net;
+pub mod newcomers;
 mod node;
 pub mod options;
 mod stalls;
@@ -42,6 +43,8 @@ pub fn install_clocks() {
 
 /// The machines of one run.
 pub struct World {
+    /// Processes that want a credential.
+    pub newcomers: newcomers::Newcomers,
     /// The options of the run.
     pub options: Options,
     /// Observes and disturbs frames.
@@ -68,7 +71,16 @@ impl World {
         let nodes = Mutex::new(BTreeMap::new());
         let (handle, absences, mounts) =
             (Handle::current(), Absences::default(), Mounts::default());
-        let world = Arc::new(World { handle, frames, absences, mounts, rng, nodes, options });
+        let world = Arc::new(World {
+            newcomers: newcomers::Newcomers::default(),
+            handle,
+            frames,
+            absences,
+            mounts,
+            rng,
+            nodes,
+            options,
+        });
         world.usual_latency();
         stalls::begin(&world);
         world

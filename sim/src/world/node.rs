@@ -73,6 +73,11 @@ pub struct NodeContext {
 }
 
 impl NodeContext {
+    /// How this process gets into its cluster; `None` in runs without identities.
+    pub fn admission(&self) -> Option<mooseng::admission::Admission> {
+        self.world.upgrade()?.newcomers.admission(&self.name)
+    }
+
     /// Writes a line into the timeline. If the process then ends by itself, its last line counts as the reason.
     pub fn say(&self, text: &str) {
         trace::line(&self.name, text);

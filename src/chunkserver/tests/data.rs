@@ -49,7 +49,7 @@ async fn damaged_and_invalid_requests_are_refused() {
     let answer =
         call::<calls::Append>(&pool, &node.address, request, "the wrong bytes".into()).await;
     assert_eq!(answer.err(), Some(RefusalCode::WrongNode), "names another incarnation");
-    let unnamed = pb::ReadRequest { replica: None, offset: 0, len: 1 };
+    let unnamed = pb::ReadRequest { replica: None, offset: 0, len: 1, ..Default::default() };
     let answer = call::<calls::Read>(&pool, &node.address, unnamed, Bytes::new()).await;
     assert_eq!(answer.err(), Some(RefusalCode::BadRequest));
     let long = vec![0; config(&[]).limits.append_bytes_max + BLOCK_BYTES];
@@ -89,7 +89,8 @@ async fn a_sync_covers_only_bytes_that_this_incarnation_acknowledged() {
     let data = fill(1, BLOCK_BYTES);
     let old = append(&pool, &node.address, id, 0, &data, false).await.expect("appended");
     let sync = |address: &str, up_to, incarnation| {
-        let request = pb::SyncRequest { replica: Some(id.to_pb()), up_to, incarnation };
+        let request =
+            pb::SyncRequest { replica: Some(id.to_pb()), up_to, incarnation, ..Default::default() };
         let (pool, address) = (pool.clone(), address.to_owned());
         async move {
             let answer = call::<calls::Sync>(&pool, &address, request, Bytes::new()).await;

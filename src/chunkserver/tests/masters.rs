@@ -61,6 +61,7 @@ impl Master {
                     server: 4,
                     cluster: vec![7; 16].into(),
                     heartbeat_ms: 50,
+                    ..Default::default()
                 }))
             }
             calls::Heartbeat::METHOD => {
@@ -72,7 +73,8 @@ impl Master {
                 let stale = self.script(|script| std::mem::take(&mut script.stale_once));
                 let errno = if stale { Errno::ESTALE.get() } else { 0 };
                 let send_report = self.script(|script| std::mem::take(&mut script.want_report));
-                let reply = pb::HeartbeatReply { errno, term: 3, send_report };
+                let reply =
+                    pb::HeartbeatReply { errno, term: 3, send_report, ..Default::default() };
                 Ok(Outgoing::new::<calls::Heartbeat>(&reply))
             }
             calls::Report::METHOD => {

@@ -172,7 +172,7 @@ async fn read(
     offset: u64,
     len: u64,
 ) -> Result<(pb::ReadReply, Bytes), RefusalCode> {
-    let request = pb::ReadRequest { replica: Some(id.to_pb()), offset, len };
+    let request = pb::ReadRequest { replica: Some(id.to_pb()), offset, len, ..Default::default() };
     call::<calls::Read>(pool, address, request, Bytes::new()).await
 }
 

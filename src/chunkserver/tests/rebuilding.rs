@@ -13,6 +13,7 @@ async fn rebuild(
     let source = |(id, address): &(ReplicaId, &str)| pb::RebuildSource {
         replica: Some(id.to_pb()),
         address: (*address).to_owned(),
+        ..Default::default()
     };
     let request = pb::RebuildRequest {
         target: Some(target.to_pb()),

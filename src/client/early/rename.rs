@@ -126,6 +126,9 @@ impl Client {
         let (lease, _) = names.may_change_names(when.now)?;
         if let Some(new_names) = &new_names {
             new_names.may_change_names(when.now)?;
+            if new_names.attr?.volume != names.attr?.volume {
+                return None;
+            }
         }
         let (source, target) = {
             let old_names = names.dir.as_deref()?;

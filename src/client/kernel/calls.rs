@@ -64,6 +64,11 @@ impl Frontend {
         Call { caller, kind, ino, handle: None, attempt, asked }
     }
 
+    /// Whether the caller counts as another user, so that the kernel's check of its permissions does not suffice.
+    pub fn is_squashed(&self, call: Call) -> bool {
+        self.client.grant().user(call.caller.user == 0).is_some()
+    }
+
     /// Turns the client's result of a request into the one for the kernel. A success may become ESTALE, so that the
     /// kernel repeats the call.
     pub fn settle<T>(&self, call: Call, outcome: Result<T, Errno>) -> Result<T, Errno> {

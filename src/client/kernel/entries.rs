@@ -21,7 +21,7 @@ pub struct Cacheable {
 impl Frontend {
     /// [`Frontend::lookup`] from the client's caches; `None` if the masters must be asked.
     pub fn lookup_cached(&self, call: Call, name: &[u8]) -> Option<Result<Cacheable, Errno>> {
-        if export::is_dots(name) || call.attempt == Attempt::Second {
+        if export::is_dots(name) || call.attempt == Attempt::Second || self.is_squashed(call) {
             return None;
         }
         let found = self.client.lookup_cached(call.ino, name)?;

@@ -156,6 +156,7 @@ impl Cluster {
             limits: self.limits.clone(),
             fatal: Arc::new(|why| eprintln!("master failed: {why}")),
             observe: None,
+            admission: None,
         };
         let runtime = runtime();
         let node = runtime.block_on(Master::start(config, disk)).unwrap();

@@ -2,11 +2,15 @@
 
 mod health;
 
-use super::Admin;
+use super::{Admin, Caller};
 use crate::pb::admin_server::AdminServer as Service;
-use crate::seam;
-use futures_util::stream::{Stream, unfold};
+use crate::seam::{self, real};
+use crate::trust::{Stage, Trust};
+use crate::wire::{Handshakes, tls};
+use bytes::Bytes;
+use futures_util::stream::poll_fn;
 use health::{Health, v1::health_server::HealthServer};
+use std::convert::Infallible;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -15,9 +19,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Sleep;
-use tonic::transport::server::{Connected, Server, TcpConnectInfo};
+use tonic::transport::server::{Connected, Server};
 
 /// Most connections at once; further ones are closed.
 const CONNECTIONS_MAX: usize = 256;
@@ -54,6 +58,9 @@ impl AdminServer {
         let (stop, mut stopped) = watch::channel(false);
         let health = HealthServer::new(Health::new(admin.clone(), stopped.clone()));
         let health = health.max_decoding_message_size(REQUEST_BYTES_MAX);
+        let trust = admin.shared.pool.trust().clone();
+        // Each request names its caller. Without that it would count as a stranger's.
+        let admin = Admin { caller: Caller::Key(Bytes::new()), ..admin };
         let service = Service::new(admin).max_decoding_message_size(REQUEST_BYTES_MAX);
         let server = Server::builder()
             .timeout(CALL_DEADLINE)
@@ -67,7 +74,13 @@ impl AdminServer {
             let stopped = async move {
                 let _ = stopped.wait_for(|stop| *stop).await;
             };
-            let served = server.serve_with_incoming_shutdown(accepted(listener), stopped).await;
+            let (accepted, mut incoming) = mpsc::channel(1);
+            let incoming =
+                poll_fn(move |cx| incoming.poll_recv(cx).map(|io| io.map(io::Result::Ok)));
+            let served = tokio::select! {
+                served = server.serve_with_incoming_shutdown(incoming, stopped) => served,
+                never = accept(listener, trust, accepted) => match never {},
+            };
             if let Err(error) = served {
                 tracing::error!(%error, "the gRPC service ended");
             }
@@ -90,50 +103,76 @@ impl AdminServer {
     }
 }
 
-/// Accepts connections, at most [`CONNECTIONS_MAX`] at once.
-fn accepted(listener: TcpListener) -> impl Stream<Item = io::Result<Bounded>> {
+/// Accepts connections and finds out who calls. At most [`CONNECTIONS_MAX`] are served at once.
+async fn accept(
+    listener: TcpListener,
+    trust: Arc<Trust>,
+    accepted: mpsc::Sender<Bounded>,
+) -> Infallible {
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    unfold((listener, room), |(listener, room)| async move {
-        loop {
-            match listener.accept().await {
-                Ok((io, from)) => match room.clone().try_acquire_owned() {
-                    Ok(permit) => {
-                        let _ = io.set_nodelay(true);
-                        return Some((Ok(Bounded::new(io, permit)), (listener, room)));
-                    }
-                    Err(_) => {
-                        tracing::warn!(%from, "too many gRPC connections; a new one is closed")
-                    }
-                },
-                Err(error) => {
-                    tracing::warn!(%error, "gRPC connection not accepted, trying again");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                }
+    let mut handshakes = Handshakes::new(CONNECTIONS_MAX);
+    loop {
+        let (stream, from) = match listener.accept().await {
+            Ok(new) => new,
+            Err(error) => {
+                tracing::warn!(%error, "gRPC connection not accepted, trying again");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                continue;
             }
+        };
+        let (displaced, room, accepted) = (handshakes.begin(), room.clone(), accepted.clone());
+        let greeting = tokio::time::timeout(PREFACE_DEADLINE, greet(stream, trust.clone()));
+        seam::spawn(async move {
+            let greeted = tokio::select! {
+                _ = displaced => return,
+                greeted = greeting => greeted,
+            };
+            let Ok(Ok((io, caller))) = greeted else { return };
+            match room.try_acquire_owned() {
+                Ok(permit) => _ = accepted.send(Bounded::new(io, caller, permit)).await,
+                Err(_) => tracing::warn!(%from, "too many gRPC connections; a new one is closed"),
+            }
+        });
+    }
+}
+
+/// A caller is known by its certificate, or in clear by the user that this machine's kernel names.
+async fn greet(stream: TcpStream, trust: Arc<Trust>) -> io::Result<(Box<dyn tls::Io>, Caller)> {
+    stream.set_nodelay(true)?;
+    if tls::begins(&stream).await? {
+        if trust.stage() != Stage::Member {
+            return Err(io::ErrorKind::Unsupported.into());
         }
-    })
+        let (stream, proof) = tls::accept(stream, &trust.credential(), tls::GRPC).await?;
+        return Ok((Box::new(stream), Caller::Key(proof.key)));
+    }
+    let (peer, local) = (stream.peer_addr()?, stream.local_addr()?);
+    let user = || seam::blocking(move || real::tcp_peer_user(peer, local));
+    let is_trusted = tls::is_one_machine(&stream) && user().await.is_some_and(real::is_own_user);
+    Ok((Box::new(stream), if is_trusted { Caller::Trusted } else { Caller::Key(Bytes::new()) }))
 }
 
 /// A connection that counts against [`CONNECTIONS_MAX`], and is closed if its preface does not arrive in time.
 struct Bounded {
-    io: TcpStream,
+    io: Box<dyn tls::Io>,
+    caller: Caller,
     /// How many bytes of the preface are missing, and the deadline for them; `None` when all have arrived.
     preface: Option<(usize, Pin<Box<Sleep>>)>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Bounded {
-    fn new(io: TcpStream, permit: OwnedSemaphorePermit) -> Bounded {
+    fn new(io: Box<dyn tls::Io>, caller: Caller, permit: OwnedSemaphorePermit) -> Bounded {
         let deadline = Box::pin(tokio::time::sleep(PREFACE_DEADLINE));
-        Bounded { io, preface: Some((PREFACE_BYTES, deadline)), _permit: permit }
+        Bounded { io, caller, preface: Some((PREFACE_BYTES, deadline)), _permit: permit }
     }
 }
 
 impl Connected for Bounded {
-    type ConnectInfo = TcpConnectInfo;
+    type ConnectInfo = Caller;
 
-    fn connect_info(&self) -> TcpConnectInfo {
-        self.io.connect_info()
+    fn connect_info(&self) -> Caller {
+        self.caller.clone()
     }
 }
 

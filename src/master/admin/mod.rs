@@ -3,6 +3,10 @@
 //! Any master accepts a call. A follower forwards it to the leader, which carries it out. Reads are linearizable.
 //! Writes are idempotent, so the administrator may repeat a write whose outcome is unknown.
 
+mod access;
+mod admission;
+mod callers;
+mod exports;
 #[cfg(not(feature = "sim"))]
 mod grpc;
 mod ops;
@@ -14,6 +18,8 @@ mod tests;
 #[cfg(not(feature = "sim"))]
 pub use grpc::AdminServer;
 
+pub(super) use admission::enrol;
+
 use super::Shared;
 use super::rpc::must_lead;
 use crate::errno::Errno;
@@ -21,7 +27,8 @@ use crate::ids::ServerId;
 use crate::pb::{self, admin_answer::Answer, admin_call::Call};
 use crate::raft::ProposeError;
 use crate::tables::TableError;
-use crate::wire::{CallError, Incoming, Outgoing, Refusal, RefusalCode, calls};
+use crate::wire::{CallError, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
+use callers::Caller;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Request, Response, Status};
@@ -78,6 +85,7 @@ impl From<Refusal> for Failure {
         let code = match refusal.code {
             RefusalCode::BadRequest => Code::FailedPrecondition,
             RefusalCode::Internal => Code::Unknown,
+            RefusalCode::Denied => Code::PermissionDenied,
             _ => Code::Unavailable,
         };
         Failure::new(code, refusal.to_string())
@@ -94,11 +102,18 @@ impl From<Failure> for Status {
 #[derive(Clone)]
 pub struct Admin {
     shared: Arc<Shared>,
+    caller: Caller,
 }
 
 impl Admin {
     pub(super) fn new(shared: Arc<Shared>) -> Admin {
-        Admin { shared }
+        Admin { shared, caller: Caller::Trusted }
+    }
+
+    /// The service for the caller of a gRPC request.
+    fn of<T>(&self, request: &Request<T>) -> Admin {
+        let caller = request.extensions().get::<Caller>().unwrap_or(&self.caller).clone();
+        Admin { shared: self.shared.clone(), caller }
     }
 
     /// Active chunkservers whose full report this master has not yet received and compared, if it leads. It does not
@@ -110,7 +125,7 @@ impl Admin {
     /// Carries out a call on the leader, which may be this master.
     async fn call(&self, call: Call) -> Result<Answer, Failure> {
         if must_lead(&self.shared).is_ok() {
-            return ops::carry_out(&self.shared, call).await;
+            return self.caller.carry_out(&self.shared, call).await;
         }
         let Some((node, address)) = self.shared.raft.leader() else {
             return Err(Failure::new(Code::Unavailable, "no leader is known: is a majority up?"));
@@ -124,7 +139,7 @@ impl Admin {
     }
 
     async fn forward(&self, leader: &str, call: Call) -> Result<Answer, Failure> {
-        let request = pb::AdminCall { call: Some(call) };
+        let request = pb::AdminCall { call: Some(call), caller: self.caller.key() };
         let pool = &self.shared.pool;
         let answer = pool.call::<calls::Admin>(leader, &request, vec![], FORWARD_DEADLINE).await;
         let answer = match answer {
@@ -143,6 +158,14 @@ impl Admin {
         }
     }
 
+    /// Has the leader carry out a call about identity, volumes or exports.
+    pub async fn manage(&self, kind: pb::access_request::Kind) -> Result<pb::AccessReply, Status> {
+        match self.call(Call::Access(pb::AccessRequest { kind: Some(kind) })).await? {
+            Answer::Access(reply) => Ok(reply),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// Has the leader carry out a write.
     pub async fn change(&self, call: Call) -> Result<Response<pb::AdminReply>, Status> {
         match self.call(call).await? {
@@ -152,9 +175,10 @@ impl Admin {
     }
 }
 
-/// Carries out a call that a follower forwarded.
+/// Carries out a call that a follower has forwarded, or that a mount makes for a command on a path.
 pub(super) async fn forwarded(
     shared: &Arc<Shared>,
+    peer: &Peer,
     request: Incoming,
 ) -> Result<Outgoing, Refusal> {
     let request = request.decode::<calls::Admin>()?;
@@ -162,7 +186,8 @@ pub(super) async fn forwarded(
     let Some(call) = request.call else {
         return Err(Refusal::new(RefusalCode::BadRequest, "the administration call is empty"));
     };
-    let answer = match ops::carry_out(shared, call).await {
+    let caller = Caller::of_frame(shared, peer, &call, request.caller).await?;
+    let answer = match caller.carry_out(shared, call).await {
         Ok(answer) => pb::AdminAnswer { answer: Some(answer), ..Default::default() },
         Err(Failure { code, message }) => {
             pb::AdminAnswer { code: code as i32, message, answer: None }
@@ -181,12 +206,18 @@ impl pb::admin_server::Admin for Admin {
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusReply>, Status> {
-        let asked = self.call(Call::Status(request.into_inner()));
+        let admin = self.of(&request);
+        let own = |why: &str| {
+            admin.caller.vet_alone(&self.shared, why)?;
+            Ok(Response::new(status::own(&self.shared, why)?))
+        };
+        let asked = admin.call(Call::Status(request.into_inner()));
         match tokio::time::timeout(STATUS_DEADLINE, asked).await {
             Ok(Ok(Answer::Status(status))) => Ok(Response::new(status)),
             Ok(Ok(other)) => Err(unexpected(&other)),
-            Ok(Err(failure)) => Ok(Response::new(status::own(&self.shared, &failure.message)?)),
-            Err(_) => Ok(Response::new(status::own(&self.shared, "the leader is silent")?)),
+            Ok(Err(failure)) if failure.code == Code::Unauthenticated => Err(failure.into()),
+            Ok(Err(failure)) => own(&failure.message),
+            Err(_) => own("the leader is silent"),
         }
     }
 
@@ -205,42 +236,42 @@ impl pb::admin_server::Admin for Admin {
         &self,
         request: Request<pb::AddMasterRequest>,
     ) -> Result<Response<pb::AdminReply>, Status> {
-        self.change(Call::AddMaster(request.into_inner())).await
+        self.of(&request).change(Call::AddMaster(request.into_inner())).await
     }
 
     async fn remove_master(
         &self,
         request: Request<pb::RemoveMasterRequest>,
     ) -> Result<Response<pb::AdminReply>, Status> {
-        self.change(Call::RemoveMaster(request.into_inner())).await
+        self.of(&request).change(Call::RemoveMaster(request.into_inner())).await
     }
 
     async fn drain_server(
         &self,
         request: Request<pb::DrainServerRequest>,
     ) -> Result<Response<pb::AdminReply>, Status> {
-        self.change(Call::DrainServer(request.into_inner())).await
+        self.of(&request).change(Call::DrainServer(request.into_inner())).await
     }
 
     async fn remove_server(
         &self,
         request: Request<pb::RemoveServerRequest>,
     ) -> Result<Response<pb::AdminReply>, Status> {
-        self.change(Call::RemoveServer(request.into_inner())).await
+        self.of(&request).change(Call::RemoveServer(request.into_inner())).await
     }
 
     async fn create_class(
         &self,
         request: Request<pb::CreateClassRequest>,
     ) -> Result<Response<pb::AdminReply>, Status> {
-        self.change(Call::CreateClass(request.into_inner())).await
+        self.of(&request).change(Call::CreateClass(request.into_inner())).await
     }
 
     async fn list_classes(
         &self,
         request: Request<pb::ListClassesRequest>,
     ) -> Result<Response<pb::ListClassesReply>, Status> {
-        match self.call(Call::ListClasses(request.into_inner())).await? {
+        match self.of(&request).call(Call::ListClasses(request.into_inner())).await? {
             Answer::Classes(reply) => Ok(Response::new(reply)),
             other => Err(unexpected(&other)),
         }
@@ -250,16 +281,28 @@ impl pb::admin_server::Admin for Admin {
         &self,
         request: Request<pb::FileInfoRequest>,
     ) -> Result<Response<pb::FileInfoReply>, Status> {
-        match self.call(Call::FileInfo(request.into_inner())).await? {
+        match self.of(&request).call(Call::FileInfo(request.into_inner())).await? {
             Answer::File(reply) => Ok(Response::new(reply)),
             other => Err(unexpected(&other)),
         }
+    }
+
+    async fn access(
+        &self,
+        request: Request<pb::AccessRequest>,
+    ) -> Result<Response<pb::AccessReply>, Status> {
+        let admin = self.of(&request);
+        let kind = request
+            .into_inner()
+            .kind
+            .ok_or_else(|| Status::invalid_argument("the request is empty"))?;
+        admin.manage(kind).await.map(Response::new)
     }
 
     async fn set_class(
         &self,
         request: Request<pb::SetClassRequest>,
     ) -> Result<Response<pb::AdminReply>, Status> {
-        self.change(Call::SetClass(request.into_inner())).await
+        self.of(&request).change(Call::SetClass(request.into_inner())).await
     }
 }

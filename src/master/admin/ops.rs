@@ -1,8 +1,9 @@
 //! Carries out administrators' calls on the leader.
 
 use super::super::Shared;
+use super::super::authority::{self, Change};
 use super::super::{recall, rpc, servers, sessions, space};
-use super::{Failure, removal, status};
+use super::{Failure, access, admission, removal, status};
 use crate::erasure::Layout;
 use crate::errno::Errno;
 use crate::ids::{ChunkId, NodeId, ROOT, ServerId, SessionId};
@@ -40,8 +41,14 @@ pub(super) async fn carry_out(shared: &Arc<Shared>, call: Call) -> Result<Answer
         Call::ListClasses(_) => {
             Answer::Classes(list_classes(&linearizable_view(shared).await?, shared)?)
         }
-        Call::FileInfo(request) => Answer::File(file_info(shared, &request.path).await?),
+        Call::FileInfo(request) => Answer::File(file_info(shared, &request).await?),
         Call::SetClass(request) => done(set_class(shared, request).await?),
+        Call::Access(request) => {
+            Answer::Access(Box::pin(access::carry_out(shared, request)).await?)
+        }
+        Call::Enrol(enrolment) => {
+            Answer::Enrolled(Box::pin(admission::decide(shared, enrolment)).await?)
+        }
     })
 }
 
@@ -56,14 +63,26 @@ pub(super) async fn propose(shared: &Shared, kind: proposal::Kind) -> Result<pb:
     Ok(outcome)
 }
 
-/// Waits until the master at `address` is a voter. This adds nothing by itself: a new master asks for admission when it
-/// starts.
+/// Lets the master that has joined at `address` vote, and waits until it does.
 async fn add_master(shared: &Shared, address: &str) -> Result<u64, Failure> {
     let give_up = seam::now() + ADMISSION_DEADLINE;
     loop {
         let found = shared.raft.members().into_iter().find(|member| member.address == address);
+        if let Some(member) = &found
+            && authority::gate(shared, &shared.raft.view())?.is_some()
+        {
+            let row = shared.raft.view().get::<Masters>(&member.node);
+            if row.map_err(|error| Failure::broken(shared, &error))?.is_some_and(|row| row.waits) {
+                authority::commit(shared, pb::access_cmd::Kind::Promote(member.node.get())).await?;
+            }
+            authority::change_roster(shared, Change::Members).await?;
+        }
         match found {
-            Some(member) if member.voter => return Ok(member.node.get()),
+            Some(member) if member.voter => {
+                // A chunkserver that knows only the earlier voters is locked out if these are lost (rule H2).
+                authority::await_servers(shared).await?;
+                return Ok(member.node.get());
+            }
             _ if seam::now() < give_up && shared.raft.is_leader() => {}
             Some(member) => {
                 let text = format!("{} at {address} is still catching up: ask again", member.node);
@@ -86,7 +105,16 @@ async fn remove_master(shared: &Shared, node: NodeId) -> Result<u64, Failure> {
     if known.map_err(|error| Failure::broken(shared, &error))?.is_none() {
         return Err(Failure::new(Code::NotFound, format!("there never was a master {node}")));
     }
+    let has_identity = authority::gate(shared, &shared.raft.view())?.is_some();
+    if has_identity {
+        // A key is revoked when it leaves the roster, so that of a master that has just joined must be in it.
+        authority::change_roster(shared, Change::Members).await?;
+    }
     shared.raft.remove_master(node).await?;
+    // After a leader has removed itself, the next one changes the roster in its first round.
+    if has_identity && node != shared.raft.node() {
+        access::settle_roster(shared, Change::Members).await?;
+    }
     Ok(node.get())
 }
 
@@ -199,16 +227,21 @@ fn list_classes(view: &View, shared: &Shared) -> Result<pb::ListClassesReply, Fa
     Ok(pb::ListClassesReply { classes, default_class })
 }
 
-/// The attributes of the inode at a path from the root, and the view that they are from. Symlinks are not followed.
+/// The attributes of the inode at a path from `base` (0 is the root), and the view that they are from. Symlinks are not
+/// followed.
 ///
 /// A mount that holds something on the path first commits its changes and gives that back: the administrator may just
 /// have made the file there. If that takes too long, the answer is what the tables say.
-async fn resolve(shared: &Shared, path: &[u8]) -> Result<(View, pb::Attr), Failure> {
+pub(super) async fn resolve(
+    shared: &Shared,
+    base: u64,
+    path: &[u8],
+) -> Result<(View, pb::Attr), Failure> {
     let give_up = seam::now() + RECALL_DEADLINE;
     loop {
         let view = linearizable_view(shared).await?;
         let waits = seam::now() < give_up;
-        match walk(shared, &view, path, waits)? {
+        match walk(shared, &view, base, path, waits)? {
             Walk::End(attr) => return Ok((view, attr)),
             Walk::Held(inode) => {
                 let until = give_up.min(seam::now() + Duration::from_secs(1));
@@ -219,19 +252,25 @@ async fn resolve(shared: &Shared, path: &[u8]) -> Result<(View, pb::Attr), Failu
 }
 
 /// How far a path leads.
-enum Walk {
+pub(super) enum Walk {
     End(pb::Attr),
     /// To an inode that a session holds.
     Held(u64),
 }
 
-/// Follows a path from the root. Stops at what a session holds if `waits`.
-fn walk(shared: &Shared, view: &View, path: &[u8], waits: bool) -> Result<Walk, Failure> {
+/// Follows a path from `base`. Stops at what a session holds if `waits`.
+pub(super) fn walk(
+    shared: &Shared,
+    view: &View,
+    base: u64,
+    path: &[u8],
+    waits: bool,
+) -> Result<Walk, Failure> {
     let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty() && *name != b".");
-    let mut query = pb::query::Query::Getattr(pb::GetattrQuery { inode: ROOT.get() });
+    let mut query = pb::query::Query::Getattr(pb::GetattrQuery { inode: base.max(ROOT.get()) });
     let mut names = names.map(bytes::Bytes::copy_from_slice);
     loop {
-        let asked = pb::Query { query: Some(query) };
+        let asked = pb::Query::from(query);
         let result = if waits {
             namespace::query_settled(view, &asked)
         } else {
@@ -252,16 +291,23 @@ fn walk(shared: &Shared, view: &View, path: &[u8], waits: bool) -> Result<Walk, 
 }
 
 /// Where a file's bytes are. Inline pieces are listed without their content.
-async fn file_info(shared: &Shared, path: &[u8]) -> Result<pb::FileInfoReply, Failure> {
-    let (view, attr) = resolve(shared, path).await?;
+async fn file_info(
+    shared: &Shared,
+    request: &pb::FileInfoRequest,
+) -> Result<pb::FileInfoReply, Failure> {
+    let path = &request.path;
+    let (view, attr) = resolve(shared, request.base, path).await?;
     let mut reply = pb::FileInfoReply { attr: Some(attr), ..Default::default() };
     if attr.kind() != pb::FileKind::Regular {
         return Ok(reply);
     }
-    let mut from = 0;
-    while reply.extents.len() < EXTENTS_MAX {
-        let query = pb::ExtentsQuery { inode: attr.inode, from, to: 0, limit: 1024 };
-        let query = pb::Query { query: Some(pb::query::Query::Extents(query)) };
+    let mut from = request.from;
+    let most =
+        if request.limit == 0 { EXTENTS_MAX } else { EXTENTS_MAX.min(request.limit as usize) };
+    while reply.extents.len() < most {
+        let limit = (most - reply.extents.len()).min(1024) as u32;
+        let query = pb::ExtentsQuery { inode: attr.inode, from, to: 0, limit };
+        let query = pb::Query::from(pb::query::Query::Extents(query));
         let mut result =
             namespace::query(&view, &query).map_err(|error| Failure::broken(shared, &error))?;
         let failed = |errno| Failure::errno(&String::from_utf8_lossy(path), errno);
@@ -287,7 +333,7 @@ async fn file_info(shared: &Shared, path: &[u8]) -> Result<pb::FileInfoReply, Fa
 }
 
 async fn set_class(shared: &Shared, request: pb::SetClassRequest) -> Result<u64, Failure> {
-    let (view, attr) = resolve(shared, &request.path).await?;
+    let (view, attr) = resolve(shared, request.base, &request.path).await?;
     let broken = |error| Failure::broken(shared, &error);
     let id = view.get::<ClassNames>(&request.class.clone().into_bytes()).map_err(broken)?;
     let Some(id) = id.map(|row| row.id) else {
@@ -328,16 +374,24 @@ fn vet_width(
 }
 
 /// Carries out one operation in a session that is opened for it.
-async fn one_operation(shared: &Shared, op: pb::op::Op, what: &str) -> Result<(), Failure> {
+pub(super) async fn one_operation(
+    shared: &Shared,
+    mut op: pb::op::Op,
+    what: &str,
+) -> Result<(), Failure> {
     let open = pb::OpenSessionCmd {
         client_nonce: seam::rng::random_u64() | 1,
         host: "administration".to_owned(),
         leases: true,
+        ..Default::default()
     };
     let opened = propose(shared, proposal::Kind::OpenSession(open)).await?;
     let Some(outcome::Kind::Session(session)) = opened.kind else {
         return Err(Failure::errno("session", Errno::new(opened.errno)));
     };
+    if let pb::op::Op::Create(create) = &mut op {
+        create.inode = session.first_inode;
+    }
     let id = SessionId(session.session);
     // If this call is dropped before it ends the session, the session expires like any other.
     shared.soft().sessions.insert(id, seam::now());

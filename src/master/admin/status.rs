@@ -18,6 +18,7 @@ pub(super) async fn of_cluster(shared: &Shared) -> Result<pb::StatusReply, Failu
     let view = linearizable_view(shared).await?;
     let broken = |error: TableError| Failure::broken(shared, &error);
     let mut status = local(shared, &view).map_err(broken)?;
+    super::access::describe(shared, &view, &mut status)?;
     status.servers = server_list(shared).map_err(broken)?;
     let views = servers::views(shared).map_err(broken)?;
     let bad = shared.soft().bad.clone();
@@ -77,6 +78,7 @@ pub(super) async fn each_row<T: Table>(
 pub(super) fn own(shared: &Shared, why: &str) -> Result<pb::StatusReply, Failure> {
     let broken = |error: TableError| Failure::broken(shared, &error);
     let mut status = local(shared, &shared.raft.view()).map_err(broken)?;
+    super::access::describe(shared, &shared.raft.view(), &mut status)?;
     status.leader = 0;
     status.masters.iter_mut().for_each(|master| master.leader = false);
     status.servers = server_list(shared).map_err(broken)?;

@@ -32,7 +32,10 @@ async fn founder(dir: &Dir) -> Node {
     let mut node = start(disk, ANY, vec![]).await;
     let mut founded = false;
     for _ in 0..200 {
-        let root = node.client.file_info(pb::FileInfoRequest { path: "/".into() }).await;
+        let root = node
+            .client
+            .file_info(pb::FileInfoRequest { path: "/".into(), ..Default::default() })
+            .await;
         founded = root.is_ok();
         if founded {
             break;
@@ -76,7 +79,11 @@ fn class(name: &str, data: u32, parity: u32) -> pb::CreateClassRequest {
 }
 
 fn class_for(path: &str, class: &str) -> pb::SetClassRequest {
-    pb::SetClassRequest { path: path.to_owned().into(), class: class.to_owned() }
+    pb::SetClassRequest {
+        path: path.to_owned().into(),
+        class: class.to_owned(),
+        ..Default::default()
+    }
 }
 
 #[tokio::test]
@@ -106,7 +113,8 @@ async fn classes_need_enough_servers() {
     let mut servers = vec![register(&leader, 1).await];
     let single = node.client.create_class(class("single", 1, 0)).await.unwrap().into_inner().id;
     node.client.set_class(class_for("/", "single")).await.unwrap();
-    let root = node.client.file_info(pb::FileInfoRequest { path: "/".into() }).await.unwrap();
+    let root = pb::FileInfoRequest { path: "/".into(), ..Default::default() };
+    let root = node.client.file_info(root).await.unwrap();
     assert_eq!(u64::from(root.into_inner().attr.unwrap().class), single);
     let failed = node.client.set_class(class_for("/no/such", "single")).await.unwrap_err();
     assert_eq!(failed.code(), Code::NotFound);
@@ -214,7 +222,7 @@ async fn space(leader: &str) -> pb::StatfsResult {
     let me = Identity { cluster: None, role: Role::Client, node: 0, incarnation: 1 };
     let pool = Pool::new(me, Arc::new(Limits::production()));
     let statfs = pb::query::Query::Statfs(pb::StatfsQuery {});
-    let queries = vec![pb::Query { query: Some(statfs) }];
+    let queries = vec![pb::Query { query: Some(statfs), by_root: false }];
     let request = pb::QueryRequest { queries, ..Default::default() };
     let wait = Duration::from_secs(9);
     let (reply, _) = pool.call::<calls::Query>(leader, &request, vec![], wait).await.unwrap();

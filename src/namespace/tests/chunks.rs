@@ -9,6 +9,7 @@ impl Rig {
             layout: Some(Layout { data: 1, parity: 1 }),
             class: 0,
             servers: servers.to_vec(),
+            volume: 0,
         }));
         chunk_of(outcome)
     }
@@ -233,6 +234,7 @@ fn fewer_copies_than_asked_are_degraded() {
             layout: Some(Layout { data, parity }),
             class: 0,
             servers: servers.to_vec(),
+            volume: 0,
         }));
         chunk_of(outcome)
     };

@@ -217,6 +217,7 @@ fn masters_are_known_by_their_incarnation() {
             incarnation: incarnation.to_owned().into(),
             address: "m:1".into(),
             node,
+            ..Default::default()
         };
         let outcome = rig.ask(Kind::RegisterMaster(cmd));
         Errno::check(outcome.errno).map(|()| id_of(&outcome))

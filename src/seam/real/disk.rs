@@ -10,7 +10,8 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const FILE_MODE: Mode = Mode::from_raw_mode(0o640);
+/// Credentials, logs and tables hold private keys.
+const FILE_MODE: Mode = Mode::from_raw_mode(0o600);
 const DIR_MODE: Mode = Mode::from_raw_mode(0o750);
 
 pub struct RealDisk {
@@ -89,6 +90,11 @@ impl Disk for RealDisk {
             Err(Errno::NOENT | Errno::NOTDIR) => Ok(false),
             Err(error) => Err(error.into()),
         }
+    }
+
+    fn is_private(&self, path: &str) -> io::Result<bool> {
+        check_path(path)?;
+        Ok(rustix::fs::statat(&self.root, path, AtFlags::empty())?.st_mode & 0o077 == 0)
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {

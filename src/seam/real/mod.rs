@@ -2,8 +2,10 @@
 
 mod disk;
 mod file;
+mod host;
 
 pub use disk::RealDisk;
+pub use host::{interface_address, is_own_user, tcp_peer_user};
 
 use super::clock::ClockSource;
 

@@ -17,12 +17,21 @@ pub struct Options {
     pub master_disk: Option<u64>,
     /// If set, each chunkserver's data has its own file system of this size, bytes.
     pub chunkserver_disk: Option<u64>,
+    /// The cluster has no identity, like one of version 0.1.0.
+    pub in_clear: bool,
 }
 
 impl Options {
     pub fn new(masters: usize, chunkservers: usize) -> Options {
         let env = Vec::new();
-        Options { masters, chunkservers, env, master_disk: None, chunkserver_disk: None }
+        Options {
+            masters,
+            chunkservers,
+            env,
+            master_disk: None,
+            chunkserver_disk: None,
+            in_clear: false,
+        }
     }
 
     /// Changes a limit of all daemons.
@@ -61,6 +70,7 @@ impl Cluster {
         cluster.mount_images();
         let mut init = cluster.command("mooseng");
         init.arg("init").arg("--data").arg(cluster.master_dir(0));
+        init.args(cluster.options.in_clear.then_some("--without-identity")).stdout(Stdio::null());
         assert!(init.stdin(Stdio::null()).status().unwrap().success(), "{init:?}");
         for index in 0..cluster.options.masters {
             cluster.masters.push(None);
@@ -253,10 +263,15 @@ impl Cluster {
 
     /// Mounts the cluster in another process.
     pub fn mount(&self, name: &str) -> Mount {
+        self.mount_with(name, &[&self.masters_flag()])
+    }
+
+    /// Mounts with these arguments in front of the directory.
+    pub fn mount_with(&self, name: &str, args: &[&str]) -> Mount {
         need_fuse();
         let dir = self.temp.dir(name);
         let mut command = self.command("mooseng-mount");
-        command.arg(self.masters_flag()).arg(&dir).arg("--foreground");
+        command.args(args).arg(&dir).arg("--foreground");
         let log = self.temp.path().join(format!("{name}.log"));
         let mut daemon = Daemon::start(name, &mut command, &log);
         until("the mount is up", 30, || {

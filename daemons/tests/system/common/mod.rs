@@ -5,6 +5,7 @@ pub mod aio;
 pub mod cluster;
 pub mod damage;
 pub mod forked;
+pub mod identity;
 pub mod image;
 pub mod probe;
 pub mod tree;
@@ -23,6 +24,7 @@ use std::time::{Duration, Instant};
 /// Path of a MooseNG program: the one that cargo has built, or the one in `MOOSENG_TEST_BINARIES=DIR`, to test other
 /// builds.
 pub fn program(name: &str) -> PathBuf {
+    identity::keep_credentials_apart();
     if let Some(dir) = std::env::var_os("MOOSENG_TEST_BINARIES") {
         return PathBuf::from(dir).join(name);
     }

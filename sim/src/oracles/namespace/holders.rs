@@ -175,6 +175,7 @@ pub fn needed(fs: &ModelFs, op: &Op) -> Vec<u64> {
         Op::Setxattr(op) => [Some(op.inode), None, None, None],
         Op::Removexattr(op) => [Some(op.inode), None, None, None],
         Op::Hold(op) => [Some(op.inode), None, None, None],
+        Op::MakeVolume(op) => [Some(op.inode), None, None, None],
         Op::Pin(_) | Op::Unpin(_) | Op::Lock(_) | Op::Unlock(_) | Op::Release(_) => [None; 4],
         Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_) => [None; 4],
     };

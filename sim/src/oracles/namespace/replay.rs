@@ -250,6 +250,7 @@ impl Replay {
             }
             Op::Release(_) => Ok(Expected::default()),
             Op::Refused(op) => Err(Errno::new(op.errno)),
+            Op::MakeVolume(_) => unreachable!("scenarios with volumes are judged by O17"),
             Op::AllocInodes(_) | Op::SealOwn(_) | Op::Lock(_) | Op::Unlock(_) => Err(Errno::EINVAL),
         }
     }

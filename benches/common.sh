@@ -1,0 +1,30 @@
+# Sourced by the benchmarks that run real daemons. Each runs as root in namespaces of its own, so that its processes,
+# mounts and networks end with it. MOOSENG_BINARIES names the directory of the programs.
+set -euo pipefail
+if [ $$ != 1 ]; then
+    work=$(mktemp -d -p /var/tmp)
+    trap 'rm -rf "$work"' EXIT
+    WORK=$work unshare --net --mount --pid --fork --kill-child --mount-proc bash "$0" "$@"
+    exit
+fi
+PATH=$(realpath "${MOOSENG_BINARIES:-$(dirname "$0")/../target/release}"):$PATH
+export MOOSENG_CREDENTIALS=$WORK/credentials MOOSENG_LOG__LEVEL=${MOOSENG_LOG__LEVEL:-error}
+mount -t tmpfs none /run
+ip link set lo up
+cd "$WORK"
+
+# machine NAME: makes a network namespace.
+machine() { ip netns add "$1" && on "$1" ip link set lo up; }
+
+# on NAME COMMAND: runs a command in that namespace. Its mounts are visible to all.
+on() { nsenter "--net=/run/netns/$1" "${@:2}"; }
+
+# soon LINE: repeats a line of shell until it succeeds, for a minute at most.
+soon() {
+    local until=$((SECONDS + 60))
+    while [ $SECONDS -lt $until ]; do
+        eval "$1" > /dev/null 2>&1 && return
+        sleep 0.1
+    done
+    eval "$1"
+}

@@ -1,0 +1,145 @@
+//! Connects to a master's gRPC service: with TLS if this user has an administrator's credential, otherwise in clear.
+//! In clear a master answers root and its own user on its machine.
+
+use crate::credentials;
+use crate::fail::Fail;
+use hyper_util::rt::TokioIo;
+use mooseng::admission::{Admission, Keeper, Process, Shelf};
+use mooseng::limits::Limits;
+use mooseng::pb::{Credential, NodeRole};
+use mooseng::trust::credential::Place;
+use mooseng::wire::{Identity, Role, tls};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tonic::transport::{Channel, Endpoint};
+
+/// Longest wait for the connection to one master, and again for its handshake.
+pub(super) const CONNECT: Duration = Duration::from_secs(2);
+/// Longest wait for the answer to one call.
+const CALL: Duration = Duration::from_secs(30);
+/// How this program introduces itself.
+pub(super) const TOOL: Identity =
+    Identity { cluster: None, role: Role::Tool, node: 0, incarnation: 0 };
+
+/// The credential with which this program calls.
+#[derive(Default)]
+pub(super) struct Login {
+    /// The masters' own addresses.
+    pub masters: Vec<String>,
+    keeper: Option<Keeper>,
+    /// The user has named the credential, so the program uses no other and never talks in clear.
+    is_named: bool,
+    /// The masters have refused the credential that the program found by itself.
+    is_refused: bool,
+}
+
+impl Login {
+    fn keeper(&self, admission: Admission) -> Result<Keeper, String> {
+        Keeper::load(
+            admission,
+            Process::new(TOOL, self.masters.clone(), Arc::new(Limits::production())),
+        )
+    }
+
+    fn take(&mut self, place: Place) -> Result<(), String> {
+        self.keeper =
+            Some(self.keeper(Admission { credential: Some(place), ..Admission::default() })?);
+        Ok(())
+    }
+
+    /// Uses this credential and no other.
+    pub fn name(&mut self, place: Place) -> Result<(), Fail> {
+        self.is_named = true;
+        self.take(place).map_err(Fail::new)
+    }
+
+    /// Brings the credential up to date after the masters or their root have changed.
+    pub async fn update(&mut self) {
+        if let Some(keeper) = &mut self.keeper {
+            keeper.pool().trust().heard(u64::MAX);
+            let _ = keeper.step().await;
+        }
+    }
+
+    /// The masters want another credential than the program has shown. It tries without one, and then waits until an
+    /// administrator admits it.
+    pub async fn refused(&mut self, why: &str) -> Result<(), Fail> {
+        if self.is_named {
+            return Err(Fail::new("the masters have revoked this credential: use another one"));
+        }
+        self.is_refused = true;
+        if self.keeper.take().is_some() {
+            return Ok(());
+        }
+        if self.masters.is_empty() {
+            return Err(Fail::new(why));
+        }
+        let mut keeper = self.keeper(credentials::admission("mooseng")).map_err(Fail::new)?;
+        keeper.enter(CONNECT).await.map_err(Fail::new)?;
+        (self.keeper, self.is_named) = (Some(keeper), true);
+        Ok(())
+    }
+
+    /// Connects to the service at `grpc`, which belongs to the master at `master` if that is known.
+    pub async fn connect(&mut self, grpc: &str, master: Option<&str>) -> io::Result<Channel> {
+        if self.keeper.is_none() && !self.is_refused {
+            self.look_for_credential(grpc, master).await?;
+        }
+        let Some(keeper) = &mut self.keeper else { return clear(grpc).await };
+        if !keeper.pool().trust().is_usable() {
+            // `mooseng status` must also work while no majority of the masters answers.
+            let _ = keeper.step().await;
+        }
+        let (own, stream) = (keeper.pool().trust().credential(), dial(grpc).await?);
+        let may_be_clear =
+            !self.is_named && (tls::is_one_machine(&stream) || !own.roster().enforced);
+        match tokio::time::timeout(CONNECT, tls::connect(stream, &own, tls::GRPC)).await? {
+            Ok((stream, proof)) if own.roster().has_key(&proof.key) => {
+                channel(grpc, Box::new(stream)).await
+            }
+            _ if may_be_clear => clear(grpc).await,
+            Ok(_) => Err(io::Error::other(
+                "the credential names no master with its key; if the cluster was made anew, remove the old credential",
+            )),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Asks the master for its certificate, to find this user's credential for its cluster.
+    async fn look_for_credential(&mut self, grpc: &str, master: Option<&str>) -> io::Result<()> {
+        let (stream, unknown) = (dial(grpc).await?, Credential::draw(NodeRole::Tool));
+        let master = master.filter(|_| !tls::is_one_machine(&stream));
+        let shown =
+            tokio::time::timeout(CONNECT, tls::connect(stream, &unknown, tls::GRPC)).await?;
+        let proof = shown.ok().map(|(_, proof)| proof);
+        match Shelf::of_user().and_then(|shelf| shelf.find(NodeRole::Tool, proof.as_ref(), master))
+        {
+            Some((place, _)) => self.take(place).map_err(io::Error::other),
+            None => Ok(()),
+        }
+    }
+}
+
+async fn dial(address: &str) -> io::Result<TcpStream> {
+    let stream = tokio::time::timeout(CONNECT, TcpStream::connect(address)).await??;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Connects without TLS.
+pub(super) async fn clear(address: &str) -> io::Result<Channel> {
+    channel(address, Box::new(dial(address).await?)).await
+}
+
+async fn channel(address: &str, stream: Box<dyn tls::Io>) -> io::Result<Channel> {
+    let mut stream = Some(TokioIo::new(stream));
+    let once = tower::service_fn(move |_| {
+        std::future::ready(
+            stream.take().ok_or_else(|| io::Error::other("the connection was closed")),
+        )
+    });
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(io::Error::other)?;
+    endpoint.timeout(CALL).connect_with_connector(once).await.map_err(io::Error::other)
+}

@@ -1,0 +1,97 @@
+//! Tokens and credential files as the programs' flags name them.
+
+use crate::address;
+use crate::config::Config;
+use crate::fail::Fail;
+use mooseng::admission::{Admission, Shelf, waiting_line};
+use mooseng::pb::{Credential, JoinToken, NodeRole};
+use mooseng::seam::real::RealDisk;
+use mooseng::trust::credential::Place;
+use mooseng::trust::token::is_token;
+use std::path::Path;
+use std::sync::Arc;
+
+/// The admission of a program that looks among its user's credentials, and otherwise prints its code and waits.
+pub fn admission(program: &'static str) -> Admission {
+    let announce = Arc::new(move |code: &str| eprintln!("{program}: {}", waiting_line(code)));
+    Admission { shelf: Shelf::of_user(), announce, ..Admission::default() }
+}
+
+/// Reads the words of `--join`: a token, addresses of masters, or both. Returns the daemon's admission and all
+/// addresses.
+pub fn joining(
+    program: &'static str,
+    words: &[String],
+    config: &Config,
+) -> Result<(Admission, Vec<String>), Fail> {
+    let (tokens, addresses): (Vec<&String>, Vec<&String>) =
+        words.iter().partition(|word| is_token(word));
+    let mistyped = || {
+        Fail::usage(
+            "the token has a wrong or missing letter: copy the whole word that `mooseng token` prints",
+        )
+    };
+    let word = tokens.first().copied().or(config.cluster.token.as_ref());
+    let token = word.map(|word| JoinToken::from_word(word).ok_or_else(mistyped)).transpose()?;
+    let mut masters = address::masters(&addresses)?;
+    masters.extend(token.iter().flat_map(|token| token.masters.clone()));
+    Ok((Admission { token, ..admission(program) }, masters))
+}
+
+/// The place of a credential file, which need not exist. Symbolic links are followed.
+pub fn place(path: &Path) -> Result<Place, Fail> {
+    let failed = |error| Fail::new(format!("{}: {error}; name a credential file", path.display()));
+    let real =
+        std::fs::canonicalize(path).or_else(|_| std::path::absolute(path)).map_err(failed)?;
+    let name = real.file_name().and_then(|name| name.to_str());
+    let (dir, name) = real
+        .parent()
+        .zip(name)
+        .ok_or_else(|| failed(std::io::ErrorKind::InvalidFilename.into()))?;
+    Ok(Place { disk: RealDisk::open(dir).map_err(failed)?, name: name.to_owned() })
+}
+
+/// Reads a credential file that must exist.
+pub fn load(path: &Path) -> Result<(Place, Credential), Fail> {
+    let place = place(path)?;
+    let missing = || {
+        Fail::new(format!(
+            "{}: there is no such credential file; `mooseng export create` writes one",
+            path.display()
+        ))
+    };
+    let credential = place.load().map_err(Fail::new)?.ok_or_else(missing)?;
+    Ok((place, credential))
+}
+
+/// Whether the source of a mount is meant as a credential file and not as addresses.
+pub fn is_file(source: &str) -> bool {
+    let looks_so = source.ends_with(".credential") || source.starts_with(['/', '.']);
+    let is_text = |text: String| text.contains("-----BEGIN");
+    let is_small =
+        std::fs::metadata(source).is_ok_and(|file| file.is_file() && file.len() < 1 << 20);
+    looks_so || (is_small && std::fs::read_to_string(source).map_or(true, is_text))
+}
+
+/// Leaves an administrator's credential where the programs of this user find it. Returns the file's path.
+pub fn leave(credential: &Credential) -> Result<String, Fail> {
+    let place = shelf()?.place(credential);
+    place.store(credential).map_err(|error| Fail::new(format!("{place}: {error}")))?;
+    Ok(place.to_string())
+}
+
+/// This user's directory of credentials.
+pub fn shelf() -> Result<Shelf, Fail> {
+    Shelf::of_user().ok_or_else(|| {
+        Fail::new("this user has no directory for credentials: name one in MOOSENG_CREDENTIALS")
+    })
+}
+
+/// The masters in the administrator's credential that was written last.
+pub fn latest_masters() -> Option<Vec<String>> {
+    let files = std::fs::read_dir(Shelf::path()?).ok()?.flatten();
+    let own =
+        files.filter(|file| file.file_name().to_string_lossy().ends_with(NodeRole::Tool.word()));
+    let latest = own.max_by_key(|file| file.metadata().and_then(|about| about.modified()).ok())?;
+    Some(load(&latest.path()).ok()?.1.roster().addresses())
+}

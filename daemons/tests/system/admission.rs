@@ -1,0 +1,202 @@
+//! How processes get into a cluster: by token, by code, and when a running cluster gets its identity.
+
+use crate::common::cluster::{Cluster, Mount, Options, count, mounted};
+use crate::common::identity::credential;
+use crate::common::{
+    Stop, free_ports, noise, one_line, pause, refused, run, text, turn, unprivileged, until,
+};
+use mooseng::pb::{self, admin_client::AdminClient};
+use std::fs::{self, Permissions};
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// A daemon on another machine with an empty directory of this name, and its address.
+fn newcomer(cluster: &Cluster, role: &str, dir: &str, join: &str) -> (Command, String) {
+    let address = format!("127.0.0.1:{}", free_ports(2));
+    let mut command = cluster.stranger(&format!("mooseng-{role}"));
+    command.arg("--data").arg(cluster.temp.dir(dir)).args(["--listen", &address, "--join", join]);
+    (command, address)
+}
+
+/// How many masters the group has, and how many of them vote.
+fn group(cluster: &Cluster) -> (usize, usize) {
+    let masters = &cluster.status()["masters"];
+    (count(masters, |_| true), count(masters, |master| master["voter"] == true))
+}
+
+#[test]
+fn strangers_wait_until_they_are_admitted() {
+    let _turn = turn();
+    let cluster = Cluster::start("strangers", Options::new(1, 1));
+    let masters = cluster.masters_flag();
+    let (mut command, address) = newcomer(&cluster, "master", "new", &masters);
+    let master = cluster.run_beside("master", &mut command);
+    let dir = cluster.temp.dir("mount");
+    let mounts = || {
+        Some(cluster.run_beside(
+            "mount",
+            cluster.stranger("mooseng-mount").args(["-f", &masters]).arg(&dir),
+        ))
+    };
+    let mount = Mount { dir: dir.clone(), daemon: mounts() };
+    let mut command = unprivileged(&cluster.temp, "mooseng");
+    let mut tool = cluster.run_beside(
+        "tool",
+        command.env("MOOSENG_CREDENTIALS", "/nowhere").args(["--masters", &masters, "status"]),
+    );
+    let codes = [master.code(), mount.daemon.as_ref().unwrap().code(), tool.code()];
+
+    let asked = run("mooseng", &["--masters", &masters, "admit", &codes[0]]);
+    let said = text(&asked.stderr);
+    assert!(
+        !asked.status.success() && said.contains("root key") && said.contains("--yes"),
+        "{said}"
+    );
+    assert!(
+        one_line("mooseng", &["--masters", &masters, "admit", "--yes", &"0".repeat(32)], 1)
+            .contains("no process waits")
+    );
+    assert!(group(&cluster) == (1, 1) && !mounted(&dir) && tool.running());
+
+    for (code, role) in codes.iter().zip(["master", "mount", "administrator"]) {
+        assert_eq!(cluster.admin(&format!("admit --yes {code}"))["role"], role);
+    }
+    until("all three are in", 30, || {
+        (group(&cluster).0 == 2 && mounted(&dir) && tool.log().contains("leader m1")).then_some(())
+    });
+    fs::write(mount.path("file"), "admitted").unwrap();
+    mount.unmount();
+    let _again = Mount { dir: dir.clone(), daemon: mounts() };
+    until("the mount has kept its credential", 30, || fs::read(dir.join("file")).ok());
+    pause(1000);
+    assert_eq!(group(&cluster), (2, 1), "the new master waits for its vote");
+    cluster.add_master(&address);
+}
+
+#[test]
+fn plain_grpc_serves_the_masters_own_user() {
+    let _turn = turn();
+    let cluster = Cluster::start("plain", Options::new(1, 0));
+    let status = tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let mut client =
+            AdminClient::connect(format!("http://{}", cluster.master_grpc(0))).await.unwrap();
+        client.status(pb::StatusRequest {}).await
+    });
+    assert!(status.unwrap().into_inner().enforced);
+    let line = refused(
+        "mooseng",
+        unprivileged(&cluster.temp, "mooseng").args(["--grpc", &cluster.master_grpc(0), "status"]),
+        1,
+    );
+    assert!(line.contains("administrator's credential"), "{line}");
+}
+
+#[test]
+fn a_token_admits_and_bad_ones_name_the_remedy() {
+    let _turn = turn();
+    let (cluster, other) =
+        (Cluster::start("token", Options::new(1, 0)), Cluster::start("token", Options::new(1, 0)));
+    let fails = |token: &str, code| {
+        refused("mooseng-chunkserver", &mut newcomer(&cluster, "chunkserver", "bad", token).0, code)
+    };
+    let (old, token) = (cluster.token("chunkserver"), cluster.token("chunkserver --rotate"));
+    let foreign = pb::JoinToken {
+        masters: vec![cluster.masters_flag()],
+        ..pb::JoinToken::from_word(&other.token("chunkserver")).unwrap()
+    };
+    for (token, code, why) in [
+        (&token[..token.len() - 1], 2, "wrong or missing letter"),
+        (&old, 1, "rotated away"),
+        (&foreign.to_word(), 1, "another cluster"),
+        (&cluster.token("master"), 1, "admits a master"),
+    ] {
+        let line = fails(token, code);
+        assert!(line.contains(why) && line.contains("mooseng token"), "{line}");
+    }
+    let alive = || count(&cluster.status()["servers"], |server| server["alive"] == true);
+    let (mut command, address) = newcomer(&cluster, "chunkserver", "good", &token);
+    let server = cluster.run_beside("good", &mut command);
+    until("the chunkserver serves", 30, || (alive() == 1).then_some(()));
+    server.stop();
+
+    // The server is away while the root changes, and comes back with nothing but its directory.
+    let file = cluster.temp.path().join("good/credential");
+    let before = credential(&file);
+    cluster.admin("ca rotate");
+    assert!(fails(&token, 1).contains("rotated"));
+    let mut command = cluster.stranger("mooseng-chunkserver");
+    let _server = cluster.run_beside(
+        "good",
+        command.args(["--listen", &address, "--data"]).arg(cluster.temp.dir("good")),
+    );
+    until("it is signed anew", 30, || {
+        (credential(&file).issuer != before.issuer && alive() == 1).then_some(())
+    });
+    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+}
+
+#[test]
+fn bad_credentials_name_the_remedy() {
+    let _turn = turn();
+    let cluster = Cluster::start("credentials", Options::new(1, 0));
+    let (file, dir) = (cluster.export("all", "--volume /"), cluster.temp.dir("mount"));
+    let (good, other) = (credential(&file), credential(cluster.master_dir(0).join("credential")));
+    cluster.admin("export remove all");
+    for (content, mode, why) in [
+        (good.to_text()[..900].to_owned(), 0o600, "copy the file again"),
+        (good.to_text(), 0o644, "chmod 600"),
+        (
+            pb::Credential { secret: other.secret.clone(), ..good.clone() }.to_text(),
+            0o600,
+            "does not fit",
+        ),
+        (other.to_text(), 0o600, "with the role mount"),
+        (good.to_text(), 0o600, "export was removed"),
+    ] {
+        fs::write(&file, content).unwrap();
+        fs::set_permissions(&file, Permissions::from_mode(mode)).unwrap();
+        let line = one_line("mooseng-mount", &[&file, &dir.to_string_lossy()], 1);
+        assert!(line.contains(why), "{line}");
+    }
+}
+
+#[test]
+fn a_running_cluster_gets_its_identity_and_programs_notice_nothing() {
+    let _turn = turn();
+    // No process is admitted because of its user or a credential of this machine.
+    let mut options = Options { in_clear: true, ..Options::new(3, 2) }.limit("local_sockets", 0);
+    options.env.push(("MOOSENG_CREDENTIALS".into(), "/proc/none".into()));
+    let cluster = Cluster::start("upgrade", options);
+    let (writer, reader, stop) =
+        (cluster.mount("writer"), cluster.mount("reader"), AtomicBool::new(false));
+    assert!(cluster.masters[0].as_ref().unwrap().log().contains("has no identity yet"));
+    let in_clear = || count(&cluster.status()["in_clear"], |_| true);
+    assert_eq!(in_clear(), 7);
+    std::thread::scope(|scope| {
+        let _stopper = Stop(&stop);
+        scope.spawn(|| {
+            for number in (0..).take_while(|_| !stop.load(Relaxed)) {
+                let mut file = fs::File::create(writer.path("file")).unwrap();
+                file.write_all(&noise(number, 50_000)).and_then(|()| file.sync_all()).unwrap();
+                assert!(fs::read(reader.path("file")).unwrap() == noise(number, 50_000));
+                pause(20);
+            }
+        });
+        assert!(
+            one_line("mooseng", &["--masters", &cluster.masters_flag(), "ca", "create"], 1)
+                .contains("--yes")
+        );
+        cluster.admin("ca create --yes");
+        until("every process is signed", 60, || (in_clear() == 0).then_some(()));
+        for words in ["ca enforce --yes", "ca rotate", "master remove m3"] {
+            cluster.admin(words);
+            pause(500);
+        }
+    });
+    assert_eq!(
+        (&cluster.status()["enforced"], count(&cluster.admin("ca list"), |_| true)),
+        (&true.into(), 7)
+    );
+}

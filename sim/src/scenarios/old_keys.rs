@@ -1,0 +1,220 @@
+//! Keys and tokens that were good once: those of a removed master, of a discarded disk, and a token that was rotated
+//! away. A chunkserver is away while the master is removed, and at first reaches only that master. The clocks of new
+//! machines are decades off.
+//!
+//! Checked: no old key or token achieves anything, a mount does not call a master with an old key, and a new master
+//! votes only when the administrator says so (O17). The chunkserver that was away serves again (O7). Not checked:
+//! faults meanwhile (`identity_chaos`).
+
+use super::calm_day::{CalmDay, Day};
+use super::files::{make, read};
+use crate::cluster::administrator::Administrator;
+use crate::cluster::{CLUSTER, chunkserver_ip, client_ip, master_addresses};
+use crate::disk::{DISK_BYTES, SimDisk};
+use crate::failure::violation;
+use crate::harness::Scenario;
+use crate::oracles::liveness::{CONVERGED, within};
+use crate::world::newcomers::Identified;
+use crate::{stats, trace};
+use mooseng::admission::Admission;
+use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
+use mooseng::ids::Uuid;
+use mooseng::pb::{self, Credential, JoinToken, NodeRole, access_request::Kind};
+use mooseng::seam::Disk;
+use mooseng::trust::{Trust, credential};
+use mooseng::wire::{Call, Identity, Pool, Role, calls};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::sleep;
+
+pub const SCENARIO: Scenario = Scenario {
+    name: "old_keys",
+    about: "the keys of a removed master and of a discarded disk, and a rotated token, are tried",
+    seeds: 4,
+    limit: Duration::from_secs(300),
+    must_count: &["old keys refused", "files read again"],
+    run: |seed| Box::pin(run(seed)),
+};
+
+/// Enough for every process to hear of a change.
+const A_WHILE: Duration = Duration::from_secs(3);
+/// 1 January 2100, milliseconds since 1970.
+const YEAR_2100_MS: i64 = 4_102_444_800_000;
+
+async fn run(seed: u64) {
+    let day = CalmDay::new(seed).masters(3).chunkservers(2).prepare();
+    let administrator = Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
+    day.cluster.add(&day.world);
+    day.world.step_clock("s1", YEAR_2100_MS - day.world.wall_ms("s1"));
+    day.world.step_clock("s2", 1_000 - day.world.wall_ms("s2"));
+    day.cluster.form(&day.world).await;
+    // The scenario makes its own calls from this machine.
+    day.program(1, |_| async {});
+    sleep(A_WHILE).await;
+
+    let old = token(&administrator, false).await;
+    let new = token(&administrator, true).await;
+    token_is_refused(&day, &old).await;
+    remove_a_master(&day).await;
+    token_is_refused(&day, &new).await;
+    let works = day.program(2, |machine| async move {
+        let client = machine.mount().await;
+        make(&client, "file").await;
+        read(&machine.mount().await, "file").await;
+    });
+    works.ends(CONVERGED, "the chunkservers do not serve").await;
+    discard_a_disk(&day, token(&administrator, false).await).await;
+    add_a_master(&day, &administrator).await;
+}
+
+async fn token(administrator: &Administrator, rotate: bool) -> JoinToken {
+    let request = pb::TokenRequest { role: NodeRole::Chunkserver.into(), rotate };
+    JoinToken::from_word(&administrator.run(Kind::Token(request)).await.token).expect("a token")
+}
+
+async fn leader(day: &Day) -> String {
+    let leader = day.cluster.get(&day.leader().await).and_then(|raft| raft.leader());
+    leader.expect("a leader knows itself").1
+}
+
+fn credential_on(disk: &SimDisk) -> Credential {
+    Credential::from_text(&disk.written(credential::FILE).expect("a credential")).expect("intact")
+}
+
+/// The same key, in the hands of a process that talks to any peer.
+fn stolen(credential: Credential) -> Credential {
+    Credential { roster: None, ..credential }
+}
+
+/// O17: a process with this credential and number gets no answer to the call.
+async fn fails<C: Call>(
+    day: &Day,
+    (own, node): (Credential, u64),
+    address: String,
+    request: C::Request,
+) {
+    let me = Identity {
+        cluster: Some(CLUSTER),
+        role: Role::from_pb(own.role()).expect("a role"),
+        node,
+        incarnation: 1,
+    };
+    let pool = Pool::with_trust(me, day.world.limits(), Trust::fixed(own));
+    let call = async move {
+        if pool.call::<C>(&address, &request, Vec::new(), A_WHILE).await.is_ok() {
+            violation(
+                "O17",
+                format!("{address} has answered {} although a key is out of date", C::NAME),
+            );
+        }
+    };
+    day.world.run_on("c1", call).await.expect("the machine runs");
+    stats::count("old keys refused");
+}
+
+async fn token_is_refused(day: &Day, token: &JoinToken) {
+    let new = Credential::draw(NodeRole::Chunkserver);
+    let request = pb::EnrolRequest {
+        role: new.role,
+        public_key: new.public_key(),
+        token: token.secret.clone(),
+        ..Default::default()
+    };
+    fails::<calls::Enrol>(day, (new, 0), leader(day).await, request).await;
+}
+
+async fn remove_a_master(day: &Day) {
+    let Day { world, cluster, .. } = day;
+    let (away, leading) = (["s1".to_owned()], day.leader().await);
+    let [removed, other] = &day.followers()[..] else {
+        unreachable!("three masters have two followers")
+    };
+    let (node, old) =
+        (cluster.get(removed).expect("it runs").node(), credential_on(&world.disks(removed)[0]));
+    day.kill(&away);
+    while cluster.remove_master(world, node).await.is_err() {
+        sleep(A_WHILE).await;
+    }
+    world.cut(&away, &[leading, other.clone()]);
+    day.restart(&away).await;
+    sleep(A_WHILE).await;
+    let replica = Some(pb::ReplicaId { chunk: 1, r#gen: 1, shard: 0, data_shards: 1 });
+    for server in [1, 2] {
+        let (address, request) = (
+            format!("{}:9422", chunkserver_ip(server)),
+            pb::DeleteRequest { replica, term: 1 << 40 },
+        );
+        fails::<calls::Delete>(day, (stolen(old.clone()), node.get()), address, request).await;
+    }
+    // The removed master would answer, but a process with the new roster does not call it.
+    let address =
+        master_addresses(3).remove(removed[1..].parse::<usize>().expect("m1, m2 or m3") - 1);
+    fails::<calls::Leader>(
+        day,
+        (credential_on(&world.disks("s2")[0]), 0),
+        address,
+        pb::LeaderRequest {},
+    )
+    .await;
+    world.join_all();
+    let is_signed = || {
+        let is_new = credential_on(&world.disks("s1")[0]).issuer != old.issuer;
+        is_new
+            .then_some(())
+            .ok_or("the chunkserver that was away has a certificate of the old root".to_owned())
+    };
+    within("ms until signed anew", CONVERGED, trace::now_ns(), is_signed).await;
+}
+
+async fn discard_a_disk(day: &Day, token: JoinToken) {
+    let disks = ["kept", "discarded"].map(|name| SimDisk::new(name, DISK_BYTES, 1));
+    let config = ChunkserverConfig {
+        listen: format!("{}:9422", client_ip(1)),
+        masters: token.masters.clone(),
+        limits: day.world.limits(),
+        admission: Some(Admission { token: Some(token), ..Admission::default() }),
+        ..ChunkserverConfig::default()
+    };
+    let handles: Vec<Arc<dyn Disk>> = vec![disks[0].handle(1), disks[1].handle(1)];
+    let runs = |config, disks| {
+        day.world.run_on("c1", async move {
+            let server = Chunkserver::start(config, disks).await.expect("the chunkserver starts");
+            sleep(A_WHILE * 2).await;
+            let number = server.server_id().expect("the token admits it");
+            server.stop().await;
+            number.get()
+        })
+    };
+    let server = runs(config.clone(), handles.clone()).await.expect("the machine runs");
+    let old = credential_on(&disks[1]);
+    let forget_disks = Vec::from_iter(Uuid::from_bytes(&old.disks[1]));
+    runs(ChunkserverConfig { forget_disks, ..config }, handles[..1].to_vec()).await;
+    fails::<calls::Heartbeat>(
+        day,
+        (stolen(old), server),
+        leader(day).await,
+        pb::HeartbeatRequest { server, ..Default::default() },
+    )
+    .await;
+}
+
+async fn add_a_master(day: &Day, administrator: &Administrator) {
+    let has = |wanted: (usize, usize)| {
+        let members =
+            day.cluster.leader(&day.world).map(|leader| leader.members()).unwrap_or_default();
+        let found = (members.len(), members.iter().filter(|member| member.voter).count());
+        (found == wanted)
+            .then_some(())
+            .ok_or(format!("members and voters are {found:?}, not {wanted:?}"))
+    };
+    administrator.gives_votes.store(false, Ordering::Relaxed);
+    day.cluster.add_master(&day.world, 4);
+    within("ms until a master joined", CONVERGED, trace::now_ns(), || has((3, 2))).await;
+    sleep(A_WHILE).await;
+    if has((3, 3)).is_ok() {
+        violation("O17", "a new master votes although no administrator has said so");
+    }
+    administrator.gives_votes.store(true, Ordering::Relaxed);
+    within("ms until a master voted", CONVERGED, trace::now_ns(), || has((3, 3))).await;
+}

@@ -1,0 +1,41 @@
+//! Whether the processes of a run ask for credentials, and the codes of those that wait for an administrator.
+
+use crate::disk::SimDisk;
+use mooseng::admission::{Admission, Shelf};
+use mooseng::seam::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+/// When a cluster gets its identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Identified {
+    /// By `mooseng init`.
+    FromTheStart,
+    /// By `mooseng ca create`, while it runs.
+    Later,
+}
+
+/// Clones share their state.
+#[derive(Clone, Default)]
+pub struct Newcomers {
+    /// Not set in runs whose processes talk in clear for ever.
+    pub identified: Arc<OnceLock<Identified>>,
+    /// The last code that a process of each machine has printed.
+    pub codes: Arc<Mutex<BTreeMap<String, String>>>,
+    /// Where the mounts of each machine keep their credentials. No fault strikes these disks.
+    shelves: Arc<Mutex<BTreeMap<String, Shelf>>>,
+}
+
+impl Newcomers {
+    /// How a process on this machine gets into the cluster.
+    pub fn admission(&self, machine: &str) -> Option<Admission> {
+        self.identified.get()?;
+        let empty = || Shelf(SimDisk::new("shelf", 1 << 20, 0).handle(0));
+        let shelf =
+            Some(self.shelves.lock().entry(machine.to_owned()).or_insert_with(empty).clone());
+        let (codes, machine) = (self.codes.clone(), machine.to_owned());
+        let announce =
+            Arc::new(move |code: &str| _ = codes.lock().insert(machine.clone(), code.to_owned()));
+        Some(Admission { announce, shelf, ..Admission::default() })
+    }
+}

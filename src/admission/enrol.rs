@@ -1,0 +1,235 @@
+//! The newcomer's side of an admission (rule H3).
+
+use super::{Keeper, NotAdmitted, refresh};
+use crate::pb::{self, Credential, NodeRole};
+use crate::trust::credential::Place;
+use crate::trust::{self, Proof, Stage, Trust};
+use crate::wire::{CallError, Identity, Peer, Pool, RefusalCode, Role, calls};
+use bytes::Bytes;
+use std::sync::Arc;
+
+impl From<CallError> for NotAdmitted {
+    fn from(error: CallError) -> NotAdmitted {
+        match error {
+            CallError::Refused(refusal) if refusal.code == RefusalCode::Denied => {
+                NotAdmitted::Refused(refusal.message)
+            }
+            error if error.wrong_cluster() => NotAdmitted::Refused(format!(
+                "{error}; correct the masters' addresses or the cluster's id"
+            )),
+            error => NotAdmitted::Unreachable(error.to_string()),
+        }
+    }
+}
+
+fn no_master() -> NotAdmitted {
+    NotAdmitted::Unreachable("no master is known".to_owned())
+}
+
+impl Keeper {
+    /// Asks one master after the other to admit this process. With `root` it believes only masters of this root.
+    pub(super) async fn enrol(&mut self, root: Option<Bytes>) -> Result<(), NotAdmitted> {
+        let root = self.admission.token.as_ref().map(|token| token.root.clone()).or(root);
+        let (mut last, mut refused) = (no_master(), None);
+        for master in self.masters() {
+            let peer = match self.meet(&master, root.as_ref()).await {
+                Ok(peer) => peer,
+                // One wrong address, or one master with an old certificate, does not decide for the others.
+                Err(error @ NotAdmitted::Refused(_)) => {
+                    refused = Some(error);
+                    continue;
+                }
+                Err(error) => {
+                    last = error;
+                    continue;
+                }
+            };
+            match self.enrol_at(&peer).await {
+                Err(error @ NotAdmitted::Unreachable(_)) => last = error,
+                decided => return decided,
+            }
+        }
+        Err(refused.filter(|_| last == no_master()).unwrap_or(last))
+    }
+
+    /// A pool for a few calls that shows another credential than the process's own pool.
+    fn pool_as(&self, trust: Arc<Trust>) -> Arc<Pool> {
+        let own = self.pool.identity();
+        let role = Role::from_pb(trust.credential().role()).unwrap_or(own.role);
+        Pool::with_trust(Identity { role, ..own }, self.process.limits.clone(), trust)
+    }
+
+    /// Finds out which master answers at an address.
+    async fn meet(&self, master: &str, root: Option<&Bytes>) -> Result<Peer, NotAdmitted> {
+        let open_minded = Credential { roster: None, ..(*self.trust().credential()).clone() };
+        let pool = self.pool_as(Trust::fixed(open_minded));
+        pool.expect(master, Role::Master, 0);
+        let peer = pool.identify(master, self.process.limits.connect_deadline * 2).await?;
+        let shown = peer.proof.as_ref().and_then(|proof| proof.root.as_ref());
+        if root.is_none() || shown == root {
+            Ok(peer)
+        } else if self.admission.token.is_some() {
+            Err(NotAdmitted::Refused(format!(
+                "the token is of another cluster than the master {master}, or that cluster's \
+                 root was rotated since: get a new one with `mooseng token {}`",
+                self.process.identity.role.to_pb().word()
+            )))
+        } else {
+            Err(NotAdmitted::Unreachable(format!("{master} has no certificate of the cluster yet")))
+        }
+    }
+
+    async fn enrol_at(&mut self, peer: &Peer) -> Result<(), NotAdmitted> {
+        if let Some((place, kept)) = self.kept(peer) {
+            match self.enter_by(&place, kept, &peer.address).await {
+                // A master on this machine knows the process's user, and may admit it without the file.
+                Err(_) if is_here(peer) => {}
+                Err(NotAdmitted::Unreachable(why)) => {
+                    return Err(NotAdmitted::Unreachable(format!("{place}: {why}")));
+                }
+                Err(why) => {
+                    return Err(NotAdmitted::Refused(format!(
+                        "{place}: {why}; to ask for a new admission, remove this file"
+                    )));
+                }
+                Ok(()) => return Ok(()),
+            }
+        }
+        if let Some(proof) = &peer.proof {
+            return self.ask_for_admission(&peer.address, proof).await;
+        }
+        self.trust().open();
+        if self.trust().stage() == Stage::Clear {
+            return Ok(());
+        }
+        Err(NotAdmitted::Unreachable(format!("{} has no credential", peer.address)))
+    }
+
+    /// A credential of this user that lets the process in.
+    fn kept(&self, peer: &Peer) -> Option<(Place, Credential)> {
+        let is_free = self.admission.token.is_none() && self.admission.export.is_empty();
+        let shelf = self.admission.shelf.as_ref().filter(|_| is_free)?;
+        let address = Some(&*peer.address).filter(|_| !is_here(peer));
+        let find = |role| shelf.find(role, peer.proof.as_ref(), address);
+        let is_mount = self.process.identity.role == Role::Client;
+        find(NodeRole::Tool).or_else(|| is_mount.then(|| find(NodeRole::Client))?)
+    }
+
+    /// Enters with a credential of this user. A mount takes it as its own; a daemon has it admit the daemon's key.
+    async fn enter_by(
+        &mut self,
+        place: &Place,
+        kept: Credential,
+        master: &str,
+    ) -> Result<(), NotAdmitted> {
+        let mut masters = kept.roster().addresses();
+        masters.extend(self.masters());
+        let pool = self.pool_as(Trust::new(Stage::Member, kept));
+        refresh(&pool, &masters, &self.process.limits).await?;
+        let is_daemon = matches!(self.process.identity.role, Role::Master | Role::Chunkserver);
+        let own = if is_daemon { self.trust() } else { pool.trust() }.credential();
+        let request = pb::EnrolRequest { claim: (self.process.claim)(), ..request_for(&own) };
+        let signed = signed(&own, self.call(&pool, master, &request).await?)?;
+        if !is_daemon {
+            self.process.places = vec![place.clone()];
+        }
+        self.admitted(signed);
+        Ok(())
+    }
+
+    async fn ask_for_admission(&mut self, master: &str, proof: &Proof) -> Result<(), NotAdmitted> {
+        let own = (*self.trust().credential()).clone();
+        // The request, which may hold a token, goes only to the master that was met.
+        let masters = vec![pb::RosterMaster { key: proof.key.clone(), ..Default::default() }];
+        let roster = Some(pb::Roster { masters, enforced: true, ..Default::default() });
+        let pool = self.pool_as(Trust::fixed(Credential { roster, ..own.clone() }));
+        let request = pb::EnrolRequest {
+            token: self
+                .admission
+                .token
+                .as_ref()
+                .map(|token| token.secret.clone())
+                .unwrap_or_default(),
+            claim: (self.process.claim)(),
+            export: self.admission.export.clone(),
+            renewal: false,
+            ..request_for(&own)
+        };
+        let reply = self.call(&pool, master, &request).await?;
+        if reply.roster.is_none() {
+            let root = proof.root.clone().unwrap_or_default();
+            return Err(NotAdmitted::Waiting(trust::admission_code(&own.key(), &root)));
+        }
+        if reply.certificate.is_empty() {
+            self.admitted(Credential { roster: reply.roster, export: reply.export, ..own });
+            return Ok(());
+        }
+        let signed = signed(&own, reply)?;
+        if self.process.places.is_empty() {
+            self.process
+                .places
+                .extend(self.admission.shelf.as_ref().map(|shelf| shelf.place(&signed)));
+        }
+        self.admitted(signed);
+        Ok(())
+    }
+
+    fn admitted(&mut self, credential: Credential) {
+        self.trust().vouched(self.process.limits.ticket_period);
+        self.trust().install(credential);
+        self.stored = None;
+    }
+
+    /// Has the masters sign the key of `credential`, over the connections of this process.
+    pub(super) async fn have_signed(
+        &self,
+        credential: Credential,
+    ) -> Result<Credential, NotAdmitted> {
+        let mut last = no_master();
+        for master in self.masters() {
+            match self.call(&self.pool, &master, &request_for(&credential)).await {
+                Ok(reply) => {
+                    // The word of one master does not change the roster (rule H2).
+                    let roster = self.trust().credential().roster.clone();
+                    return Ok(Credential { roster, ..signed(&credential, reply)? });
+                }
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
+
+    async fn call(
+        &self,
+        pool: &Arc<Pool>,
+        master: &str,
+        request: &pb::EnrolRequest,
+    ) -> Result<pb::EnrolReply, NotAdmitted> {
+        let deadline = self.process.limits.append_deadline;
+        Ok(pool.call::<calls::Enrol>(master, request, Vec::new(), deadline).await?.0)
+    }
+}
+
+fn is_here(peer: &Peer) -> bool {
+    peer.is_own_user
+        || crate::wire::address::ip_of(&peer.address).is_some_and(|ip| ip.is_loopback())
+}
+
+fn request_for(credential: &Credential) -> pb::EnrolRequest {
+    pb::EnrolRequest {
+        role: credential.role,
+        public_key: credential.public_key(),
+        renewal: true,
+        ..Default::default()
+    }
+}
+
+/// The credential with the certificate of the reply.
+fn signed(credential: &Credential, reply: pb::EnrolReply) -> Result<Credential, NotAdmitted> {
+    match reply.roster {
+        Some(roster) if !reply.certificate.is_empty() => {
+            Ok(credential.clone().signed(reply.certificate, roster))
+        }
+        _ => Err(NotAdmitted::Refused("the masters have revoked this credential".to_owned())),
+    }
+}

@@ -1,0 +1,381 @@
+//! Keeps the credential of a process up to date.
+
+use super::{Admission, NotAdmitted};
+use crate::ids::Uuid;
+use crate::limits::Limits;
+use crate::pb::{Credential, NodeRole};
+use crate::seam;
+use crate::trust::credential::Place;
+use crate::trust::{self, Stage, Trust, vouch};
+use crate::wire::{CallError, Identity, Pool};
+use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a process that starts waits for an administrator.
+const ADMINISTRATOR_DEADLINE: Duration = Duration::from_secs(3600);
+
+/// The process that a [`Keeper`] works for.
+pub struct Process {
+    /// How it introduces itself.
+    pub identity: Identity,
+    /// Addresses of masters, besides those that its [`Trust`] and its token have.
+    pub masters: Vec<String>,
+    /// Which master, chunkserver or session it is, for the request Enrol.
+    pub claim: Arc<dyn Fn() -> Bytes + Send + Sync>,
+    /// Where it stores its credential.
+    pub places: Vec<Place>,
+    /// The disks of a chunkserver.
+    pub disks: Vec<Uuid>,
+    /// Bounds and times.
+    pub limits: Arc<Limits>,
+}
+
+impl Process {
+    /// A process without a past and without a data directory.
+    pub fn new(identity: Identity, masters: Vec<String>, limits: Arc<Limits>) -> Process {
+        Process {
+            identity,
+            masters,
+            claim: Arc::new(Bytes::new),
+            places: Vec::new(),
+            disks: Vec::new(),
+            limits,
+        }
+    }
+}
+
+/// Gets, renews and stores the credential of one process.
+pub struct Keeper {
+    /// The process. Its owner may change `claim` when it knows more.
+    pub process: Process,
+    pub(super) admission: Admission,
+    pub(super) pool: Arc<Pool>,
+    /// The serial of the credential that all places have.
+    pub(super) stored: Option<u64>,
+    /// The serial of the last credential that could not be stored.
+    unstored: Option<u64>,
+    /// The code that was announced last.
+    announced: String,
+}
+
+/// A [`Keeper`] that works in a task of its own until this value is dropped.
+pub struct Keeping(seam::work::JoinHandle<()>);
+
+impl Drop for Keeping {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Keeper {
+    /// Loads the credential, if there is one. The error is one line with the remedy.
+    pub fn load(admission: Admission, mut process: Process) -> Result<Keeper, String> {
+        let role = process.identity.role.to_pb();
+        if let Some(token) = admission.token.as_ref().filter(|token| token.role() != role) {
+            let (other, role) = (token.role().word(), role.word());
+            return Err(format!("this token admits a {other}: use that of `mooseng token {role}`"));
+        }
+        process.places.extend(admission.credential.clone());
+        let (found, stored) = newest(&process.places)?;
+        let trust = match (found, &admission.credential) {
+            (Some(credential), _) => {
+                check_fits(&credential, &process)?;
+                process.identity.cluster = credential.cluster();
+                Trust::new(Stage::Member, credential)
+            }
+            (None, Some(place)) => {
+                return Err(format!("{place}: there is no such credential file"));
+            }
+            // A daemon with a number and without a credential is from before its cluster had an identity.
+            (None, None) if process.identity.node != 0 => {
+                Trust::new(Stage::Clear, Credential::draw(role))
+            }
+            (None, None) => Trust::new(Stage::Waiting, Credential::draw(role)),
+        };
+        if admission.token.is_some() || !admission.export.is_empty() {
+            trust.close();
+        }
+        let pool = Pool::with_trust(process.identity, process.limits.clone(), trust);
+        Ok(Keeper { process, admission, pool, stored, unstored: None, announced: String::new() })
+    }
+
+    /// The pool for all calls of the process. The keeper's own calls keep a connection to each master open, so the
+    /// process needs no handshake when another master begins to lead.
+    pub fn pool(&self) -> &Arc<Pool> {
+        &self.pool
+    }
+
+    pub(super) fn trust(&self) -> &Arc<Trust> {
+        self.pool.trust()
+    }
+
+    /// All addresses of masters that the process knows.
+    pub fn masters(&self) -> Vec<String> {
+        let mut all = self.process.masters.clone();
+        let of_token = self.admission.token.iter().flat_map(|token| token.masters.clone());
+        for address in self.trust().addresses().into_iter().chain(of_token) {
+            if !all.contains(&address) {
+                all.push(address);
+            }
+        }
+        all
+    }
+
+    /// Works until the process may call the masters. Gives up when they have been unreachable for `patience`, or when
+    /// no administrator has admitted the process within an hour.
+    pub async fn enter(&mut self, patience: Duration) -> Result<(), NotAdmitted> {
+        let (began, mut answered) = (seam::now(), seam::now());
+        let mut pause = self.process.limits.retry_pause;
+        while !self.trust().is_usable() {
+            match self.step().await {
+                _ if self.trust().is_usable() => break,
+                Ok(()) => {}
+                Err(NotAdmitted::Waiting(_))
+                    if seam::now().since(began) < ADMINISTRATOR_DEADLINE =>
+                {
+                    answered = seam::now()
+                }
+                Err(NotAdmitted::Unreachable(_)) if seam::now().since(answered) < patience => {}
+                Err(error) => return Err(error),
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 3 / 2).min(self.process.limits.retry_pause_max);
+        }
+        Ok(())
+    }
+
+    /// Works in the background, and logs why the masters refuse the process.
+    pub fn spawn(self) -> Keeping {
+        self.spawn_with(|why| tracing::error!("the masters refuse this process: {why}"))
+    }
+
+    /// Works in the background. `refused` gets each new reason for which the masters refuse the process.
+    pub fn spawn_with(self, refused: impl Fn(String) + Send + 'static) -> Keeping {
+        Keeping(seam::spawn(self.run(refused)))
+    }
+
+    async fn run(mut self, refused: impl Fn(String)) {
+        let (limits, trust) = (self.process.limits.clone(), self.trust().clone());
+        let (mut pause, mut last) = (limits.retry_pause, String::new());
+        loop {
+            match self.step().await {
+                Ok(()) => {
+                    pause = limits.retry_pause;
+                    // Strangers can cause doubts, but not more than one round in this time.
+                    tokio::time::sleep(limits.heartbeat).await;
+                    let _ = tokio::time::timeout(limits.vouch_period, trust.doubted()).await;
+                }
+                Err(NotAdmitted::Refused(why)) => {
+                    if std::mem::replace(&mut last, why.clone()) != why {
+                        refused(why);
+                    }
+                    tokio::time::sleep(limits.vouch_period).await;
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "the credential is not up to date; trying again");
+                    tokio::time::sleep(pause).await;
+                    pause = (pause * 3 / 2).min(limits.retry_pause_max);
+                }
+            }
+        }
+    }
+
+    /// One attempt to get the credential or to bring it up to date.
+    pub async fn step(&mut self) -> Result<(), NotAdmitted> {
+        self.store().await;
+        let outcome = match self.trust().stage() {
+            Stage::Off => Ok(()),
+            Stage::Clear => self.look_for_identity().await,
+            Stage::Waiting => self.enrol(None).await,
+            Stage::Member => self.keep_up().await,
+        };
+        self.store().await;
+        if let Err(NotAdmitted::Waiting(code)) = &outcome
+            && self.announced != *code
+        {
+            (self.admission.announce)(code);
+            self.announced.clone_from(code);
+        }
+        outcome
+    }
+
+    /// Asks over the connections that the process has whether the cluster has got an identity, and then enrols.
+    async fn look_for_identity(&mut self) -> Result<(), NotAdmitted> {
+        for master in self.masters() {
+            match self.pool.vouch(&master, self.process.limits.connect_deadline).await {
+                Ok((_, reply)) => {
+                    if let Some(roster) = reply.roster {
+                        return self.enrol(Some(trust::fingerprint(&roster.root))).await;
+                    }
+                }
+                Err(error) if error.is_unproven() => {
+                    self.trust().close();
+                    return self.enrol(None).await;
+                }
+                Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn keep_up(&mut self) -> Result<(), NotAdmitted> {
+        let vouched = refresh(&self.pool, &self.masters(), &self.process.limits).await;
+        let own = self.trust().credential();
+        // An older token must not lead the process back to an old root, which a removed master still has.
+        if self.admission.token.as_ref().is_some_and(|token| token.version > own.roster().version) {
+            return self
+                .enrol(None)
+                .await
+                .map_err(|error| NotAdmitted::Unreachable(error.to_string()));
+        }
+        vouched?;
+        let is_here = |disk: &Bytes| self.process.disks.iter().any(|own| own.0 == disk[..]);
+        if crate::guard!(OLDDISK, !own.disks.iter().all(is_here)) {
+            return self.replace_key().await;
+        }
+        if !own.issuer.is_empty() && own.issuer != own.roster().root {
+            self.trust().install(self.have_signed((*own).clone()).await?);
+        }
+        Ok(())
+    }
+
+    /// Takes a new key, because a disk with a copy of the old one has left the server. The masters refuse the old key
+    /// when the server has registered with the new one, so the new one is stored first.
+    async fn replace_key(&mut self) -> Result<(), NotAdmitted> {
+        let new = Credential {
+            disks: self.process.disks.iter().map(Uuid::bytes).collect(),
+            serial: self.trust().credential().serial + 1,
+            ..Credential::draw(NodeRole::Chunkserver)
+        };
+        let new = self.have_signed(new).await?;
+        self.write(new.clone()).await.map_err(NotAdmitted::Unreachable)?;
+        self.trust().install(new);
+        tracing::info!("this chunkserver has a new key, because one of its disks is gone");
+        Ok(())
+    }
+
+    /// Stores the credential if it has changed.
+    async fn store(&mut self) {
+        let mut own = (*self.trust().credential()).clone();
+        if own.issuer.is_empty() || self.stored == Some(own.serial) {
+            return;
+        }
+        let mut new: Vec<Bytes> = self.process.disks.iter().map(Uuid::bytes).collect();
+        new.retain(|disk| !own.disks.contains(disk));
+        if !new.is_empty() {
+            own.disks.extend(new);
+            own.serial += 1;
+            self.trust().install(own.clone());
+        }
+        let serial = Some(own.serial);
+        match self.write(own).await {
+            Ok(()) => self.stored = serial,
+            Err(why) if std::mem::replace(&mut self.unstored, serial) != serial => {
+                tracing::warn!("{why}; the file does not follow changes of the masters");
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Writes to all places at once. A disk that hangs must not keep the process from asking the masters, so the write
+    /// goes on by itself after a while.
+    async fn write(&self, credential: Credential) -> Result<(), String> {
+        let writes = self.process.places.iter().cloned().map(|place| {
+            let credential = credential.clone();
+            let store =
+                move || place.store(&credential).map_err(|error| format!("{place}: {error}"));
+            tokio::time::timeout(self.process.limits.chunk_write_deadline, seam::blocking(store))
+        });
+        let written = futures_util::future::join_all(writes).await;
+        if written.is_empty() || written.iter().any(|one| matches!(one, Ok(Ok(())))) {
+            return Ok(());
+        }
+        let first = written.into_iter().flatten().next();
+        first.unwrap_or_else(|| Err("the disk with the credential does not answer".to_owned()))
+    }
+}
+
+/// The newest credential in these places, and its serial if all places have it. A damaged copy is an error only if
+/// there is no other.
+fn newest(places: &[Place]) -> Result<(Option<Credential>, Option<u64>), String> {
+    let loaded: Vec<_> = places.iter().map(Place::load).collect();
+    let Some(newest) = loaded.iter().flatten().flatten().max_by_key(|one| one.serial) else {
+        return loaded.into_iter().find_map(Result::err).map_or(Ok((None, None)), Err);
+    };
+    let everywhere = loaded.iter().all(|one| matches!(one, Ok(Some(one)) if one == newest));
+    Ok((Some(newest.clone()), everywhere.then_some(newest.serial)))
+}
+
+fn check_fits(credential: &Credential, process: &Process) -> Result<(), String> {
+    let (place, has, needs) =
+        (&process.places[0], credential.role(), process.identity.role.to_pb());
+    if has != needs && (has, needs) != (NodeRole::Tool, NodeRole::Client) {
+        return Err(format!(
+            "{place}: this credential has the role {}; use one with the role {}",
+            has.word(),
+            needs.word()
+        ));
+    }
+    match (credential.cluster(), process.identity.cluster) {
+        (Some(its), Some(own)) if its != own => {
+            Err(format!("{place} belongs to cluster {its}, not to {own}: use another credential"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Asks the masters at these addresses for their roster, and takes the one that rule H2 allows.
+pub async fn refresh(
+    pool: &Arc<Pool>,
+    masters: &[String],
+    limits: &Limits,
+) -> Result<(), NotAdmitted> {
+    let trust = pool.trust();
+    let (own, heard) = (trust.credential(), trust.take_heard());
+    let known = own.roster();
+    let believes_any = own.role() == NodeRole::Master || !known.enforced;
+    let ask = |master| pool.vouch(master, limits.connect_deadline * 2);
+    let mut asked: FuturesUnordered<_> = masters.iter().map(String::as_str).map(ask).collect();
+    let (mut answers, mut errors) = (vouch::Answers::new(), Vec::new());
+    while let Some(answer) = asked.next().await {
+        match answer {
+            Ok((key, reply)) => answers.extend(reply.roster.map(|roster| (key, roster))),
+            Err(error) => errors.push(error),
+        }
+        if believes_any {
+            vouch::by_any(known, &answers).inspect(|roster| trust.adopt(roster));
+            trust.vouched(limits.ticket_period);
+        } else if let Some(roster) = vouch::by_majority(known, &answers) {
+            trust.adopt(roster);
+            trust.vouched(limits.ticket_period);
+            if roster.version >= heard {
+                break;
+            }
+        }
+    }
+    if believes_any || vouch::by_majority(known, &answers).is_some() {
+        return Ok(());
+    }
+    if let Some(roster) = vouch::by_half(known, &answers).filter(|_| trust.is_usable()) {
+        trust.adopt(roster);
+        return Ok(());
+    }
+    Err(not_vouched(&errors, masters.len()))
+}
+
+fn not_vouched(errors: &[CallError], asked: usize) -> NotAdmitted {
+    match errors.last() {
+        Some(error) if errors.len() == asked && errors.iter().all(CallError::wrong_cluster) => {
+            NotAdmitted::Refused(format!(
+                "{error}; correct the masters' addresses or the data directories"
+            ))
+        }
+        last => NotAdmitted::Unreachable(format!(
+            "no majority of the masters in the credential answers ({}); start them, or if they \
+             were replaced, get a new token or credential",
+            last.map_or("other keys answer".to_owned(), CallError::to_string)
+        )),
+    }
+}

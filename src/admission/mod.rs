@@ -1,0 +1,70 @@
+//! How a process gets its credential and keeps it up to date.
+//!
+//! A [`Keeper`] loads the credential, or has the masters admit a new key (`enrol`). From then on it asks the masters
+//! for their roster, has its key signed anew when the root changes, and stores each change.
+
+mod enrol;
+mod keeper;
+mod shelf;
+
+pub use keeper::{Keeper, Keeping, Process, refresh};
+pub use shelf::Shelf;
+
+use crate::pb;
+use crate::trust::credential::Place;
+use std::sync::Arc;
+
+/// What a process may use to get into its cluster. If nothing here helps, it waits for an administrator.
+#[derive(Clone)]
+pub struct Admission {
+    /// The credential of a mount or an administrator. Daemons keep theirs in their data directories.
+    pub credential: Option<Place>,
+    /// The token of `--join`.
+    pub token: Option<pb::JoinToken>,
+    /// The open export that a mount wants; empty for any.
+    pub export: String,
+    /// The credentials that this user has on this machine.
+    pub shelf: Option<Shelf>,
+    /// Gets the code for `mooseng admit` when the process begins to wait.
+    pub announce: Arc<dyn Fn(&str) + Send + Sync>,
+}
+
+impl Default for Admission {
+    fn default() -> Admission {
+        Admission {
+            credential: None,
+            token: None,
+            export: String::new(),
+            shelf: None,
+            announce: Arc::new(|code| tracing::warn!("{}", waiting_line(code))),
+        }
+    }
+}
+
+/// Tokens are secret.
+impl std::fmt::Debug for Admission {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Admission").finish_non_exhaustive()
+    }
+}
+
+/// What a process says while it waits for an administrator.
+pub fn waiting_line(code: &str) -> String {
+    format!(
+        "the cluster does not know this process; it waits until an administrator runs: mooseng admit {code}"
+    )
+}
+
+/// Why a process is not in its cluster, in one line.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotAdmitted {
+    /// Another attempt may succeed.
+    #[error("{0}")]
+    Unreachable(String),
+    /// An administrator must admit the process by this code.
+    #[error("no administrator has run `mooseng admit {0}`")]
+    Waiting(String),
+    /// Another attempt cannot help.
+    #[error("{0}")]
+    Refused(String),
+}

@@ -1,0 +1,71 @@
+//! The directory in which a user keeps credentials of administrators and mounts, for any number of clusters.
+
+use crate::pb::{Credential, NodeRole};
+use crate::seam::Disk;
+use crate::trust::credential::Place;
+use crate::trust::{self, Proof};
+use std::sync::Arc;
+
+/// A directory of credentials.
+#[derive(Clone)]
+pub struct Shelf(pub Arc<dyn Disk>);
+
+impl Shelf {
+    /// The directory of this user: `MOOSENG_CREDENTIALS`, or else `mooseng` in the directory for configuration.
+    #[cfg(not(feature = "sim"))]
+    pub fn path() -> Option<std::path::PathBuf> {
+        let given = |name| {
+            std::env::var_os(name).filter(|dir| !dir.is_empty()).map(std::path::PathBuf::from)
+        };
+        let configuration =
+            || given("XDG_CONFIG_HOME").or_else(|| Some(std::env::home_dir()?.join(".config")));
+        given("MOOSENG_CREDENTIALS").or_else(|| Some(configuration()?.join("mooseng")))
+    }
+
+    /// Opens the directory at [`Shelf::path`], and creates it if it is missing. `None` if that fails.
+    #[cfg(not(feature = "sim"))]
+    pub fn of_user() -> Option<Shelf> {
+        Some(Shelf(crate::seam::real::RealDisk::create(Shelf::path()?).ok()?))
+    }
+
+    /// Where a credential belongs.
+    pub fn place(&self, credential: &Credential) -> Place {
+        let (cluster, key) =
+            (trust::short(&credential.roster().cluster), trust::short(&credential.key()));
+        Place {
+            disk: self.0.clone(),
+            name: format!("{cluster}-{key}.{}", credential.role().word()),
+        }
+    }
+
+    /// The credential of a role for the master that answers at `address` and has shown `proof`; of several the one with
+    /// the newest roster.
+    ///
+    /// A credential that only lists the address counts too. So a process does not begin anew with an impostor at the
+    /// address of its masters. Pass no address for a master on this machine, where clusters come and go.
+    pub fn find(
+        &self,
+        role: NodeRole,
+        proof: Option<&Proof>,
+        address: Option<&str>,
+    ) -> Option<(Place, Credential)> {
+        let is_shown = |credential: &Credential| {
+            let roster = credential.roster();
+            proof.is_some_and(|proof| {
+                roster.has_key(&proof.key) || proof.root == Some(trust::fingerprint(&roster.root))
+            })
+        };
+        let is_listed = |credential: &Credential| {
+            credential.roster().masters.iter().any(|master| Some(&*master.address) == address)
+        };
+        let names = self.0.list("").unwrap_or_default().into_iter();
+        let loaded = names.filter(|name| name.ends_with(role.word())).filter_map(|name| {
+            let place = Place { disk: self.0.clone(), name };
+            let credential = place.load().inspect_err(|why| tracing::warn!("{why}")).ok()??;
+            Some((place, credential))
+        });
+        let fitting =
+            loaded.filter(|(_, credential)| is_shown(credential) || is_listed(credential));
+        fitting.max_by_key(|(_, credential)| (is_shown(credential), credential.roster().version))
+    }
+}

@@ -1,0 +1,61 @@
+//! The ticket keys of this server, and the check of tickets (rule H5). The keys come with the leader's answers and are
+//! never stored.
+
+use crate::guard;
+use crate::limits::Limits;
+use crate::pb;
+use crate::seam::{self, Mono, RwLock};
+use crate::trust::ticket::{self, Right};
+use crate::wire::{Peer, Refusal, RefusalCode};
+
+/// The keys, newest last, each with the time at which it ends unless the leader names it again.
+#[derive(Default)]
+pub(super) struct Tickets(RwLock<Vec<(pb::TicketKey, Mono)>>);
+
+impl Tickets {
+    /// The epoch of the newest key; 0 if there is none.
+    pub fn epoch(&self) -> u64 {
+        self.0.read().last().map_or(0, |(key, _)| key.epoch)
+    }
+
+    /// Takes the keys in an answer of the leader. A key also ends by itself, so that a server that is cut off from the
+    /// masters does not serve a revoked mount for ever.
+    pub fn learn(&self, named: &[pb::TicketKey], limits: &Limits) {
+        // A deposed leader may name keys that were withdrawn.
+        if named.last().is_none_or(|newest| newest.epoch < self.epoch()) {
+            return;
+        }
+        let (now, mut keys) = (seam::now(), self.0.write());
+        let until = |key| match keys.iter().find(|(known, _)| known == key) {
+            Some((_, until)) => (now + limits.server_suspect).max(*until),
+            None => now + limits.ticket_period * 2,
+        };
+        *keys = named.iter().map(|key| (key.clone(), until(key))).collect();
+    }
+
+    /// Refuses a caller whose ticket does not give it this right to this replica.
+    pub fn check(
+        &self,
+        peer: &Peer,
+        ticket: &[u8],
+        replica: &pb::ReplicaId,
+        right: Right,
+    ) -> Result<(), Refusal> {
+        let epoch = ticket::epoch(ticket).unwrap_or(0);
+        if epoch > self.epoch() {
+            return Err(Refusal::new(
+                RefusalCode::Busy,
+                "this server does not have the ticket's key yet",
+            ));
+        }
+        let keys = self.0.read();
+        let key = keys.iter().find(|(key, until)| key.epoch == epoch && seam::now() < *until);
+        let is_valid = key
+            .zip(peer.proof.as_ref())
+            .is_some_and(|((key, _), proof)| key.has_issued(ticket, &proof.key, replica, right));
+        if guard!(NOTICKET, !is_valid) {
+            return Err(Refusal::new(RefusalCode::Unproven, "ask the masters for a new ticket"));
+        }
+        Ok(())
+    }
+}

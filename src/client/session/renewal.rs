@@ -1,0 +1,118 @@
+//! The end of a session, and the opening of the next one.
+
+use super::super::masters::{MasterError, Masters};
+use super::super::queue::Queued;
+use super::{Lost, Session};
+use crate::ids::NthSession;
+use crate::pb;
+use crate::seam::{self, Mono};
+use crate::wire::calls;
+use std::sync::Arc;
+use std::time::Duration;
+
+impl Session {
+    /// The masters ended this session. Everything that belongs to it is lost: dirty bytes, pins, queued commits.
+    pub fn expire(self: &Arc<Session>, nth: NthSession) {
+        let bound: Vec<Queued> = {
+            let mut state = self.state();
+            if state.ended || state.current.nth != nth {
+                return;
+            }
+            crate::mark!("client session expired");
+            state.ended = true;
+            // Do this under the state lock, so that a lock request and its operation belong to the same session.
+            self.grants.end_session();
+            self.leases.end_session();
+            let (bound, rest): (Vec<_>, Vec<_>) =
+                state.queue.drain(..).partition(|entry| entry.session.is_some());
+            state.queue = rest.into();
+            state.losing = bound.first().map(|entry| entry.place);
+            bound
+        };
+        self.meta.keep_nothing();
+        self.meta.session_lost(nth);
+        self.lose(bound, Lost::Expired);
+        self.state().losing = None;
+        self.progress.notify_waiters();
+        self.start_stream();
+    }
+
+    /// Opens the next session. Returns `false` if the client is closed before that succeeds.
+    pub(super) async fn reopen(&self) -> bool {
+        let mut was_denied = false;
+        loop {
+            if self.state().closed {
+                return false;
+            }
+            let until = seam::now() + self.limits.operation_deadline;
+            match open_session(&self.masters, &self.host, until).await {
+                Ok((opened, nonce, asked)) => {
+                    self.masters.opened(&opened);
+                    self.state().begin(&opened, nonce);
+                    self.opened.notify_waiters();
+                    self.leases.begin_session(self.current().nth, asked);
+                    return true;
+                }
+                Err(MasterError::Closed) => return false,
+                Err(MasterError::Denied(why)) => {
+                    if !std::mem::replace(&mut was_denied, true) {
+                        tracing::error!(
+                            "programs get EACCES, because the masters refuse this mount: {why}"
+                        );
+                    }
+                    let queued = self.state().queue.drain(..).collect();
+                    self.lose(queued, Lost::Denied);
+                    tokio::time::sleep(self.limits.retry_pause_max).await;
+                }
+                Err(error) => {
+                    tracing::error!(%error, "the masters opened no session; trying again");
+                    tokio::time::sleep(self.limits.retry_pause_max).await;
+                }
+            }
+        }
+    }
+
+    /// The masters have answered that the session is over. Treats that as an expiry unless the client itself is closed.
+    pub fn found_over(self: &Arc<Session>, nth: NthSession) {
+        if !self.state().closed {
+            self.expire(nth);
+        }
+    }
+
+    /// Sends one keepalive. If the masters answer that the session is over, the client ends it too.
+    pub async fn keepalive(self: &Arc<Session>) {
+        let current = self.current();
+        if self.is_over(current.nth) {
+            return;
+        }
+        let request = pb::KeepaliveRequest { session: current.id.get() };
+        let until = seam::now() + self.limits.keepalive.max(Duration::from_secs(1));
+        match self.masters.call::<calls::Keepalive>(&request, until).await {
+            Ok(reply) if reply.errno != 0 => self.found_over(current.nth),
+            Err(MasterError::Denied(_)) => self.found_over(current.nth),
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%error, "keepalive without an answer"),
+        }
+    }
+}
+
+/// Opens a session. If the masters' answer was lost and the client asks again, the session may have ended meanwhile:
+/// then this function opens another. Also returns the nonce of the request, and when it was sent first.
+pub(super) async fn open_session(
+    masters: &Masters,
+    host: &str,
+    until: Mono,
+) -> Result<(pb::OpenSessionReply, u64, Mono), MasterError> {
+    loop {
+        let asked = seam::now();
+        // The masters recognise a repeated request by this number. They refuse 0.
+        let client_nonce = seam::rng::random_u64() | 1;
+        let host = host.to_owned();
+        let request = pb::OpenSessionRequest { client_nonce, host, leases: true };
+        let reply = masters.call::<calls::OpenSession>(&request, until).await?;
+        if reply.errno == 0 {
+            return Ok((reply, client_nonce, asked));
+        }
+        crate::mark!("a session was over before its client knew of it");
+    }
+}

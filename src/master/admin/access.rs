@@ -1,0 +1,215 @@
+//! The administrator's calls about the cluster's identity: its root, tokens and admitted keys.
+
+use super::super::authority::{self, Change};
+use super::super::{Shared, servers};
+use super::ops::linearizable_view;
+use super::{Failure, admission, exports};
+use crate::ids::SessionId;
+use crate::namespace::RULES_ACCESS;
+use crate::namespace::tables::{Exports, Parties, Sessions};
+use crate::pb::{self, AccessReply, NodeRole, access_cmd::Kind as Command, access_request::Kind};
+use crate::seam::{self, rng};
+use crate::tables::{Read, Table, View};
+use crate::trust::{fingerprint, keys};
+use bytes::Bytes;
+use std::sync::Arc;
+use tonic::Code;
+
+/// Length of a token's secret.
+const TOKEN_BYTES: usize = 16;
+
+fn not_now(text: impl Into<String>) -> Failure {
+    Failure::new(Code::FailedPrecondition, text)
+}
+
+pub(super) async fn carry_out(
+    shared: &Arc<Shared>,
+    request: pb::AccessRequest,
+) -> Result<AccessReply, Failure> {
+    let kind =
+        request.kind.ok_or_else(|| Failure::new(Code::InvalidArgument, "the request is empty"))?;
+    let view = linearizable_view(shared).await?;
+    let is_enforced = authority::is_enforced(shared, &view)?;
+    match kind {
+        Kind::CreateAuthority(public_key) => return create(shared, &public_key).await,
+        _ if authority::gate(shared, &view)?.is_none() => {
+            return Err(not_now("the cluster has no identity yet: run `mooseng ca create`"));
+        }
+        Kind::CreateVolume(_) | Kind::CreateExport(_) | Kind::SetExport(_) if !is_enforced => {
+            return Err(not_now(
+                "older programs ignore volumes and exports: run `mooseng ca enforce` first",
+            ));
+        }
+        Kind::List(_) => return list(shared, &view),
+        Kind::Token(request) => return token(shared, request).await,
+        Kind::Admit(request) => return admission::admit_by_code(shared, request).await,
+        Kind::CreateVolume(request) => return exports::create_volume(shared, request).await,
+        Kind::CreateExport(request) => return exports::create(shared, request).await,
+        Kind::SetExport(command) => exports::set(shared, command).await?,
+        Kind::RemoveExport(request) => exports::remove(shared, request).await?,
+        Kind::Enforce(_) if is_enforced => {}
+        Kind::Enforce(_) => enforce(shared).await?,
+        Kind::Rotate(_) => settle_roster(shared, Change::Rotate).await?,
+        Kind::Revoke(key) => revoke(shared, &view, key).await?,
+    }
+    Ok(AccessReply::default())
+}
+
+/// Gives a running cluster its identity, and signs the key of its first administrator.
+async fn create(shared: &Shared, public_key: &[u8]) -> Result<AccessReply, Failure> {
+    if shared.raft.rules() < RULES_ACCESS {
+        return Err(not_now(
+            "not all masters run this version: upgrade them, or remove those that are gone",
+        ));
+    }
+    let (root, administrator) = (keys::new_root(), fingerprint(public_key));
+    let roster = pb::Roster {
+        cluster: shared.cluster.bytes(),
+        version: 1,
+        root: root.certificate,
+        masters: authority::members(shared)?,
+        enforced: false,
+    };
+    let command = pb::CreateAuthorityCmd {
+        roster: Some(roster),
+        root_secret: root.secret,
+        ticket_secret: authority::ticket_secret(),
+        administrator: administrator.clone(),
+    };
+    authority::propose(shared, Command::Create(command)).await?;
+    // The same call may have succeeded before.
+    let party = shared
+        .raft
+        .view()
+        .get::<Parties>(&administrator.to_vec())
+        .map_err(|error| Failure::broken(shared, &error))?;
+    if party.is_none_or(|party| party.role() != NodeRole::Tool) {
+        return Err(Failure::new(
+            Code::AlreadyExists,
+            "the cluster has an identity already: `mooseng ca rotate` renews it",
+        ));
+    }
+    authority::round(shared).await?;
+    // The administrator's credential should name the keys of all masters that run.
+    let give_up = seam::now() + shared.limits.server_suspect;
+    while keyless_master(shared)?.is_some() && seam::now() < give_up {
+        tokio::time::sleep(shared.limits.heartbeat).await;
+    }
+    admission::signed(shared, public_key, NodeRole::Tool)
+}
+
+fn keyless_master(shared: &Shared) -> Result<Option<u64>, Failure> {
+    let masters = authority::read(shared)?.roster.unwrap_or_default().masters;
+    Ok(masters.iter().find(|master| master.key.is_empty()).map(|master| master.node))
+}
+
+async fn enforce(shared: &Shared) -> Result<(), Failure> {
+    if let Some(node) = keyless_master(shared)? {
+        return Err(not_now(format!(
+            "master m{node} has no credential yet: start it, or remove it from the group"
+        )));
+    }
+    // The new root must not travel over a connection from before the peer had its credential.
+    shared.raft.members().iter().for_each(|member| shared.pool.renew(&member.address));
+    settle_roster(shared, Change::Enforce).await
+}
+
+/// Changes the roster, and waits until the chunkservers have it.
+pub(super) async fn settle_roster(shared: &Shared, why: Change) -> Result<(), Failure> {
+    if !authority::change_roster(shared, why).await? {
+        return Err(Failure::new(Code::Unavailable, "the group of masters is changing: ask again"));
+    }
+    Ok(authority::await_servers(shared).await?)
+}
+
+async fn token(shared: &Shared, request: pb::TokenRequest) -> Result<AccessReply, Failure> {
+    if !matches!(request.role(), NodeRole::Master | NodeRole::Chunkserver) {
+        return Err(Failure::new(Code::InvalidArgument, "a token admits masters or chunkservers"));
+    }
+    authority::round(shared).await?;
+    let (role, secret) = (request.role, rng::random_bytes(TOKEN_BYTES));
+    let token = Some(pb::TokenRow { role, hash: fingerprint(&secret) });
+    authority::commit(shared, Command::Token(pb::TokenCmd { token, rotate: request.rotate }))
+        .await?;
+    let roster = authority::read(shared)?.roster.unwrap_or_default();
+    let token = pb::JoinToken {
+        role,
+        root: fingerprint(&roster.root),
+        secret,
+        masters: roster.addresses(),
+        version: roster.version,
+    };
+    Ok(AccessReply { token: token.to_word(), ..Default::default() })
+}
+
+async fn revoke(shared: &Shared, view: &View, key: Bytes) -> Result<(), Failure> {
+    let party = view
+        .get::<Parties>(&key.to_vec())
+        .map_err(|error| Failure::broken(shared, &error))?
+        .unwrap_or_default();
+    let in_roster = authority::read(shared)?.roster.is_some_and(|roster| roster.has_key(&key));
+    match party.role() {
+        NodeRole::Client => Err(not_now(format!(
+            "this is the key of an export: run `mooseng export remove {}`",
+            party.export
+        ))),
+        _ if in_roster => Err(not_now(format!(
+            "this is the key of a master: run `mooseng master remove m{}`",
+            party.node
+        ))),
+        _ => Ok(authority::commit(shared, Command::Revoke(key)).await?),
+    }
+}
+
+/// All rows of a table from a key on.
+pub(super) fn rows<T: Table>(
+    shared: &Shared,
+    view: &View,
+    from: &T::Key,
+) -> Result<Vec<T::Row>, Failure> {
+    let rows = view.range::<T>(from, None).map(|row| row.map(|(_, row)| row));
+    rows.collect::<Result<_, _>>().map_err(|error| Failure::broken(shared, &error))
+}
+
+fn list(shared: &Shared, view: &View) -> Result<AccessReply, Failure> {
+    Ok(AccessReply {
+        roster: authority::read(shared)?.roster,
+        parties: rows::<Parties>(shared, view, &Vec::new())?,
+        exports: rows::<Exports>(shared, view, &Vec::new())?,
+        volumes: exports::volumes(shared, view)?,
+        ..Default::default()
+    })
+}
+
+/// Adds to a status whether the cluster has an identity, and which processes have none.
+pub(super) fn describe(
+    shared: &Shared,
+    view: &View,
+    status: &mut pb::StatusReply,
+) -> Result<(), Failure> {
+    let gate = authority::gate(shared, view)?;
+    status.enforced =
+        shared.pool.trust().is_enforced() || gate.as_ref().is_some_and(|gate| gate.enforced);
+    status.has_identity = status.enforced || gate.is_some();
+    if status.enforced {
+        return Ok(());
+    }
+    let masters = authority::members(shared)?.into_iter().filter(|master| master.key.is_empty());
+    status
+        .in_clear
+        .extend(masters.map(|master| format!("master m{} at {}", master.node, master.address)));
+    let servers = servers::rows(shared).map_err(|error| Failure::broken(shared, &error))?;
+    let servers = servers.into_iter().filter(|server| server.key.is_empty());
+    status.in_clear.extend(
+        servers.map(|server| {
+            format!("chunkserver s{} at {}", server.id, server.address.escape_debug())
+        }),
+    );
+    let signed = shared.soft().access.signed.clone();
+    let sessions = rows::<Sessions>(shared, view, &SessionId(0))?.into_iter();
+    let sessions = sessions.filter(|row| !row.ended && !signed.contains(&SessionId(row.id)));
+    status
+        .in_clear
+        .extend(sessions.map(|row| format!("mount x{} on {}", row.id, row.host.escape_debug())));
+    Ok(())
+}

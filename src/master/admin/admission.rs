@@ -1,0 +1,268 @@
+//! The masters' side of an admission (rule H3).
+
+use super::super::{Shared, authority, gate};
+use super::ops::linearizable_view;
+use super::{Admin, Failure};
+use crate::ids::{NodeId, ServerId, SessionId};
+use crate::namespace::tables::{
+    Exports, MasterIncarnations, Masters, Parties, ServerUuids, Servers, SessionNonces, Sessions,
+};
+use crate::pb::{self, NodeRole, access_cmd::Kind, admin_answer::Answer, admin_call::Call};
+use crate::seam;
+use crate::tables::{Read, TableError, View};
+use crate::trust::{self, fingerprint, keys};
+use crate::wire::{Incoming, Outgoing, Peer, Refusal, RefusalCode, address, calls};
+use bytes::Bytes;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::Code;
+
+/// Longest request, bytes.
+const REQUEST_BYTES_MAX: usize = 1024;
+/// Most processes that wait for an administrator. Beyond that the leader forgets the one that has not asked for
+/// longest.
+const WAITING_MAX: usize = 1024;
+/// A process that waits repeats its request several times within this time.
+const WAITING_SILENCE: Duration = Duration::from_secs(10);
+
+fn refused(why: impl Into<String>) -> Failure {
+    Failure::new(Code::PermissionDenied, why)
+}
+
+/// Answers the call Enrol on any master: only this one knows the caller's key, address and user.
+pub(in crate::master) async fn enrol(
+    shared: &Arc<Shared>,
+    peer: &Peer,
+    incoming: Incoming,
+) -> Result<Outgoing, Refusal> {
+    if peer.proof.is_none() || incoming.body.len() > REQUEST_BYTES_MAX {
+        return Err(Refusal::new(RefusalCode::BadRequest, "an enrolment is short and needs TLS"));
+    }
+    let request = Some(incoming.decode::<calls::Enrol>()?);
+    let enrolment = pb::Enrolment {
+        request,
+        key: peer.key(),
+        address: peer.address.clone(),
+        local: peer.is_own_user,
+    };
+    match Admin::new(shared.clone()).call(Call::Enrol(enrolment)).await {
+        Ok(Answer::Enrolled(reply)) => Ok(Outgoing::new::<calls::Enrol>(&reply)),
+        Ok(_) => {
+            Err(Refusal::new(RefusalCode::Internal, "the leader's answer does not fit the call"))
+        }
+        Err(failure) if failure.code == Code::PermissionDenied => {
+            Err(gate::denied(failure.message))
+        }
+        Err(failure) => Err(Refusal::new(RefusalCode::Busy, failure.message)),
+    }
+}
+
+/// Decides an enrolment on the leader.
+pub(super) async fn decide(
+    shared: &Shared,
+    enrolment: pb::Enrolment,
+) -> Result<pb::EnrolReply, Failure> {
+    let view = linearizable_view(shared).await?;
+    let broken = |error| Failure::broken(shared, &error);
+    let (authority, request) = (authority::read(shared)?, enrolment.request.unwrap_or_default());
+    let past = past(shared, &view, &authority, &request).map_err(broken)?;
+    let address = address::ip_of(&enrolment.address).map(|ip| ip.to_string()).unwrap_or_default();
+    let party = pb::PartyRow {
+        key: fingerprint(&request.public_key),
+        role: request.role,
+        node: past.node,
+        address,
+        ..Default::default()
+    };
+    let caller = view.get::<Parties>(&enrolment.key.to_vec()).map_err(broken)?;
+    match caller {
+        Some(known) if known.key == party.key && known.role == party.role => {}
+        Some(known) if known.key == party.key => return Err(refused("the key has another role")),
+        Some(known) if known.role() == NodeRole::Tool => admit(shared, party, None).await?,
+        Some(known) if known.role() == NodeRole::Chunkserver && known.role == party.role => {
+            if known.node == 0 {
+                return Err(Failure::new(Code::Unavailable, "the chunkserver must register first"));
+            }
+            let command = pb::AdmitCmd {
+                party: Some(pb::PartyRow { node: 0, ..party }),
+                predecessor: known.key,
+            };
+            authority::commit(shared, Kind::Admit(command)).await?;
+        }
+        _ if request.renewal || party.key != enrolment.key => {
+            return Err(refused("the cluster does not know this credential any more"));
+        }
+        _ if !request.token.is_empty() => {
+            let shown = pb::TokenRow { role: request.role, hash: fingerprint(&request.token) };
+            if !authority.tokens.contains(&shown) {
+                return Err(refused(format!(
+                    "the token was rotated away: get a new one with `mooseng token {}`",
+                    request.role().word()
+                )));
+            }
+            admit(shared, party, None).await?;
+        }
+        _ if request.export.is_empty() && (enrolment.local || past.is_listed) => {
+            admit(shared, party, None).await?
+        }
+        _ => {
+            let roster = authority.roster.unwrap_or_default();
+            if let Some(export) = open_export(shared, &view, &request, &enrolment.address)? {
+                return Ok(pb::EnrolReply { roster: Some(roster), export, ..Default::default() });
+            }
+            note_waiting(
+                shared,
+                trust::admission_code(&party.key, &fingerprint(&roster.root)),
+                party,
+            );
+            return Ok(pb::EnrolReply::default());
+        }
+    }
+    let signed = signed(shared, &request.public_key, request.role())?;
+    Ok(pb::EnrolReply {
+        roster: signed.roster,
+        certificate: signed.certificate,
+        ..Default::default()
+    })
+}
+
+/// The roster, and a certificate of its root for this key.
+pub(super) fn signed(
+    shared: &Shared,
+    public_key: &[u8],
+    role: NodeRole,
+) -> Result<pb::AccessReply, Failure> {
+    let authority = authority::read(shared)?;
+    let malformed =
+        || Failure::new(Code::InvalidArgument, "the public key is no uncompressed point of P-256");
+    let certificate = keys::sign(&authority.root_secret, public_key, role).ok_or_else(malformed)?;
+    Ok(pb::AccessReply { roster: authority.roster, certificate, ..Default::default() })
+}
+
+/// What a process was before it enrols.
+#[derive(Default)]
+struct Past {
+    /// Its number as a master or chunkserver, or 0.
+    node: u64,
+    /// It was on the list that `mooseng ca create` showed, and has no key yet.
+    is_listed: bool,
+}
+
+fn past(
+    shared: &Shared,
+    view: &View,
+    authority: &pb::AuthorityRow,
+    request: &pb::EnrolRequest,
+) -> Result<Past, TableError> {
+    let (claim, id) = (request.claim.to_vec(), |row: Option<pb::IdRow>| row.unwrap_or_default().id);
+    let found: Option<(u64, Bytes)> = match request.role() {
+        NodeRole::Master => {
+            let node = NodeId(id(view.get::<MasterIncarnations>(&claim)?));
+            let is_member = shared.raft.members().iter().any(|member| member.node == node);
+            view.get::<Masters>(&node)?.filter(|_| is_member).map(|row| (row.node, row.key))
+        }
+        NodeRole::Chunkserver => {
+            let row = view.get::<Servers>(&ServerId(id(view.get::<ServerUuids>(&claim)?)))?;
+            row.filter(|row| row.state() != pb::ServerState::Removed).map(|row| (row.id, row.key))
+        }
+        NodeRole::Client => {
+            let nonce = u64::from_le_bytes(claim.try_into().unwrap_or_default());
+            let row = view.get::<Sessions>(&SessionId(id(view.get::<SessionNonces>(&nonce)?)))?;
+            row.filter(|row| !row.ended && row.id < authority.first_session)
+                .map(|_| (0, Bytes::new()))
+        }
+        NodeRole::Tool | NodeRole::Unspecified => None,
+    };
+    let is_open = authority.roster.as_ref().is_some_and(|roster| !roster.enforced);
+    Ok(found
+        .map(|(node, key)| Past { node, is_listed: is_open && key.is_empty() })
+        .unwrap_or_default())
+}
+
+/// The open export for a mount at this address: the one that it names, or else the first.
+fn open_export(
+    shared: &Shared,
+    view: &View,
+    request: &pb::EnrolRequest,
+    from: &str,
+) -> Result<Option<String>, Failure> {
+    if request.role() != NodeRole::Client {
+        return Ok(None);
+    }
+    for row in view.range::<Exports>(&Vec::new(), None) {
+        let (_, export) = row.map_err(|error| Failure::broken(shared, &error))?;
+        let is_meant = request.export.is_empty() || request.export == export.name;
+        if is_meant && export.key.is_empty() && gate::allows(&export, from) {
+            return Ok(Some(export.name));
+        }
+    }
+    if request.export.is_empty() {
+        return Ok(None);
+    }
+    Err(refused(format!(
+        "no export {} is open for {from}: see `mooseng export list`",
+        request.export
+    )))
+}
+
+/// The export of a mount that is admitted alone. An administrator changes or removes it like any other.
+fn own_export(party: &pb::PartyRow, like: Option<pb::ExportRow>) -> pb::ExportRow {
+    let name = format!("{}-{}", party.address, trust::short(&party.key));
+    pb::ExportRow { name, key: party.key.clone(), ..like.unwrap_or_default() }
+}
+
+async fn admit(
+    shared: &Shared,
+    party: pb::PartyRow,
+    like: Option<pb::ExportRow>,
+) -> Result<(), Failure> {
+    let (role, key, address) = (party.role(), trust::short(&party.key), party.address.clone());
+    let command = if role == NodeRole::Client {
+        Kind::PutExport(pb::PutExportCmd { export: Some(own_export(&party, like)), old: None })
+    } else {
+        Kind::Admit(pb::AdmitCmd { party: Some(party), ..Default::default() })
+    };
+    authority::commit(shared, command).await?;
+    tracing::info!(role = role.word(), key, address, "a process is admitted");
+    Ok(())
+}
+
+fn note_waiting(shared: &Shared, code: String, party: pb::PartyRow) {
+    let waiting = &mut shared.soft().access.waiting;
+    waiting.insert(code, (party, seam::now()));
+    if waiting.len() > WAITING_MAX
+        && let Some((oldest, _)) = waiting.iter().min_by_key(|(_, (_, at))| *at)
+    {
+        waiting.remove(&oldest.clone());
+    }
+}
+
+/// Describes the process that waits under a code, and admits it if the administrator has confirmed that.
+pub(super) async fn admit_by_code(
+    shared: &Shared,
+    request: pb::AdmitRequest,
+) -> Result<pb::AccessReply, Failure> {
+    let view = linearizable_view(shared).await?;
+    let found = shared.soft().access.waiting.get(&request.code).cloned();
+    let Some((party, _)) = found.filter(|(_, at)| seam::now().since(*at) < WAITING_SILENCE) else {
+        let text = "no process waits under this code: compare it with the last one that the \
+         process printed; if they are equal, the process talks to another cluster";
+        return Err(Failure::new(Code::NotFound, text));
+    };
+    let like = view
+        .get::<Exports>(&request.like.clone().into_bytes())
+        .map_err(|error| Failure::broken(shared, &error))?;
+    let is_mount = party.role() == NodeRole::Client;
+    if !request.like.is_empty() && (like.is_none() || !is_mount) {
+        let text = format!(
+            "--like {}: only a mount gets the rights of an export, and `mooseng export list` must have it",
+            request.like
+        );
+        return Err(Failure::new(Code::InvalidArgument, text));
+    }
+    let exports = Vec::from_iter(is_mount.then(|| own_export(&party, like.clone())));
+    if request.confirmed {
+        admit(shared, party.clone(), like).await?;
+    }
+    Ok(pb::AccessReply { parties: vec![party], exports, ..Default::default() })
+}

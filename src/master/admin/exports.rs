@@ -1,0 +1,208 @@
+//! The administrator's calls about volumes and exports.
+
+use super::super::{Shared, authority, repair, sessions};
+use super::ops::{self, Walk};
+use super::{Failure, access, admission};
+use crate::errno::Errno;
+use crate::ids::{ChunkId, InodeId, ROOT, SessionId};
+use crate::namespace::tables::Volumes;
+use crate::pb::{self, AccessReply, access_cmd::Kind, op::Op};
+use crate::tables::{Read, View};
+use crate::trust::fingerprint;
+use bytes::Bytes;
+use ipnet::IpNet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use tonic::Code;
+
+/// Longest name of an export.
+const NAME_BYTES_MAX: usize = 64;
+/// Most networks of an export.
+const NETWORKS_MAX: usize = 64;
+
+fn invalid(text: String) -> Failure {
+    Failure::new(Code::InvalidArgument, text)
+}
+
+/// Makes a volume of an empty directory, which is created if it is missing.
+pub(super) async fn create_volume(
+    shared: &Shared,
+    request: pb::CreateVolumeRequest,
+) -> Result<AccessReply, Failure> {
+    let names: Vec<&[u8]> =
+        request.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).collect();
+    let what = String::from_utf8_lossy(&request.path);
+    let found = ops::resolve(shared, request.base, &request.path).await;
+    if let (Err(Failure { code: Code::NotFound, .. }), Some((name, above))) =
+        (found, names.split_last())
+    {
+        let parent = ops::resolve(shared, request.base, &above.join(&b'/')).await?.1.inode;
+        let (name, kind) = (Bytes::copy_from_slice(name), pb::FileKind::Directory.into());
+        ops::one_operation(
+            shared,
+            Op::Create(pb::CreateOp { parent, name, kind, mode: 0o755, ..Default::default() }),
+            &what,
+        )
+        .await?;
+    }
+    let (view, pb::Attr { inode, .. }) = ops::resolve(shared, request.base, &request.path).await?;
+    let above = view
+        .get::<Volumes>(&InodeId(request.base))
+        .map_err(|error| Failure::broken(shared, &error))?;
+    let path = Bytes::from([&above.unwrap_or_default().path[..], &names.join(&b'/')].join(&b'/'));
+    let made = ops::one_operation(
+        shared,
+        Op::MakeVolume(pb::MakeVolumeOp { inode, path: path.clone() }),
+        &what,
+    )
+    .await;
+    made.map_err(|failure| Failure {
+        message: format!("{}; only a new or empty directory can become a volume", failure.message),
+        ..failure
+    })?;
+    if let Some(pb::Owner { uid, gid }) = request.owner {
+        let chown = pb::SetattrOp { inode, uid: Some(uid), gid: Some(gid), ..Default::default() };
+        ops::one_operation(shared, Op::Setattr(chown), &what).await?;
+    }
+    Ok(AccessReply {
+        volumes: vec![pb::VolumeRow { volume: inode, parent: 0, path }],
+        ..Default::default()
+    })
+}
+
+/// All volumes. The path of one that has moved since it was made says so.
+pub(super) fn volumes(shared: &Shared, view: &View) -> Result<Vec<pb::VolumeRow>, Failure> {
+    let mut all = access::rows::<Volumes>(shared, view, &InodeId(0))?;
+    for row in &mut all {
+        if !matches!(ops::walk(shared, view, 0, &row.path, false), Ok(Walk::End(attr)) if attr.inode == row.volume)
+        {
+            row.path = [b"moved from ", &row.path[..]].concat().into();
+        }
+    }
+    Ok(all)
+}
+
+/// The export with its networks in one spelling.
+fn checked(export: Option<pb::ExportRow>) -> Result<pb::ExportRow, Failure> {
+    let mut export = export.unwrap_or_default();
+    let is_allowed = |c: char| c.is_alphanumeric() || "._-:".contains(c);
+    if !(1..=NAME_BYTES_MAX).contains(&export.name.len()) || !export.name.chars().all(is_allowed) {
+        return Err(invalid(format!(
+            "the name of an export has 1 to {NAME_BYTES_MAX} letters, digits and . _ - :"
+        )));
+    }
+    if export.from.len() > NETWORKS_MAX {
+        return Err(invalid(format!(
+            "an export is for at most {NETWORKS_MAX} networks: join some of them"
+        )));
+    }
+    for text in &mut export.from {
+        let net = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+        *text = net
+            .map_err(|_| {
+                invalid(format!("{text:?} is neither an address nor a network such as 10.0.0.0/24"))
+            })?
+            .trunc()
+            .to_string();
+    }
+    if let Some(pb::Grant { all_as: Some(user), squash, .. }) = export.grant
+        && (!squash || user.uid == 0 || user.gid == 0)
+    {
+        return Err(invalid(
+            "--all-as needs a user and a group other than 0, and excludes --root".to_owned(),
+        ));
+    }
+    Ok(export)
+}
+
+pub(super) async fn create(
+    shared: &Arc<Shared>,
+    request: pb::CreateExportRequest,
+) -> Result<AccessReply, Failure> {
+    let mut export = checked(request.export)?;
+    let (_, attr) = ops::resolve(shared, request.base, &request.path).await?;
+    if attr.volume != attr.inode && attr.inode != ROOT.get() {
+        let text = format!(
+            "{} is no volume: see `mooseng volume create`",
+            String::from_utf8_lossy(&request.path)
+        );
+        return Err(Failure::new(Code::FailedPrecondition, text));
+    }
+    export.grant.get_or_insert_default().volume = attr.volume;
+    let mut reply = AccessReply { roster: authority::read(shared)?.roster, ..Default::default() };
+    export.key.clear();
+    if !request.public_key.is_empty() {
+        reply = admission::signed(shared, &request.public_key, pb::NodeRole::Client)?;
+        export.key = fingerprint(&request.public_key);
+    }
+    change(
+        shared,
+        &export.name,
+        Kind::PutExport(pb::PutExportCmd { export: Some(export.clone()), old: None }),
+    )
+    .await?;
+    Ok(AccessReply { exports: vec![export], ..reply })
+}
+
+pub(super) async fn set(shared: &Arc<Shared>, command: pb::PutExportCmd) -> Result<(), Failure> {
+    let (new, old) = (checked(command.export)?, command.old.unwrap_or_default());
+    // A mount's root, and whether its kernel checks permissions, are fixed when it is mounted.
+    let fixed = |export: &pb::ExportRow| {
+        export.grant.map_or((0, false), |grant| (grant.volume, grant.all_as.is_some()))
+    };
+    if fixed(&new) != fixed(&old) {
+        return Err(invalid(
+            "an export keeps its volume, and whether it has --all-as: create another one"
+                .to_owned(),
+        ));
+    }
+    change(
+        shared,
+        &new.name.clone(),
+        Kind::PutExport(pb::PutExportCmd { export: Some(new), old: Some(old) }),
+    )
+    .await
+}
+
+pub(super) async fn remove(
+    shared: &Arc<Shared>,
+    request: pb::RemoveExportRequest,
+) -> Result<(), Failure> {
+    let removed = change(shared, &request.name, Kind::RemoveExport(request.name.clone())).await;
+    // An earlier call may have removed the export and left the tickets.
+    if request.now && matches!(removed, Ok(()) | Err(Failure { code: Code::NotFound, .. })) {
+        authority::commit(
+            shared,
+            Kind::TicketKey(pb::TicketKeyCmd { secret: authority::ticket_secret(), alone: true }),
+        )
+        .await?;
+        authority::await_servers(shared).await?;
+    }
+    removed
+}
+
+/// Commits a change of an export, and tells the mounts and chunkservers of the sessions that it has ended.
+async fn change(shared: &Arc<Shared>, name: &str, command: Kind) -> Result<(), Failure> {
+    let outcome = authority::propose(shared, command).await?;
+    let known: Vec<SessionId> = shared.soft().sessions.keys().copied().collect();
+    for session in known {
+        if !sessions::is_live(shared, session)? {
+            sessions::ended(shared, session);
+        }
+    }
+    repair::send_seals(shared, &outcome.sealed.into_iter().map(ChunkId).collect::<Vec<_>>());
+    Errno::check(outcome.errno).map_err(|errno| match errno {
+        Errno::EEXIST => Failure::new(
+            Code::AlreadyExists,
+            format!("export {name} exists already: choose another name, or remove it"),
+        ),
+        Errno::ENOENT => Failure::new(
+            Code::NotFound,
+            format!("there is no export {name}: see `mooseng export list`"),
+        ),
+        _ => Failure::new(
+            Code::FailedPrecondition,
+            format!("export {name} has just been changed: repeat the command"),
+        ),
+    })
+}

@@ -1,0 +1,346 @@
+//! The cluster as its own certificate authority. The leader keeps the roster equal to the group, draws a new root when
+//! a master's key leaves it (rule H2), and draws ticket keys (rule H5). Each master copies the roster from its tables
+//! into its credential.
+
+use super::Shared;
+use super::rpc::refusal;
+use crate::errno::Errno;
+use crate::ids::{ServerId, SessionId, Uuid};
+use crate::namespace::tables::{Authority, Gate, Masters, Servers};
+use crate::pb::{self, Credential, NodeRole, access_cmd::Kind};
+use crate::seam::{self, Mono, rng};
+use crate::tables::{Read, View};
+use crate::trust::ticket::Right;
+use crate::trust::{Stage, keys};
+use crate::wire::{Refusal, RefusalCode};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// What the leader knows about identities beyond its tables.
+#[derive(Default)]
+pub(crate) struct Soft {
+    /// The epoch of the newest ticket key, and when this leader first saw it.
+    newest_key: (u64, Mono),
+    /// The version of the roster and the newest ticket key that each chunkserver has.
+    pub(super) servers: BTreeMap<ServerId, (u64, u64)>,
+    /// Sessions whose mounts have shown a certificate, while calls in clear are allowed too.
+    pub(super) signed: BTreeSet<SessionId>,
+    /// Processes that wait for an administrator, by their codes, with the time of their last request.
+    pub(super) waiting: BTreeMap<String, (pb::PartyRow, Mono)>,
+}
+
+impl super::soft::Soft {
+    pub(super) fn note_signed(&mut self, session: SessionId) {
+        if self.sessions.contains_key(&session) && self.access.signed.insert(session) {
+            self.access.signed.retain(|session| self.sessions.contains_key(session));
+        }
+    }
+}
+
+/// Draws the identity of a new cluster. Returns the credentials of its first master and of its administrator.
+pub(super) fn draw(cluster: Uuid, node: u64) -> (Credential, Credential) {
+    let (root, master) = (keys::new_root(), Credential::draw(NodeRole::Master));
+    let first = pb::RosterMaster { node, address: String::new(), key: master.key(), voter: true };
+    let roster = pb::Roster {
+        cluster: cluster.bytes(),
+        version: 1,
+        root: root.certificate.clone(),
+        masters: vec![first],
+        enforced: true,
+    };
+    let sign = |new: Credential| {
+        let certificate = keys::sign(&root.secret, &new.public_key(), new.role());
+        new.signed(certificate.expect("both keys were just drawn"), roster.clone())
+    };
+    let (master, administrator) = (sign(master), sign(Credential::draw(NodeRole::Tool)));
+    let founding = pb::Founding { root: Some(root), administrator: administrator.key() };
+    (Credential { founding: Some(founding), ..master }, administrator)
+}
+
+/// The row that every call needs; `None` while the cluster has no identity.
+pub(super) fn gate(shared: &Shared, view: &View) -> Result<Option<pb::GateRow>, Refusal> {
+    if shared.pool.trust().stage() == Stage::Off {
+        return Ok(None);
+    }
+    view.get::<Gate>(&0).map_err(|error| shared.broken(&error))
+}
+
+/// Whether the cluster refuses strangers. Busy while the tables do not have the identity that the credential has.
+pub(super) fn is_enforced(shared: &Shared, view: &View) -> Result<bool, Refusal> {
+    match (gate(shared, view)?, shared.pool.trust().is_enforced()) {
+        (None, true) => {
+            super::rpc::must_lead(shared)?;
+            Err(Refusal::new(RefusalCode::Busy, "the cluster is being founded: ask again"))
+        }
+        (gate, is_enforced) => Ok(is_enforced || gate.is_some_and(|gate| gate.enforced)),
+    }
+}
+
+/// The root and the roster.
+pub(super) fn read(shared: &Shared) -> Result<pb::AuthorityRow, Refusal> {
+    let row = shared.raft.view().get::<Authority>(&0).map_err(|error| shared.broken(&error))?;
+    row.ok_or_else(|| {
+        Refusal::new(
+            RefusalCode::BadRequest,
+            "the cluster has no identity yet: run `mooseng ca create`",
+        )
+    })
+}
+
+/// A secret for tickets.
+pub(super) fn ticket_secret() -> Bytes {
+    rng::random_bytes(blake3::KEY_LEN)
+}
+
+/// Commits a command, and returns its outcome.
+pub(super) async fn propose(shared: &Shared, kind: Kind) -> Result<pb::Outcome, Refusal> {
+    let kind = Some(pb::proposal::Kind::Access(pb::AccessCmd { kind: Some(kind) }));
+    let (_, _, outcome) = shared.raft.propose(pb::Proposal { kind }).await.map_err(refusal)?;
+    follow(shared)?;
+    Ok(outcome)
+}
+
+/// Commits a command that fails only if another one came between.
+pub(super) async fn commit(shared: &Shared, kind: Kind) -> Result<(), Refusal> {
+    let errno = propose(shared, kind).await?.errno;
+    Errno::check(errno).map_err(|errno| {
+        Refusal::new(RefusalCode::Busy, format!("another change came between ({errno}): ask again"))
+    })
+}
+
+/// Brings this master's credential up to date with its tables.
+pub(super) fn follow(shared: &Shared) -> Result<(), Refusal> {
+    let Some(gate) = gate(shared, &shared.raft.view())? else { return Ok(()) };
+    let trust = shared.pool.trust();
+    let own = trust.credential();
+    if trust.stage() != Stage::Member {
+        if gate.enforced {
+            trust.close();
+        }
+        trust.hint(shared.raft.members().into_iter().map(|member| member.address).collect());
+        trust.doubt();
+    } else if own.founding.is_some() {
+        trust.install(Credential { founding: None, ..(*own).clone() });
+    }
+    if gate.roster_version > own.roster().version {
+        trust.adopt(&read(shared)?.roster.unwrap_or_default());
+    }
+    Ok(())
+}
+
+/// The leader's part of a background round.
+pub(super) async fn round(shared: &Shared) -> Result<(), Refusal> {
+    let own = shared.pool.trust().credential();
+    if let Some(founding) = own.founding.clone()
+        && gate(shared, &shared.raft.view())?.is_none()
+    {
+        let create = pb::CreateAuthorityCmd {
+            roster: own.roster.clone(),
+            root_secret: founding.root.unwrap_or_default().secret,
+            ticket_secret: ticket_secret(),
+            administrator: founding.administrator,
+        };
+        commit(shared, Kind::Create(create)).await?;
+    }
+    let Some(gate) = gate(shared, &shared.raft.view())? else { return Ok(()) };
+    admit_self(shared).await?;
+    change_roster(shared, Change::Members).await?;
+    // The wall clock helps where leaders change more often than keys. If it is wrong, one key is drawn early.
+    let by_clock = Duration::from_nanos(shared.raft.clock_ns().saturating_sub(gate.since_ns));
+    let age = key_age(shared, &gate);
+    if crate::guard!(FOREVER, age.max(by_clock) >= shared.limits.ticket_period)
+        && age > shared.limits.ticket_delay()
+    {
+        commit(shared, Kind::TicketKey(pb::TicketKeyCmd { secret: ticket_secret(), alone: false }))
+            .await?;
+    }
+    Ok(())
+}
+
+/// Admits and signs the leader's own key: in a new cluster, after `mooseng ca create`, and after a single master has
+/// lost its credential.
+async fn admit_self(shared: &Shared) -> Result<(), Refusal> {
+    let (trust, node) = (shared.pool.trust(), shared.raft.node());
+    let row = shared.raft.view().get::<Masters>(&node).map_err(|error| shared.broken(&error))?;
+    if trust.stage() == Stage::Member && row.is_some_and(|row| !row.key.is_empty()) {
+        return Ok(());
+    }
+    let own = trust.credential();
+    let party =
+        pb::PartyRow { key: own.key(), role: own.role, node: node.get(), ..Default::default() };
+    commit(shared, Kind::Admit(pb::AdmitCmd { party: Some(party), ..Default::default() })).await?;
+    change_roster(shared, Change::Members).await?;
+    sign_self(shared)
+}
+
+/// A token that is printed next names the present root, so the leader must show a certificate of that root.
+fn sign_self(shared: &Shared) -> Result<(), Refusal> {
+    let (own, authority) = (shared.pool.trust().credential(), read(shared)?);
+    if let Some(certificate) = keys::sign(&authority.root_secret, &own.public_key(), own.role()) {
+        shared
+            .pool
+            .trust()
+            .install((*own).clone().signed(certificate, authority.roster.unwrap_or_default()));
+    }
+    Ok(())
+}
+
+/// Why the roster changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    /// The group may have changed.
+    Members,
+    /// An administrator wants a new root.
+    Rotate,
+    /// Strangers are refused from now on. That needs a new root too, because the old one was replicated in clear.
+    Enforce,
+}
+
+/// Commits the roster that fits the group. Returns `false` if that must wait for a change of the membership.
+pub(super) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, Refusal> {
+    let old = read(shared)?.roster.unwrap_or_default();
+    let mut new = pb::Roster {
+        masters: members(shared)?,
+        enforced: old.enforced || why == Change::Enforce,
+        ..old.clone()
+    };
+    if new == old && why == Change::Members {
+        return Ok(true);
+    }
+    let has_left = |master: &pb::RosterMaster| !master.key.is_empty() && !new.has_key(&master.key);
+    let mut command = pb::ChangeRosterCmd::default();
+    if why != Change::Members || crate::guard!(SAMEROOT, old.masters.iter().any(has_left)) {
+        // The master that leaves must neither draw the new secrets nor get them in the log.
+        let raft = &shared.raft;
+        let stays = new.masters.iter().any(|master| master.node == raft.node().get());
+        if !stays || raft.is_between_memberships() || raft.applied() < raft.members_since() {
+            return Ok(false);
+        }
+        let root = keys::new_root();
+        (new.root, command.root_secret, command.ticket_secret) =
+            (root.certificate, root.secret, ticket_secret());
+    }
+    let rotates = new.root != old.root;
+    command.roster = Some(pb::Roster { version: old.version + 1, ..new });
+    commit(shared, Kind::Roster(command)).await?;
+    if rotates {
+        tracing::info!("the cluster has a new root and new ticket keys; all tokens have ended");
+        sign_self(shared)?;
+    }
+    Ok(true)
+}
+
+/// The members of the group with their keys.
+pub(super) fn members(shared: &Shared) -> Result<Vec<pb::RosterMaster>, Refusal> {
+    let (view, members) = (shared.raft.view(), shared.raft.members());
+    // A single master may move to another address.
+    let moved = (members.len() == 1).then(|| shared.superblock.member().address);
+    let listed = members.into_iter().map(|member| {
+        let row = view.get::<Masters>(&member.node).map_err(|error| shared.broken(&error))?;
+        let address = moved.clone().unwrap_or(member.address);
+        Ok(pb::RosterMaster {
+            node: member.node.get(),
+            address,
+            key: row.unwrap_or_default().key,
+            voter: member.voter,
+        })
+    });
+    listed.collect()
+}
+
+/// Waits until every chunkserver that is alive has the present roster and ticket keys, at most for `server_suspect`.
+pub(super) async fn await_servers(shared: &Shared) -> Result<(), Refusal> {
+    let Some(gate) = gate(shared, &shared.raft.view())? else { return Ok(()) };
+    let epoch = gate.ticket_keys.last().map_or(0, |key| key.epoch);
+    let lags = || {
+        let soft = shared.soft();
+        let mut alive = soft.servers.keys().filter(|server| soft.alive(**server, &shared.limits));
+        alive.any(|server| {
+            soft.access
+                .servers
+                .get(server)
+                .is_none_or(|has| has.0 < gate.roster_version || has.1 < epoch)
+        })
+    };
+    let give_up = seam::now() + shared.limits.server_suspect;
+    while lags() && seam::now() < give_up {
+        tokio::time::sleep(shared.limits.retry_pause).await;
+    }
+    Ok(())
+}
+
+// ---- tickets ----
+
+/// For how long this leader has known the newest ticket key.
+fn key_age(shared: &Shared, gate: &pb::GateRow) -> Duration {
+    let (epoch, now) = (gate.ticket_keys.last().map_or(0, |key| key.epoch), seam::now());
+    let seen = &mut shared.soft().access.newest_key;
+    if seen.0 < epoch {
+        *seen = (epoch, now);
+    }
+    now.since(seen.1)
+}
+
+/// The key that tickets are made with: the newest one as soon as the chunkservers can have it.
+pub(super) fn ticket_key(shared: &Shared, view: &View) -> Result<Option<pb::TicketKey>, Refusal> {
+    let Some(gate) = gate(shared, view)? else { return Ok(None) };
+    let is_spread = key_age(shared, &gate) >= shared.limits.ticket_delay();
+    Ok(if is_spread { gate.ticket_keys.last() } else { gate.ticket_keys.first() }.cloned())
+}
+
+/// The ticket keys of a chunkserver, and the version of the roster.
+pub(super) fn for_server(
+    shared: &Shared,
+    server: ServerId,
+) -> Result<(Vec<pb::TicketKey>, u64), Refusal> {
+    let gate = gate(shared, &shared.raft.view())?.unwrap_or_default();
+    Ok((
+        gate.ticket_keys.iter().map(|key| key.of_server(server.get())).collect(),
+        gate.roster_version,
+    ))
+}
+
+/// Adds a ticket for each replica of these chunks.
+pub(super) fn add_tickets(
+    key: &pb::TicketKey,
+    holder: &[u8],
+    chunks: &mut [pb::ChunkInfo],
+    right: Right,
+) {
+    for pb::ChunkInfo { chunk, servers } in chunks {
+        let Some(chunk) = chunk else { continue };
+        for server in servers {
+            if let Some(replica) =
+                chunk.replicas.iter().find(|replica| replica.server == server.server)
+            {
+                let replica = super::repair::replica_id(chunk, replica);
+                server.ticket = key.of_server(server.server).issue(holder, &replica, right);
+            }
+        }
+    }
+}
+
+/// Adds what the server `target` needs to read the sources of a rebuild: their keys, and a ticket for each.
+pub(super) fn add_source_tickets(
+    shared: &Shared,
+    target: ServerId,
+    sources: &mut [pb::RebuildSource],
+) -> Result<(), Refusal> {
+    let view = shared.raft.view();
+    let Some(key) = ticket_key(shared, &view)? else { return Ok(()) };
+    let key_of = |server| {
+        let row = view.get::<Servers>(&server).map_err(|error| shared.broken(&error));
+        row.map(|row| row.unwrap_or_default().key)
+    };
+    let holder = key_of(target)?;
+    for source in sources {
+        source.key = key_of(ServerId(source.server))?;
+        source.ticket = key.of_server(source.server).issue(
+            &holder,
+            &source.replica.unwrap_or_default(),
+            Right::Read,
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,250 @@
+//! Who may make which call to a master (rule H1). docs/PROTOCOL.md has the list.
+
+use super::rpc::refusal;
+use super::{Shared, authority};
+use crate::guard;
+use crate::ids::{InodeId, ServerId, SessionId};
+use crate::namespace::tables::{Counters, Exports, Inodes, Parties, Servers, Sessions};
+use crate::pb::{self, NodeRole};
+use crate::tables::{Read, Table, View};
+use crate::trust::{self, Stage};
+use crate::wire::{Peer, Refusal, RefusalCode, Role, address};
+use bytes::Bytes;
+
+/// What the tables say about a caller.
+pub(super) enum Standing {
+    /// The caller is unknown, but the cluster does not refuse strangers yet.
+    Anyone,
+    Administrator,
+    Mount(pb::ExportRow),
+    /// A chunkserver with its number; 0 until it has registered with this key.
+    Server(u64),
+    /// A master with its number; 0 until it has joined.
+    Master(u64),
+}
+
+/// The rights of a mount for one call.
+#[derive(Default)]
+pub(super) struct Pass {
+    /// The mount's key, for its tickets.
+    pub key: Bytes,
+    /// Empty for an administrator, and while strangers are not refused.
+    pub export: String,
+    pub grant: pb::Grant,
+}
+
+pub(super) fn denied(why: impl Into<String>) -> Refusal {
+    Refusal::new(RefusalCode::Denied, why)
+}
+
+fn wrong_role() -> Refusal {
+    denied("the role of this credential does not allow the call")
+}
+
+fn row<T: Table>(shared: &Shared, view: &View, key: &T::Key) -> Result<Option<T::Row>, Refusal> {
+    view.get::<T>(key).map_err(|error| shared.broken(&error))
+}
+
+/// Judges a caller by the present tables. A denial is final for the caller, so only a confirmed leader gives one: the
+/// tables of another master may not have the caller's key yet.
+pub(super) async fn judge<T>(
+    shared: &Shared,
+    peer: &Peer,
+    verdict: impl Fn(&View, Standing) -> Result<T, Refusal>,
+) -> Result<T, Refusal> {
+    let attempt = || {
+        let view = shared.raft.view();
+        verdict(&view, standing(shared, &view, peer)?)
+    };
+    match attempt() {
+        Err(first) if first.code == RefusalCode::Denied => {
+            shared.raft.read_index().await.map_err(refusal)?;
+            attempt()
+        }
+        verdict => verdict,
+    }
+}
+
+fn standing(shared: &Shared, view: &View, peer: &Peer) -> Result<Standing, Refusal> {
+    if let Some(proof) = &peer.proof
+        && let Some(party) = row::<Parties>(shared, view, &proof.key.to_vec())?
+    {
+        return match party.role() {
+            role if role != proof.role => Err(wrong_role()),
+            NodeRole::Tool => Ok(Standing::Administrator),
+            NodeRole::Master => Ok(Standing::Master(party.node)),
+            NodeRole::Chunkserver => Ok(Standing::Server(party.node)),
+            _ => exported(row::<Exports>(shared, view, &party.export.into_bytes())?, peer),
+        };
+    }
+    if !guard!(ANYONE, authority::is_enforced(shared, view)?) {
+        return Ok(Standing::Anyone);
+    }
+    if peer.proof.is_none() {
+        return Err(Refusal::new(
+            RefusalCode::Unproven,
+            "the cluster takes no more calls in clear",
+        ));
+    }
+    let named = row::<Exports>(shared, view, &peer.export.clone().into_bytes())?;
+    exported(named.filter(|export| !guard!(ALLOPEN, !export.key.is_empty())), peer)
+}
+
+fn exported(export: Option<pb::ExportRow>, peer: &Peer) -> Result<Standing, Refusal> {
+    let key = || trust::short(&peer.key());
+    match export {
+        Some(export) if allows(&export, &peer.address) => Ok(Standing::Mount(export)),
+        Some(export) => Err(denied(format!(
+            "export {0} is not for the address {1}: see `mooseng export set {0} --from`",
+            export.name, peer.address
+        ))),
+        None if peer.identity.role == Role::Chunkserver => Err(denied(format!(
+            "chunkserver {} was removed from the cluster, or its key {} was replaced: start it \
+             with empty data directories to join anew",
+            ServerId(peer.identity.node),
+            key()
+        ))),
+        None => Err(denied(format!(
+            "the cluster does not know the key {}, or its export was removed: get a new credential",
+            key()
+        ))),
+    }
+}
+
+/// Whether an export is for a mount that has connected from this address.
+pub(super) fn allows(export: &pb::ExportRow, from: &str) -> bool {
+    let contains = |net: &String| {
+        net.parse::<ipnet::IpNet>()
+            .ok()
+            .zip(address::ip_of(from))
+            .is_some_and(|(net, ip)| net.contains(&ip))
+    };
+    !guard!(ANYWHERE, !export.from.is_empty()) || export.from.iter().any(contains)
+}
+
+/// Lets any process of the cluster pass. Followers answer such a call too, so the refusal is not final.
+pub(super) fn known(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
+    let found = standing(shared, &shared.raft.view(), peer).map(drop);
+    found.map_err(|refusal| Refusal::new(RefusalCode::Unproven, refusal.message))
+}
+
+/// Lets a mount pass, if the session that it names is one of its export. Session 0 stands for none.
+pub(super) async fn mount(shared: &Shared, peer: &Peer, session: u64) -> Result<Pass, Refusal> {
+    let pass = judge(shared, peer, |view, standing| match standing {
+        Standing::Anyone | Standing::Administrator => {
+            Ok(Pass { key: peer.key(), ..Pass::default() })
+        }
+        Standing::Mount(export) => {
+            let pass = Pass {
+                key: peer.key(),
+                export: export.name,
+                grant: export.grant.unwrap_or_default(),
+            };
+            if guard!(HIJACK, !owns(shared, view, &pass, session)?) {
+                return Err(denied("the session belongs to another export"));
+            }
+            Ok(pass)
+        }
+        Standing::Server(_) | Standing::Master(_) => Err(wrong_role()),
+    })
+    .await?;
+    if peer.proof.is_some() && !shared.pool.trust().is_enforced() {
+        shared.soft().note_signed(SessionId(session));
+    }
+    Ok(pass)
+}
+
+fn owns(shared: &Shared, view: &View, pass: &Pass, session: u64) -> Result<bool, Refusal> {
+    Ok(match row::<Sessions>(shared, view, &SessionId(session))? {
+        // A mount keeps the session that it had before the cluster got its identity.
+        Some(row) => {
+            row.ended
+                || row.export == pass.export
+                || (row.export.is_empty() && pass.grant.is_full())
+        }
+        // A number that is not given yet could be another export's when the call is applied.
+        None => session < row::<Counters>(shared, view, &0)?.unwrap_or_default().next_id,
+    })
+}
+
+impl Pass {
+    /// Whether the inode exists within the grant; always `true` if that is the whole filesystem.
+    pub(super) fn sees(&self, shared: &Shared, inode: u64) -> Result<bool, Refusal> {
+        if self.grant.volume == 0 {
+            return Ok(true);
+        }
+        let attr =
+            row::<Inodes>(shared, &shared.raft.view(), &InodeId(inode))?.and_then(|row| row.attr);
+        self.covers(shared, attr.map_or(0, |attr| attr.volume))
+    }
+
+    /// Whether the volume lies within the grant.
+    pub(super) fn covers(&self, shared: &Shared, volume: u64) -> Result<bool, Refusal> {
+        self.grant.covers(&shared.raft.view(), volume).map_err(|error| shared.broken(&error))
+    }
+}
+
+/// Lets a chunkserver register. A key that has a number cannot register as another server. Returns the key.
+pub(super) async fn registering(
+    shared: &Shared,
+    peer: &Peer,
+    uuid: &[u8],
+) -> Result<Bytes, Refusal> {
+    judge(shared, peer, |view, standing| match standing {
+        Standing::Anyone => Ok(Bytes::new()),
+        Standing::Server(0) => Ok(peer.key()),
+        Standing::Server(own) => match row::<Servers>(shared, view, &ServerId(own))? {
+            Some(row) if row.uuid == uuid => Ok(peer.key()),
+            _ => Err(denied(format!(
+                "this credential belongs to chunkserver {own}, the disks do not: remove the file"
+            ))),
+        },
+        _ => Err(wrong_role()),
+    })
+    .await
+}
+
+/// Lets a chunkserver speak for this number. `false` if it must register with its key first.
+pub(super) async fn server(shared: &Shared, peer: &Peer, server: u64) -> Result<bool, Refusal> {
+    judge(shared, peer, |_, standing| match standing {
+        Standing::Anyone => Ok(true),
+        Standing::Server(0) => Ok(false),
+        Standing::Server(own) if own == server && own == peer.identity.node => Ok(true),
+        _ => Err(wrong_role()),
+    })
+    .await
+}
+
+/// Lets a master join. A cluster with an identity takes no new master in clear, because that would get the root key.
+pub(super) async fn joining(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
+    judge(shared, peer, |view, standing| match standing {
+        Standing::Anyone if authority::gate(shared, view)?.is_none() => Ok(()),
+        Standing::Master(_) => still_master(shared, peer),
+        _ => {
+            Err(denied("only an admitted master may join: use the token of `mooseng token master`"))
+        }
+    })
+    .await
+}
+
+/// Refuses a master that has left the group, in the moment before the leader has taken its key out of the roster.
+pub(super) fn still_master(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
+    let (own, key, members) = (shared.pool.trust().credential(), peer.key(), shared.raft.members());
+    let mut listed = own.roster().masters.iter().filter(|master| master.key == key).peekable();
+    if listed.peek().is_none()
+        || listed.any(|master| members.iter().any(|member| member.node.get() == master.node))
+    {
+        return Ok(());
+    }
+    Err(Refusal::new(RefusalCode::Unproven, "the caller is no member of the group"))
+}
+
+/// Lets a call of Raft pass. The roster decides, because a master that catches up has no current tables.
+pub(super) fn raft(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
+    let trust = shared.pool.trust();
+    if trust.stage() == Stage::Off || trust.is_master(peer.proof.as_ref(), Some(peer.identity.node))
+    {
+        return Ok(());
+    }
+    Err(Refusal::new(RefusalCode::Unproven, "the caller is no master of this cluster"))
+}

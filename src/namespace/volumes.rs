@@ -1,0 +1,56 @@
+//! Volumes. The number of a volume is the inode number of its root directory; inodes and chunks carry it. No rename and
+//! no link crosses the border of a volume, so the number of an inode never changes once it has content.
+
+use super::RULES_ACCESS;
+use super::state::{Outcome, State};
+use super::tables::Volumes;
+use crate::errno::Errno;
+use crate::ids::{InodeId, ROOT};
+use crate::pb::{self, OpResult};
+use crate::tables::{Read, TableError};
+
+/// Most volumes inside each other.
+const DEPTH_MAX: usize = 16;
+
+/// The volume and those around it, from the inside out.
+fn outwards(read: &impl Read, mut volume: u64) -> Result<Vec<u64>, TableError> {
+    let mut all = Vec::new();
+    while volume != 0 && all.len() < DEPTH_MAX {
+        all.push(volume);
+        volume = read.get::<Volumes>(&InodeId(volume))?.map_or(0, |row| row.parent);
+    }
+    Ok(all)
+}
+
+impl pb::Grant {
+    /// Whether the volume is that of this grant or lies inside it.
+    pub fn covers(&self, read: &impl Read, volume: u64) -> Result<bool, TableError> {
+        Ok(self.volume == 0
+            || self.volume == volume
+            || outwards(read, volume)?.contains(&self.volume))
+    }
+}
+
+impl State<'_> {
+    /// Makes an empty directory the root of a volume. Changes nothing if it is one already.
+    pub fn make_volume(&mut self, op: &pb::MakeVolumeOp) -> Outcome<OpResult> {
+        if self.rules < RULES_ACCESS {
+            return Err(Errno::EINVAL.into());
+        }
+        let mut dir = self.live_dir(op.inode)?;
+        if dir.attr.volume != op.inode && dir.id() != ROOT {
+            if dir.row.entries > 0 {
+                return Err(Errno::ENOTEMPTY.into());
+            }
+            if outwards(self.db, dir.attr.volume)?.len() >= DEPTH_MAX {
+                return Err(Errno::ELOOP.into());
+            }
+            let row =
+                pb::VolumeRow { volume: op.inode, parent: dir.attr.volume, path: op.path.clone() };
+            self.db.put::<Volumes>(&dir.id(), &row)?;
+            dir.attr.volume = op.inode;
+            self.at.touch(&mut dir.attr);
+        }
+        Ok(OpResult { attr: Some(self.save(dir)?), ..OpResult::default() })
+    }
+}

@@ -1,0 +1,68 @@
+//! What the kernel tells about this machine's users, sockets and addresses.
+
+#![expect(clippy::disallowed_methods, reason = "the seam itself")]
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+/// Whether this is root or the user of this process. Both can read the process's credential anyway.
+pub fn is_own_user(uid: u32) -> bool {
+    uid == 0 || uid == rustix::process::geteuid().as_raw()
+}
+
+/// The user whose socket on this machine is connected from `peer` to `local`.
+pub fn tcp_peer_user(peer: SocketAddr, local: SocketAddr) -> Option<u32> {
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter();
+    let mut tables = tables.filter_map(|path| std::fs::read_to_string(path).ok());
+    tables.find_map(|table| table.lines().find_map(|line| user_in(line, peer, local)))
+}
+
+fn user_in(line: &str, peer: SocketAddr, local: SocketAddr) -> Option<u32> {
+    let fields: Vec<&str> = line.split_whitespace().take(10).collect();
+    let [_, from, to, state, _, _, _, uid, _, inode] = fields[..] else { return None };
+    let is = |text, address: SocketAddr| {
+        parse(text) == Some((address.ip().to_canonical(), address.port()))
+    };
+    // A socket that its process has closed shows uid 0.
+    let is_open = state == "01" && inode != "0";
+    (is_open && is(from, peer) && is(to, local)).then(|| uid.parse().ok())?
+}
+
+/// The kernel prints an address as words of 32 bits in the machine's byte order.
+fn parse(text: &str) -> Option<(IpAddr, u16)> {
+    let (words, port) = text.split_once(':')?;
+    let mut bytes = Vec::new();
+    for at in (0..words.len()).step_by(8) {
+        bytes.extend(u32::from_str_radix(words.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    }
+    let v4 = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
+    let ip = v4.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()?;
+    Some((ip.to_canonical(), u16::from_str_radix(port, 16).ok()?))
+}
+
+/// The first IPv4 address of this machine other than loopback.
+pub fn interface_address() -> Option<IpAddr> {
+    let routes = std::fs::read_to_string("/proc/net/fib_trie").ok()?;
+    let own = routes
+        .lines()
+        .zip(routes.lines().skip(1))
+        .filter(|(_, kind)| kind.trim() == "/32 host LOCAL");
+    let mut own =
+        own.filter_map(|(line, _)| line.split_whitespace().last()?.parse::<Ipv4Addr>().ok());
+    own.find(|ip| !ip.is_loopback()).map(IpAddr::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_open_socket_names_its_user() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let local = listener.local_addr().unwrap();
+        let dialled = tokio::net::TcpStream::connect(local).await.unwrap();
+        let (_accepted, peer) = listener.accept().await.unwrap();
+        assert_eq!(tcp_peer_user(peer, local), Some(rustix::process::geteuid().as_raw()));
+        drop(dialled);
+        assert_eq!(tcp_peer_user(peer, local), None);
+    }
+}

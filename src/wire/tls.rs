@@ -1,0 +1,211 @@
+//! TLS 1.3 with certificates on both ends, under frames and gRPC.
+//!
+//! The handshake proves that the peer has the secret of the certificate that it shows, and accepts any such peer. The
+//! caller must decide by the [`Proof`] what the peer may do (rule H1).
+
+use crate::pb::Credential;
+use crate::trust::{Proof, keys};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::time_provider::TimeProvider;
+use rustls::{
+    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
+};
+use std::io;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::net::TcpStream;
+use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+/// An encrypted connection.
+pub type Stream = tokio_rustls::TlsStream<BufReader<TcpStream>>;
+/// A connection with or without TLS.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// Names of application protocols (ALPN), the preferred one first.
+pub type Protocols = &'static [&'static [u8]];
+/// The application protocol of gRPC.
+pub const GRPC: Protocols = &[b"h2"];
+
+/// rustls reads 4 KiB at a time; this buffer saves it the system calls.
+const READ_BYTES: usize = 64 << 10;
+/// Most encrypted bytes that wait for the socket.
+const WRITE_BYTES: usize = 256 << 10;
+/// The first byte of every TLS connection.
+const HANDSHAKE_RECORD: u8 = 0x16;
+
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    let mut provider = aws_lc_rs::default_provider();
+    let fastest = aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256;
+    provider.cipher_suites.sort_by_key(|suite| *suite != fastest);
+    Arc::new(provider)
+});
+
+/// Handshakes have a thread of their own, because a master has only one for all its work.
+static HANDSHAKES: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("handshakes").build()
+});
+
+/// Whether the peer begins with a TLS handshake.
+pub async fn begins(stream: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    Ok(first == [HANDSHAKE_RECORD])
+}
+
+/// Whether the addresses of a connection are those of one machine.
+pub fn is_one_machine(stream: &TcpStream) -> bool {
+    let (Ok(own), Ok(peer)) = (stream.local_addr(), stream.peer_addr()) else { return false };
+    own.ip() == peer.ip() || peer.ip().to_canonical().is_loopback()
+}
+
+/// The dialler's side of the handshake. The caller sets the deadline.
+pub async fn connect(
+    stream: TcpStream,
+    own: &Credential,
+    protocols: Protocols,
+) -> io::Result<(Stream, Proof)> {
+    let (chain, secret) = shown(own);
+    shake(async move {
+        let builder = ClientConfig::builder_with_details(PROVIDER.clone(), Arc::new(AnyKey));
+        let builder =
+            builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(io::Error::other)?;
+        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyKey));
+        let mut config = builder.with_client_auth_cert(chain, secret).map_err(io::Error::other)?;
+        config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
+        config.resumption = rustls::client::Resumption::disabled();
+        let name = ServerName::from(stream.peer_addr()?.ip());
+        let stream = BufReader::with_capacity(READ_BYTES, stream);
+        let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
+        stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES));
+        Ok(stream.into())
+    })
+    .await
+}
+
+/// The listener's side of the handshake. The caller sets the deadline.
+pub async fn accept(
+    stream: TcpStream,
+    own: &Credential,
+    protocols: Protocols,
+) -> io::Result<(Stream, Proof)> {
+    let (chain, secret) = shown(own);
+    shake(async move {
+        let builder = ServerConfig::builder_with_details(PROVIDER.clone(), Arc::new(AnyKey));
+        let builder =
+            builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(io::Error::other)?;
+        let builder = builder.with_client_cert_verifier(Arc::new(AnyKey));
+        let mut config = builder.with_single_cert(chain, secret).map_err(io::Error::other)?;
+        config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
+        config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        let stream = BufReader::with_capacity(READ_BYTES, stream);
+        let mut stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;
+        stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES));
+        Ok(stream.into())
+    })
+    .await
+}
+
+fn shown(own: &Credential) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
+    let chain = [&own.certificate, &own.issuer].into_iter().filter(|der| !der.is_empty());
+    (
+        chain.map(|der| der.to_vec().into()).collect(),
+        PrivateKeyDer::Pkcs8(own.secret.to_vec().into()),
+    )
+}
+
+/// Runs a handshake on its thread. Dropping the future ends the handshake.
+async fn shake(
+    handshake: impl Future<Output = io::Result<Stream>> + Send + 'static,
+) -> io::Result<(Stream, Proof)> {
+    let runtime = HANDSHAKES.as_ref().map_err(|error| io::Error::other(error.to_string()))?;
+    let proving = async move {
+        let stream = handshake.await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let nth = |at: usize| chain.get(at).map_or(&[][..], |der| der.as_ref());
+        let foreign = || io::Error::other("the peer's certificate is not one of MooseNG");
+        let proof = keys::read(nth(0), nth(1)).ok_or_else(foreign)?;
+        Ok((stream, proof))
+    };
+    let mut task = JoinSet::new();
+    task.spawn_on(proving, runtime.handle());
+    task.join_next().await.expect("the set has one task")?
+}
+
+/// Accepts every certificate at every time, and verifies that the peer has its secret.
+#[derive(Debug)]
+struct AnyKey;
+
+impl TimeProvider for AnyKey {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::ZERO))
+    }
+}
+
+/// The methods that the verifiers of both ends share.
+macro_rules! verifies_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            _: &[u8],
+            _: &CertificateDer<'_>,
+            _: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            Err(rustls::PeerIncompatible::Tls12NotOffered.into())
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            let algorithms = &PROVIDER.signature_verification_algorithms;
+            rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            vec![SignatureScheme::ECDSA_NISTP256_SHA256]
+        }
+    };
+}
+
+impl ServerCertVerifier for AnyKey {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    verifies_signatures!();
+}
+
+impl ClientCertVerifier for AnyKey {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    verifies_signatures!();
+}

@@ -1,0 +1,54 @@
+//! The transport of simulations: TCP in clear. The hellos carry the certificates that TLS would show.
+
+use super::Link;
+use crate::limits::Limits;
+use crate::pb::Credential;
+use crate::trust::{Proof, Stage, Trust, keys};
+use bytes::Bytes;
+use std::io;
+use std::net::IpAddr;
+use tokio::net::TcpStream;
+
+pub type Stream = TcpStream;
+pub type ReadHalf = tokio::io::ReadHalf<Stream>;
+pub type WriteHalf = tokio::io::WriteHalf<Stream>;
+
+pub fn split(stream: Stream) -> (ReadHalf, WriteHalf) {
+    tokio::io::split(stream)
+}
+
+pub fn clear(stream: TcpStream) -> Link {
+    Link { stream, proof: None, is_own_user: false }
+}
+
+pub async fn dial(stream: TcpStream, _: &Credential, _: &Limits) -> io::Result<Link> {
+    Ok(clear(stream))
+}
+
+pub async fn accept(stream: TcpStream, _: &Trust, _: &Limits) -> io::Result<Link> {
+    Ok(clear(stream))
+}
+
+/// The certificates for this process's hello.
+pub fn chain(trust: &Trust) -> Vec<Bytes> {
+    let own = trust.credential();
+    if trust.stage() == Stage::Member {
+        vec![own.certificate.clone(), own.issuer.clone()]
+    } else {
+        Vec::new()
+    }
+}
+
+/// What the peer has proved. As with TLS, that is nothing unless both ends have certificates.
+pub fn proof(_: &Link, own: &[Bytes], peer: &[Bytes]) -> Option<Proof> {
+    let ([_, _], [certificate, issuer]) = (own, peer) else { return None };
+    keys::read(certificate, issuer)
+}
+
+pub fn all_addresses() -> &'static str {
+    "0.0.0.0"
+}
+
+pub fn own_address(_: &[String]) -> Option<IpAddr> {
+    None
+}
