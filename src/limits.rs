@@ -66,7 +66,10 @@ pub struct Limits {
     pub election_min: Duration,
     /// Election timeout, upper end.
     pub election_max: Duration,
-    /// Deadline of one append or vote call between masters.
+    /// Whether the leader answers reads by its lease (rule L1). Otherwise it asks a majority for each, which is right
+    /// even if its clock stands still, as that of a virtual machine does while its host stops it.
+    pub leader_lease: bool,
+    /// Deadline of one append call between masters.
     pub append_deadline: Duration,
     /// A master whose wall clock is further than this from the masters' median should not lead (rule B3).
     pub clock_off_max: Duration,
@@ -246,6 +249,12 @@ impl Limits {
         (self.ticket_period / 60).max(self.server_heartbeat * 2)
     }
 
+    /// For this time after a leader's call a master neither stands nor votes for another: 300 ms in production. It is
+    /// also the deadline of a vote, and so the longest round trip to a majority.
+    pub fn promise(&self) -> Duration {
+        self.election_max / 2
+    }
+
     /// The limits of daemons.
     #[allow(clippy::too_many_lines, reason = "one line for each bound")]
     pub const fn production() -> Limits {
@@ -254,6 +263,7 @@ impl Limits {
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(300),
             election_max: Duration::from_millis(600),
+            leader_lease: true,
             append_deadline: Duration::from_secs(2),
             clock_off_max: Duration::from_secs(5),
             entry_bytes_max: 1 << 20,
@@ -265,7 +275,7 @@ impl Limits {
             redb_cache_bytes: 32 << 20,
             table_slack_bytes: 64 << 20,
             log_entries_kept: 1000,
-            snapshot_piece_bytes: 256 << 10,
+            snapshot_piece_bytes: REQUEST_PAYLOAD_BYTES_MAX - REQUEST_BODY_BYTES_MAX,
             session_ttl: Duration::from_secs(60),
             keepalive: Duration::from_secs(5),
             operation_deadline: Duration::from_secs(120),

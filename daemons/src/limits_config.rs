@@ -70,6 +70,7 @@ limits! {
         inodes_held_max,
         connections_max,
         local_sockets,
+        leader_lease,
     }
 }
 

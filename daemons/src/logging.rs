@@ -12,7 +12,9 @@ use tracing_subscriber::{Layer, fmt};
 
 /// MooseNG logs from level info on, other crates only errors. fuser logs nothing: it would log an error whenever the
 /// kernel no longer waits for an answer, for example after a signal. It returns the errors that end a mount.
-const DEFAULT_LEVEL: &str = "info,openraft=error,fuser=off,h2=error,tonic=error";
+/// openraft's replication would log one for each append to a far master.
+const DEFAULT_LEVEL: &str =
+    "info,openraft=error,openraft::replication=off,fuser=off,h2=error,tonic=error";
 
 /// Starts logging for the whole process; a second call changes nothing.
 pub fn start(log: &Log) -> Result<(), Fail> {

@@ -6,8 +6,10 @@ use super::clocks::Clocks;
 use super::log::Log;
 use super::machine::{Machine, Shared};
 use super::members::Member;
-use super::propose::{Done, Reader, Waiting};
+use super::network::Peers;
+use super::propose::{Done, Waiting};
 use super::purge::{self, Held};
+use super::reads::Reader;
 use super::receive::Receiving;
 use super::space::{Space, SpaceNeeds, SpaceState};
 use super::types::Types;
@@ -42,6 +44,8 @@ pub struct Core<M> {
     pub held: Held,
     /// Connections to the other masters.
     pub pool: Arc<Pool>,
+    /// Sends appends, and knows their answers.
+    pub peers: Arc<Peers>,
     /// Wall clocks of the other masters.
     pub clocks: Arc<Clocks>,
     /// One permit for each entry that may be in flight.
@@ -155,18 +159,6 @@ impl<M: Machine> Core<M> {
         }
     }
 
-    /// Has a majority confirm, after this call began, that this node still leads. Returns the term, and the last entry
-    /// applied: it includes everything that was committed before the call.
-    pub async fn read_index(&self) -> Result<(Term, LogIndex), ProposeError> {
-        let (answer, done) = oneshot::channel();
-        self.reads.try_send(answer).map_err(|_| ProposeError::Busy)?;
-        match tokio::time::timeout(self.limits.append_deadline * 2, done).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(self.not_leader()),
-            Err(_) => Err(ProposeError::Deadline),
-        }
-    }
-
     /// Whether this node may still have to apply entries that were committed before its restart. The clients may have
     /// their answers already, so reads must include these entries.
     ///
@@ -178,16 +170,17 @@ impl<M: Machine> Core<M> {
         self.term() == term && self.applied() < last
     }
 
-    /// Waits until this node has applied all entries that were committed before its restart.
-    pub async fn catch_up(&self) -> Result<(), ProposeError> {
-        if !self.is_replaying() {
-            return Ok(());
-        }
-        mark!("raft: a read waits for what the log held at the restart");
-        let last = self.at_start.1.0.saturating_sub(1);
-        let waiting = self.raft.wait(Some(self.limits.append_deadline));
-        let _ = waiting.applied_index_at_least(Some(last), "a read after a restart").await;
-        if self.is_replaying() { Err(ProposeError::Deadline) } else { Ok(()) }
+    /// Whether a second entry in flight pays: there are other voters, and a majority is near. openraft sends one append
+    /// at a time, so with a far majority the second entry only makes proposals wait for one more round trip.
+    pub fn overlaps_entries(&self) -> bool {
+        let is_near = |id| {
+            self.peers
+                .contact
+                .round_trip(id)
+                .is_none_or(|time| !crate::guard!(TWOFAR, time > self.limits.heartbeat / 10))
+        };
+        let members = self.raft.metrics().borrow().membership_config.clone();
+        self.voters() > 1 && super::contact::is_majority(&members, is_near)
     }
 
     /// The disk space that log and tables need.

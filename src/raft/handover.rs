@@ -8,6 +8,7 @@ use super::core::Core;
 use super::machine::Machine;
 use super::propose::IN_FLIGHT_MAX;
 use super::types::{LogId, id_to_pb};
+use crate::ids::Term;
 use crate::wire::{CallError, calls};
 use crate::{guard, mark, pb, seam};
 use std::sync::Arc;
@@ -75,9 +76,6 @@ impl Rounds {
             return;
         }
         hand_over(core, &near).await;
-        // `hand_over` may have stopped this node from standing for election. But even a master with a wrong clock must
-        // be able to lead if no other can.
-        core.raft.runtime_config().elect(true);
         // Also after a successful attempt: if many clocks disagree, the leadership must not change all the time.
         self.rest = REST_ROUNDS;
     }
@@ -108,10 +106,12 @@ async fn hand_over<M: Machine>(core: &Core<M>, near: &[u64]) {
             None => tokio::time::sleep(poll).await,
         }
     };
-    // This master must not stand for election before the other one has won.
-    core.raft.runtime_config().elect(false);
+    // The follower stands in spite of its promise, and the call may reach it at any later time (rule L1).
+    if guard!(CLINGING, true) {
+        core.peers.contact.renounce(term.0);
+    }
     // After any other error the follower may have received the call, so its election may come.
-    if let Err(CallError::Refused(refusal)) = ask_to_stand(core, node, last).await {
+    if let Err(CallError::Refused(refusal)) = ask_to_stand(core, term, node, last).await {
         tracing::info!(node, %refusal, "a follower refused to stand for election");
         return;
     }
@@ -127,13 +127,19 @@ async fn hand_over<M: Machine>(core: &Core<M>, near: &[u64]) {
 
 /// Asks follower `node` to stand for election. The call names the present term, which the election ends. So a repeated
 /// call has no effect.
-async fn ask_to_stand<M: Machine>(core: &Core<M>, node: u64, last: LogId) -> Result<(), CallError> {
+async fn ask_to_stand<M: Machine>(
+    core: &Core<M>,
+    term: Term,
+    node: u64,
+    last: LogId,
+) -> Result<(), CallError> {
     let member = core.members().into_iter().find(|member| member.node.0 == node);
     let Some(member) = member else {
         return Err(CallError::NotSent("the master has left the group".to_owned()));
     };
     let request = pb::StandRequest {
-        term: core.term().0,
+        term: term.0,
+        process: core.peers.contact.process,
         last_log: Some(id_to_pb(&last)),
         from_incarnation: core.incarnation.bytes(),
         to: node,

@@ -12,7 +12,9 @@
 //! **A full disk.** The module `space` decides when the leader may propose only commands that free space.
 
 mod clocks;
+mod contact;
 mod core;
+mod elections;
 mod handover;
 mod log;
 mod machine;
@@ -20,6 +22,7 @@ mod members;
 mod network;
 mod propose;
 mod purge;
+mod reads;
 mod receive;
 mod rules;
 mod runtime;
@@ -205,28 +208,28 @@ impl<M: Machine> RaftNode<M> {
         let log = Log::new(wal, &config.limits, checkpointed);
         let held = Held::default();
         let clocks = Arc::new(Clocks::new(config.limits.clock_off_max));
-        let peers = Peers {
+        let peers = Arc::new(Peers {
+            contact: contact::Contact::new(at_start.0.0),
             pool: pool.clone(),
             limits: config.limits.clone(),
             incarnation: config.incarnation,
             log: log.clone(),
             held: held.clone(),
             clocks: clocks.clone(),
-            raft: Arc::default(),
+            raft: Default::default(),
             rules: shared.clone(),
-        };
-        let raft_of_peers = peers.raft.clone();
+        });
         let raft = openraft::Raft::new(
             config.node.0,
             Arc::new(openraft_config(&config)?),
-            peers,
+            peers.clone(),
             log.clone(),
             Applier { shared: shared.clone(), log: log.clone() },
         )
         .await
         .map_err(|e| start_error(&shared, e.to_string()))?;
         // `peers` was passed to openraft before this handle existed.
-        let _ = raft_of_peers.set(raft.clone());
+        let _ = peers.raft.set(raft.clone());
         shared.set_running();
         let waiting_max = config.limits.proposals_waiting_max;
         let (proposals, proposal_queue) = mpsc::channel(waiting_max);
@@ -241,6 +244,7 @@ impl<M: Machine> RaftNode<M> {
             log,
             held,
             pool,
+            peers,
             clocks,
             slots: Arc::new(tokio::sync::Semaphore::new(propose::IN_FLIGHT_MAX as usize)),
             receiving: tokio::sync::Mutex::default(),
@@ -278,10 +282,21 @@ impl<M: Machine> RaftNode<M> {
         self.core.propose(proposal).await
     }
 
-    /// Has a majority confirm, after this call began, that this node still leads, and waits until this node has applied
-    /// everything that was committed before the call. A [`RaftNode::view`] taken afterwards answers linearizable reads.
+    /// Makes sure that this node still leads after this call began (rule L1), and waits until it has applied
+    /// everything that was acknowledged before the call. A [`RaftNode::view`] taken afterwards answers linearizable
+    /// reads.
     pub async fn read_index(&self) -> Result<(Term, LogIndex), ProposeError> {
         self.core.read_index().await
+    }
+
+    /// The term in which this node has a lease now, and answers reads without asking the others.
+    pub fn lease(&self) -> Option<Term> {
+        self.core.lease()
+    }
+
+    /// On the leader: the usual time of a heartbeat to another master and back.
+    pub fn round_trip(&self, node: NodeId) -> Option<std::time::Duration> {
+        self.core.peers.contact.round_trip(node.0)
     }
 
     /// A view of the current state.
@@ -437,12 +452,13 @@ impl<M: Machine> Drop for RaftNode<M> {
 fn spawn_tasks<M: Machine>(
     core: &Arc<Core<M>>,
     proposal_queue: mpsc::Receiver<propose::Waiting>,
-    read_queue: mpsc::Receiver<propose::Reader>,
+    read_queue: mpsc::Receiver<reads::Reader>,
     space: Space,
 ) -> Vec<JoinHandle<()>> {
     vec![
         seam::spawn(propose::run(core.clone(), proposal_queue)),
-        seam::spawn(propose::run_reads(core.clone(), read_queue)),
+        seam::spawn(reads::run(core.clone(), read_queue)),
+        seam::spawn(elections::run(core.clone())),
         seam::spawn(self::core::watch(core.clone())),
         seam::spawn(self::core::maintain(core.clone(), space)),
         seam::spawn(members::run(core.clone())),
@@ -542,16 +558,15 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
     let limits = &config.limits;
     let ms =
         |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    // After the leader's last message a follower waits for openraft's lease, which is as long as the longest election
-    // timeout, and then for its own election timeout. Together this takes from `election_min` to `election_max`.
-    let longest = ms(limits.election_max) / 2;
-    let shortest = ms(limits.election_min).saturating_sub(longest).max(longest / 2);
     Config {
         cluster_name: config.cluster.to_string(),
         // openraft sends heartbeats only every one and a half intervals, when it checks its timers.
         heartbeat_interval: (ms(limits.heartbeat) * 2 / 3).max(1),
-        election_timeout_min: shortest,
-        election_timeout_max: longest,
+        // Without its timer openraft uses the first of these times only as the deadline of a vote. For the second
+        // one after a leader's call it refuses votes.
+        enable_elect: false,
+        election_timeout_min: ms(limits.promise()).saturating_sub(1),
+        election_timeout_max: ms(limits.promise()),
         install_snapshot_timeout: ms(limits.append_deadline),
         max_payload_entries: 256,
         snapshot_policy: SnapshotPolicy::Never,

@@ -1,18 +1,20 @@
 //! openraft's network over [`crate::wire`], and the sending of snapshots.
 
 use super::clocks::Clocks;
+use super::contact::Contact;
 use super::log::Log;
 use super::machine::SnapshotBody;
 use super::purge::Held;
 use super::rules::Rules;
 use super::types::{
-    Entry, Master, Types, Vote, entry_bytes, id_from_pb, id_to_pb, members_to_pb, opt_id_from_pb,
-    vote_from_pb, vote_to_pb,
+    Entry, LogId, Master, Types, Vote, entry_bytes, id_from_pb, id_to_pb, members_to_pb,
+    opt_id_from_pb, vote_from_pb, vote_to_pb,
 };
 use crate::ids::{NodeId, Uuid};
 use crate::limits::Limits;
 use crate::pb;
-use crate::seam;
+use crate::pb::raft_append_reply::Result as Appended;
+use crate::seam::{self, Mutex};
 use crate::tables::View;
 use crate::wire::{CallError, Pool, calls};
 use crate::{fault, mark};
@@ -26,7 +28,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, Snapshot, SnapshotMeta};
-use std::convert::Infallible;
+
 use std::future::Future;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -38,8 +40,8 @@ const SNAPSHOT_RETRIES: u32 = 8;
 type AppendError = RPCError<u64, Master, RaftError<u64>>;
 
 /// What all connections to other masters share.
-#[derive(Clone)]
 pub struct Peers {
+    pub contact: Contact,
     pub pool: Arc<Pool>,
     pub limits: Arc<Limits>,
     pub incarnation: Uuid,
@@ -47,7 +49,7 @@ pub struct Peers {
     pub held: Held,
     pub clocks: Arc<Clocks>,
     /// This node's openraft; empty until it has started.
-    pub raft: Arc<OnceLock<openraft::Raft<Types>>>,
+    pub raft: OnceLock<openraft::Raft<Types>>,
     /// Tells by which rules this node applies commands.
     pub rules: Arc<dyn Rules>,
 }
@@ -77,7 +79,7 @@ impl Peers {
         self.rules.number()
     }
 
-    /// Sends one append call to the master `target` and notes the wall clock in its answer. Sends nothing if the peer
+    /// Sends one append call to the master `target` and notes its answer. Sends nothing if the peer
     /// does not know `rules`.
     async fn append(
         &self,
@@ -86,7 +88,8 @@ impl Peers {
         payload: Vec<Bytes>,
         ttl: Duration,
     ) -> Result<pb::RaftAppendReply, CallError> {
-        let sent = seam::now();
+        let (sent, vote) = (seam::now(), vote_from_pb(&request.vote).map_err(CallError::NotSent)?);
+        self.contact.note_sent(vote, target.0);
         let rules = rules.max(self.rules());
         let call = self.pool.call_knowing::<calls::RaftAppend>(
             &master.address,
@@ -95,28 +98,95 @@ impl Peers {
             payload,
             ttl,
         );
-        let (reply, _) = call.await?;
+        let answer = call.await;
+        match (self.contact.note_failure(target.0, answer.is_err()), &answer) {
+            (true, Err(error)) => tracing::warn!(%target, %error, "a master takes no log entries"),
+            (true, Ok(_)) => tracing::info!(%target, "a master takes log entries again"),
+            (false, _) => {}
+        }
+        let (reply, _) = answer?;
         self.clocks.note_answer(target.0, reply.clock_ms, sent);
+        match reply.result() {
+            Appended::HigherVote => {
+                self.contact.note_vote(vote_from_pb(&reply.vote).map_err(CallError::Lost)?)
+            }
+            Appended::Unspecified => {}
+            _ => self.contact.note_answer(
+                vote,
+                target.0,
+                sent,
+                Duration::from_millis(reply.promise_ms.into()),
+            ),
+        }
+        if request.heads.is_empty() {
+            self.contact.note_round_trip(target.0, seam::now().since(sent));
+        }
         Ok(reply)
+    }
+
+    /// An append without entries and positions.
+    fn empty_append(&self, vote: Vote, to: u64, master: &Master) -> pb::RaftAppendRequest {
+        pb::RaftAppendRequest {
+            vote: Some(vote_to_pb(&vote)),
+            from_incarnation: self.incarnation.bytes(),
+            to,
+            to_incarnation: master.incarnation.bytes(),
+            median_ms: self.clocks.median_ms(),
+            process: self.contact.process,
+            ..Default::default()
+        }
+    }
+
+    /// Sends a heartbeat in a task. Its answer goes to [`Contact`].
+    pub fn beat(self: &Arc<Peers>, vote: Vote, to: u64, master: &Master) {
+        self.send_empty(master.clone(), self.empty_append(vote, to, master), || {});
+    }
+
+    /// Sends an append without entries in a task, which calls `matched` if the follower has the position that it names.
+    fn send_empty(
+        self: &Arc<Peers>,
+        master: Master,
+        request: pb::RaftAppendRequest,
+        matched: impl FnOnce() + Send + 'static,
+    ) {
+        let peers = self.clone();
+        seam::spawn(async move {
+            let to = (NodeId(request.to), &master, 0);
+            let reply = peers.append(to, &request, Vec::new(), peers.limits.election_max).await;
+            match (reply.map(|reply| reply.result()), peers.raft.get()) {
+                (Ok(Appended::Success), _) => matched(),
+                // openraft learns of the vote from its next call.
+                (Ok(Appended::HigherVote), Some(raft)) => _ = raft.trigger().heartbeat().await,
+                _ => {}
+            }
+        });
     }
 }
 
-impl RaftNetworkFactory<Types> for Peers {
+impl RaftNetworkFactory<Types> for Arc<Peers> {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, node: &Master) -> Link {
-        Link { peers: self.clone(), target: NodeId(target), master: node.clone(), appending: None }
+        Link {
+            peers: self.clone(),
+            target: NodeId(target),
+            master: node.clone(),
+            appending: None,
+            matched: Arc::default(),
+        }
     }
 }
 
 /// The connection to one peer.
 pub struct Link {
-    peers: Peers,
+    peers: Arc<Peers>,
     target: NodeId,
     master: Master,
     /// The append call under way, if it has entries. openraft drops an append after a heartbeat interval and repeats
     /// it, but the call may take longer. So the call runs in a task, and the repeated append waits for that task.
     appending: Option<(pb::RaftAppendRequest, Call)>,
+    /// The last entry that the peer has confirmed on this link.
+    matched: Arc<Mutex<Option<LogId>>>,
 }
 
 /// A call in a task, which ends when this is dropped.
@@ -126,6 +196,11 @@ impl Drop for Call {
     fn drop(&mut self) {
         self.0.abort();
     }
+}
+
+fn raise(matched: &Mutex<Option<LogId>>, to: Option<LogId>) {
+    let mut matched = matched.lock();
+    *matched = to.max(*matched);
 }
 
 /// The rules that an entry must be applied by; 0 if it names none.
@@ -156,32 +231,41 @@ impl Link {
             len: u32::try_from(bytes.len()).expect("an entry is bounded"),
         });
         let request = pb::RaftAppendRequest {
-            vote: Some(vote_to_pb(&rpc.vote)),
             prev: rpc.prev_log_id.as_ref().map(id_to_pb),
             commit: rpc.leader_commit.as_ref().map(id_to_pb),
             heads: heads.collect(),
-            from_incarnation: self.peers.incarnation.bytes(),
-            to: self.target.0,
-            to_incarnation: self.master.incarnation.bytes(),
-            median_ms: self.peers.clocks.median_ms(),
+            ..self.peers.empty_append(rpc.vote, self.target.0, &self.master)
         };
         (request, payload)
     }
 
-    /// Sends an append call. If it has entries and the same call is under way, waits for that one instead.
+    /// Sends an append without entries, and answers at once from what the peer has confirmed before. openraft sends one
+    /// after each commit, and the next entry would wait a round trip for it.
+    fn append_nothing(
+        &self,
+        request: pb::RaftAppendRequest,
+        prev: Option<LogId>,
+    ) -> Result<AppendEntriesResponse<u64>, NetworkError> {
+        let matched = self.matched.clone();
+        self.peers.send_empty(self.master.clone(), request, move || raise(&matched, prev));
+        if prev <= *self.matched.lock() {
+            Ok(AppendEntriesResponse::Success)
+        } else {
+            Err(NetworkError::new(&CallError::Deadline))
+        }
+    }
+
+    /// Sends entries. If a call with the first of them is under way, waits for that one instead: under load each
+    /// repetition has more entries, and none would reach a far peer in time.
     async fn append(
         &mut self,
         request: pb::RaftAppendRequest,
         (payload, rules): (Vec<Bytes>, u32),
-        ttl: Duration,
     ) -> Result<pb::RaftAppendReply, CallError> {
-        if payload.is_empty() {
-            let to = (self.target, &self.master, rules);
-            return self.peers.append(to, &request, payload, ttl).await;
-        }
+        let entries = request.heads.len();
         let same = |begun: &pb::RaftAppendRequest| {
-            (&begun.vote, &begun.prev, &begun.heads)
-                == (&request.vote, &request.prev, &request.heads)
+            (&begun.vote, &begun.prev) == (&request.vote, &request.prev)
+                && request.heads.starts_with(&begun.heads)
         };
         if self.appending.as_ref().is_none_or(|(begun, _)| !same(begun)) {
             let (peers, target, master) = (self.peers.clone(), self.target, self.master.clone());
@@ -192,10 +276,16 @@ impl Link {
             };
             self.appending = Some((begun, Call(seam::spawn(call))));
         }
-        let (_, call) = self.appending.as_mut().expect("just set");
+        let (begun, call) = self.appending.as_mut().expect("just set");
         let result = (&mut call.0).await;
+        let part =
+            begun.heads.last().filter(|_| begun.heads.len() < entries).and_then(|head| head.log_id);
         self.appending = None;
-        result.unwrap_or_else(|error| Err(CallError::Lost(error.to_string())))
+        let mut reply = result.map_err(|error| CallError::Lost(error.to_string()))??;
+        if part.is_some() && reply.result() == Appended::Success {
+            (reply.result, reply.matched) = (Appended::Partial.into(), part);
+        }
+        Ok(reply)
     }
 
     /// Sends one piece of a snapshot, several times if necessary.
@@ -221,26 +311,6 @@ impl Link {
                 Err(_) => retries += 1,
             }
             tokio::time::sleep(self.peers.limits.heartbeat).await;
-        }
-    }
-
-    /// Sends heartbeats while a snapshot is being sent, because openraft (0.9.25) does not. A follower without
-    /// heartbeats would start an election during every large snapshot.
-    async fn beat(&self, vote: Vote) -> Infallible {
-        let mut request = pb::RaftAppendRequest {
-            vote: Some(vote_to_pb(&vote)),
-            from_incarnation: self.peers.incarnation.bytes(),
-            to: self.target.0,
-            to_incarnation: self.master.incarnation.bytes(),
-            ..Default::default()
-        };
-        let every = self.peers.limits.heartbeat;
-        loop {
-            tokio::time::sleep(every).await;
-            request.median_ms = self.peers.clocks.median_ms();
-            // The answer is ignored: if the follower has a higher vote, its answer to the next piece says so too.
-            let to = (self.target, &self.master, 0);
-            let _ = self.peers.append(to, &request, Vec::new(), every).await;
         }
     }
 
@@ -336,8 +406,13 @@ impl RaftNetwork<Types> for Link {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, AppendError> {
+        let highest = self.peers.contact.highest_vote();
+        if highest > rpc.vote {
+            self.peers.wait_for_reports().await;
+            return Ok(AppendEntriesResponse::HigherVote(highest));
+        }
         // openraft reads the entries from the log after it has chosen `prev_log_id`. If this node was deposed, the new
         // leader may have replaced or purged entries in between. Then the entries do not follow `prev_log_id`, and a
         // follower that does not know the new term yet would accept them at the wrong place.
@@ -352,22 +427,27 @@ impl RaftNetwork<Types> for Link {
             return Err(RPCError::Unreachable(unreachable(&why)));
         }
         let (request, payload) = self.append_request(&rpc);
+        let Some(last) = rpc.entries.last() else {
+            return Ok(self.append_nothing(request, rpc.prev_log_id)?);
+        };
         let rules = rpc.entries.iter().map(rules_of).max().unwrap_or(0);
-        let reply = self.append(request, (payload, rules), option.hard_ttl()).await;
+        let reply = self.append(request, (payload, rules)).await;
         let reply = reply.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
-        use pb::raft_append_reply::Result as R;
         Ok(match reply.result() {
-            R::Success => AppendEntriesResponse::Success,
-            R::Partial => AppendEntriesResponse::PartialSuccess(
+            Appended::Success => {
+                raise(&self.matched, Some(last.log_id));
+                AppendEntriesResponse::Success
+            }
+            Appended::Partial => AppendEntriesResponse::PartialSuccess(
                 opt_id_from_pb(&reply.matched).map_err(malformed)?,
             ),
-            R::Conflict => AppendEntriesResponse::Conflict,
-            R::HigherVote => {
+            Appended::Conflict => AppendEntriesResponse::Conflict,
+            Appended::HigherVote => {
                 let theirs = vote_from_pb(&reply.vote).map_err(malformed)?;
                 self.peers.wait_for_reports().await;
                 AppendEntriesResponse::HigherVote(theirs)
             }
-            R::Unspecified => return Err(malformed("no result".to_owned()).into()),
+            Appended::Unspecified => return Err(malformed("no result".to_owned()).into()),
         })
     }
 
@@ -406,12 +486,10 @@ impl RaftNetwork<Types> for Link {
         self.peers.held.begin(self.target.0, snapshot.meta.last_log_id.as_ref());
         let mut cancel = pin!(cancel);
         let mut sending = pin!(self.send_snapshot(vote, snapshot.meta, view));
-        let mut beating = pin!(self.beat(vote));
         tokio::select! {
             biased;
             closed = &mut cancel => Err(closed.into()),
             sent = &mut sending => sent.map(SnapshotResponse::new),
-            never = &mut beating => match never {},
         }
     }
 

@@ -1,4 +1,4 @@
-//! The leader packs all waiting proposals into one log entry, and confirms its leadership once for all waiting reads.
+//! The leader packs all waiting proposals into one log entry.
 
 use super::ProposeError;
 use super::core::{Core, PROPOSE_DEADLINE};
@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::{mpsc, oneshot};
 
-/// Most log entries that are appended and not yet applied, and so the number of [`Core::slots`]. An entry of a single
-/// master takes all slots: while it is written, proposals gather for the next entry.
+/// Most log entries that are appended and not yet applied, and so the number of [`Core::slots`]. Unless
+/// [`Core::overlaps_entries`], an entry takes all slots: while it is written, proposals gather for the next one.
 pub const IN_FLIGHT_MAX: u32 = 2;
 
 /// Term and index of a proposal's log entry, and its outcome.
@@ -40,7 +40,7 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>, mut queue: mpsc::Receiver<Waiti
             },
         };
         core.wait_for_room().await;
-        let slots_needed = if core.voters() > 1 { 1 } else { IN_FLIGHT_MAX };
+        let slots_needed = if core.overlaps_entries() { 1 } else { IN_FLIGHT_MAX };
         let slots = core.slots.clone().acquire_many_owned(slots_needed).await;
         let mut bytes = first.proposal.encoded_len();
         let mut batch = vec![first];
@@ -136,32 +136,4 @@ fn answer<M: Machine>(
     for answer in answers {
         let _ = answer.send(Err(failed.clone()));
     }
-}
-
-/// A read that waits for [`Core::read_index`], as the place where its answer goes.
-pub type Reader = oneshot::Sender<Result<(Term, LogIndex), ProposeError>>;
-
-/// Answers reads until the queue is closed. A confirmation counts only for the reads that were waiting when it began.
-pub async fn run_reads<M: Machine>(core: Arc<Core<M>>, mut queue: mpsc::Receiver<Reader>) {
-    while let Some(first) = queue.recv().await {
-        let mut readers = vec![first];
-        while let Ok(reader) = queue.try_recv() {
-            readers.push(reader);
-        }
-        maybe!(readers.len() > 1, "raft: reads confirmed together");
-        let confirmed = confirm(&core).await;
-        for reader in readers {
-            let _ = reader.send(confirmed.clone());
-        }
-    }
-}
-
-async fn confirm<M: Machine>(core: &Core<M>) -> Result<(Term, LogIndex), ProposeError> {
-    let deadline = core.limits.append_deadline;
-    let confirmed = tokio::time::timeout(deadline, core.raft.ensure_linearizable()).await;
-    let confirmed = confirmed.map_err(|_| ProposeError::Deadline)?;
-    // A read changes nothing, so a failed confirmation means that nothing was done.
-    confirmed.map_err(|_| core.not_leader())?;
-    core.catch_up().await?;
-    Ok((core.term(), core.applied()))
 }

@@ -98,11 +98,13 @@ struct Envelope<'a> {
 }
 
 impl<M: Machine> Core<M> {
-    /// Answers a call of [`calls::RaftVote`], [`calls::RaftAppend`], [`calls::RaftSnapshot`],
+    /// Answers a call of [`calls::RaftPreVote`], [`calls::RaftVote`], [`calls::RaftAppend`], [`calls::RaftSnapshot`],
     /// [`calls::StandForElection`], [`calls::Join`] or [`calls::Leader`].
     pub async fn handle(&self, peer: &Peer, request: Incoming) -> Result<Outgoing, Refusal> {
         match request.method {
-            calls::RaftVote::METHOD => self.handle_vote(peer, &request).await,
+            calls::RaftVote::METHOD | calls::RaftPreVote::METHOD => {
+                self.handle_vote(peer, &request).await
+            }
             calls::RaftAppend::METHOD => self.handle_append(peer, &request).await,
             calls::RaftSnapshot::METHOD => self.handle_snapshot(peer, &request).await,
             calls::StandForElection::METHOD => self.handle_stand(peer, &request).await,
@@ -137,7 +139,12 @@ impl<M: Machine> Core<M> {
     }
 
     async fn handle_vote(&self, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
-        let request = request.decode::<calls::RaftVote>()?;
+        let is_pre_vote = request.method == calls::RaftPreVote::METHOD;
+        let request = if is_pre_vote {
+            request.decode::<calls::RaftPreVote>()?
+        } else {
+            request.decode::<calls::RaftVote>()?
+        };
         self.check(
             peer,
             &Envelope {
@@ -146,11 +153,21 @@ impl<M: Machine> Core<M> {
                 to_incarnation: &request.to_incarnation,
             },
         )?;
-        let rpc = VoteRequest {
-            vote: vote_from_pb(&request.vote).map_err(bad)?,
-            last_log_id: opt_id_from_pb(&request.last_log).map_err(bad)?,
-        };
-        let reply = self.raft.vote(rpc).await.map_err(raft_error)?;
+        let last_log_id = opt_id_from_pb(&request.last_log).map_err(bad)?;
+        if is_pre_vote {
+            let reply =
+                pb::RaftVoteReply { granted: self.would_vote(last_log_id), ..Default::default() };
+            return Ok(Outgoing::new::<calls::RaftPreVote>(&reply));
+        }
+        let vote = vote_from_pb(&request.vote).map_err(bad)?;
+        if !self.may_vote(vote) {
+            return Err(Refusal::new(RefusalCode::Busy, "a majority follows this leader"));
+        }
+        let reply = self.raft.vote(VoteRequest { vote, last_log_id }).await.map_err(raft_error)?;
+        if reply.vote_granted {
+            self.peers.contact.note_vote(vote);
+            self.peers.contact.hear();
+        }
         Ok(Outgoing::new::<calls::RaftVote>(&pb::RaftVoteReply {
             vote: Some(vote_to_pb(&reply.vote)),
             granted: reply.vote_granted,
@@ -175,8 +192,16 @@ impl<M: Machine> Core<M> {
             leader_commit: opt_id_from_pb(&request.commit).map_err(bad)?,
             entries: entries(&request, prev_log_id, &incoming.payload).map_err(bad)?,
         };
+        // Also before openraft answers: this node must not decide to stand while its promise is on the way (rule L2).
+        let contact = &self.peers.contact;
+        contact.note_vote(rpc.vote);
+        if rpc.vote >= self.raft.metrics().borrow().vote {
+            contact.hear();
+            contact.note_caller(request.process);
+        }
         let reply = self.raft.append_entries(rpc).await.map_err(raft_error)?;
         if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+            contact.hear();
             self.clocks.note_median(request.median_ms);
         }
         use pb::raft_append_reply::Result as R;
@@ -191,6 +216,7 @@ impl<M: Machine> Core<M> {
             matched: matched.as_ref().map(id_to_pb),
             vote: vote.as_ref().map(vote_to_pb),
             clock_ms: clocks::wall_ms(),
+            promise_ms: u32::try_from(self.limits.promise().as_millis()).unwrap_or(0),
         }))
     }
 
@@ -300,6 +326,10 @@ impl<M: Machine> Core<M> {
         )?;
         let last = opt_id_from_pb(&request.last_log).map_err(bad)?.map(|id| id.index);
         self.check_candidacy(peer.identity.node, request.term, last)?;
+        if !self.peers.contact.owes_only(request.process, self.limits.promise()) {
+            return Err(Refusal::new(RefusalCode::Busy, "another leader may rely on this master"));
+        }
+        self.peers.contact.hear();
         self.raft.trigger().elect().await.map_err(fatal)?;
         Ok(Outgoing::new::<calls::StandForElection>(&pb::StandReply {}))
     }

@@ -86,6 +86,8 @@ calls! {
     39 Vouch(VouchRequest) -> VouchReply;
     /// Any process to any master: admit this key, or sign it anew.
     40 Enrol(EnrolRequest) -> EnrolReply;
+    /// Master to master: whether it would vote for the caller.
+    41 RaftPreVote(RaftVoteRequest) -> RaftVoteReply;
     /// Chunkserver to leader: register this server with its disks.
     64 Register(RegisterRequest) -> RegisterReply;
     /// Chunkserver to leader: this server is alive; the state of its disks.

@@ -50,13 +50,14 @@ pub struct FrameInfo<'a> {
 #[cfg(feature = "sim")]
 pub use active::{Hook, install, uninstall};
 #[cfg(feature = "sim")]
-pub(super) use active::{on_dial_error, on_eof, on_recv, on_send, polls_allowed};
+pub(super) use active::{distance, on_dial_error, on_eof, on_recv, on_send, polls_allowed};
 
 #[cfg(feature = "sim")]
 mod active {
     use super::{FrameInfo, Verdict};
     use crate::wire::Identity;
     use std::cell::RefCell;
+    use std::net::IpAddr;
     use std::sync::Arc;
     use std::time::Duration;
 
@@ -74,6 +75,10 @@ mod active {
         /// A dial failed. With `Some`, the caller learns of it only after that time, as if the address did not answer
         /// at all.
         fn on_dial_error(&self, _local: &Identity, _address: &str) -> Option<Duration> {
+            None
+        }
+        /// How long these bytes from a machine of another region are under way; `None` if the machine is near.
+        fn distance(&self, _from: IpAddr, _bytes: usize) -> Option<Duration> {
             None
         }
         /// How many times the request's handler may be polled before it is dropped; `None` does not limit it.
@@ -114,6 +119,10 @@ mod active {
 
     pub fn on_dial_error(local: &Identity, address: &str) -> Option<Duration> {
         hook().and_then(|hook| hook.on_dial_error(local, address))
+    }
+
+    pub fn distance(from: IpAddr, bytes: usize) -> Option<Duration> {
+        hook().and_then(|hook| hook.distance(from, bytes))
     }
 
     pub fn polls_allowed(request: &FrameInfo) -> Option<u32> {

@@ -10,6 +10,8 @@
 pub mod address;
 pub mod calls;
 mod conn;
+#[cfg(feature = "sim")]
+mod distant;
 mod error;
 pub mod frame;
 mod handshakes;

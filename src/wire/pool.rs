@@ -20,6 +20,9 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
+/// A call with a longer payload travels as bulk data, so that heartbeats do not wait behind long log entries.
+const SHORT_PAYLOAD_BYTES_MAX: usize = 64 << 10;
+
 /// While a connection attempt has no answer, another one begins beside it at this interval. If the peer was not yet
 /// reachable at the first attempt, the kernel repeats that only after a second, which is longer than a master waits for
 /// its leader's heartbeats.
@@ -231,7 +234,8 @@ impl Pool {
         let (most, body) = (frame::FrameLimits::REQUESTS, buffer.len() - frame::HEADER_BYTES);
         check_lengths(most, body, &payload).map_err(CallError::NotSent)?;
         let until = seam::now() + deadline;
-        let bulk = calls::is_bulk(method);
+        let bulk = calls::is_bulk(method)
+            || payload.iter().map(Bytes::len).sum::<usize>() > SHORT_PAYLOAD_BYTES_MAX;
         let mut conn = match self.live(address, bulk) {
             Some(conn) => conn,
             None => self.connect_until(address, bulk, until).await?,

@@ -9,7 +9,7 @@ use std::io;
 use std::net::IpAddr;
 use tokio::net::TcpStream;
 
-pub type Stream = TcpStream;
+pub type Stream = super::distant::Distant;
 pub type ReadHalf = tokio::io::ReadHalf<Stream>;
 pub type WriteHalf = tokio::io::WriteHalf<Stream>;
 
@@ -18,7 +18,7 @@ pub fn split(stream: Stream) -> (ReadHalf, WriteHalf) {
 }
 
 pub fn clear(stream: TcpStream) -> Link {
-    Link { stream, proof: None, is_own_user: false }
+    Link { stream: Stream::new(stream), proof: None, is_own_user: false }
 }
 
 pub async fn dial(stream: TcpStream, _: &Credential, _: &Limits) -> io::Result<Link> {

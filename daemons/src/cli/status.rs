@@ -117,6 +117,7 @@ pub(super) fn masters_json(status: &pb::StatusReply) -> Value {
             "node": m.node,
             "address": m.address,
             "voter": m.voter,
+            "round_trip_us": m.round_trip_us,
             "leader": m.leader,
         })
     };

@@ -246,6 +246,7 @@ fn calls_of_mounts(trial: &mut Trial, session: u64, inode: u64) {
 
 fn calls_of_daemons(trial: &mut Trial) {
     let (master, server) = (&["master"], &["chunkserver"]);
+    trial.only::<calls::RaftPreVote>(master, Default::default());
     trial.only::<calls::RaftVote>(master, Default::default());
     trial.only::<calls::RaftAppend>(master, Default::default());
     trial.only::<calls::RaftSnapshot>(master, Default::default());

@@ -51,6 +51,7 @@ of_calls!(
     StandForElection,
     Vouch,
     Enrol,
+    RaftPreVote,
     Register,
     Heartbeat,
     Report,

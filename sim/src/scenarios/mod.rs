@@ -25,6 +25,7 @@ mod erasure_chaos;
 mod erasure_model;
 mod error_reporting;
 mod failover;
+mod far_masters;
 mod fewer_copies;
 mod files;
 mod founder_dies;
@@ -40,6 +41,7 @@ mod journal;
 mod kept_open;
 mod late_cut;
 mod late_session;
+mod leader_lease;
 mod leases;
 mod left_behind;
 mod listed_while_renamed;
@@ -63,6 +65,7 @@ mod placement_model;
 mod programs;
 mod quiet_mount;
 mod raft_chaos;
+mod region_chaos;
 mod removed_elsewhere;
 mod removed_master;
 mod replaced_under_open;
@@ -183,12 +186,15 @@ pub static ALL: &[Scenario] = &[
     identity_chaos::SCENARIO,
     rights::SCENARIO,
     old_keys::SCENARIO,
+    far_masters::SCENARIO,
+    leader_lease::SCENARIO,
+    region_chaos::SCENARIO,
 ];
 
 /// Every planted bug.
 pub const PLANTED: &[Planted] = mutants::ALL;
 /// Conditions on the counters of all runs of a sweep together.
-pub const SHARES: &[Share] = &[failover::GAPS];
+pub const SHARES: &[Share] = &[failover::GAPS, far_masters::PAUSES];
 
 /// Every planted bug in every scenario that must catch it.
 pub fn mutants() -> Vec<Mutant> {

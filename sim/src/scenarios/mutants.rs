@@ -539,6 +539,31 @@ pub const ALL: &[Planted] = &[
         hunted_in: &[("holder_cut_off", 4)],
     },
     Planted {
+        bug: "NOMARGIN",
+        about: "a leader's lease leaves no margin for clocks of different speeds",
+        hunted_in: &[("leader_lease", 20)],
+    },
+    Planted {
+        bug: "CLINGING",
+        about: "a leader keeps its lease while it hands over",
+        hunted_in: &[("leader_lease", 6)],
+    },
+    Planted {
+        bug: "REBORN",
+        about: "a master stands for election right after its restart",
+        hunted_in: &[("leader_lease", 6)],
+    },
+    Planted {
+        bug: "NOPREVOTE",
+        about: "a master stands for election without asking the others first",
+        hunted_in: &[("leader_lease", 2)],
+    },
+    Planted {
+        bug: "TWOFAR",
+        about: "two entries are in flight although the majority is far",
+        hunted_in: &[("far_masters", 2)],
+    },
+    Planted {
         bug: "ANYONE",
         about: "the masters answer a key that they do not know",
         hunted_in: &[("rights", 20)],

@@ -133,6 +133,8 @@ async fn remove_a_master(day: &Day) {
     let (node, old) =
         (cluster.get(removed).expect("it runs").node(), credential_on(&world.disks(removed)[0]));
     day.kill(&away);
+    // The removed master would otherwise learn the new roster, and pass it on honestly.
+    world.cut(std::slice::from_ref(removed), &[leading.clone(), other.clone()]);
     while cluster.remove_master(world, node).await.is_err() {
         sleep(A_WHILE).await;
     }

@@ -92,11 +92,14 @@ async fn appends(machine: Machine, synced: Arc<AtomicU64>) -> Arc<Client> {
 /// Marks the first byte of some lines as soon as they are synced, and checks the file.
 async fn marks(machine: Machine, synced: Arc<AtomicU64>) -> Arc<Client> {
     let client = machine.mount().await;
+    let mut rng = machine.rng("marks");
     let mut expected: Vec<u8> = (0..LINES).flat_map(line).collect();
     for number in (0..LINES).step_by(MARKED_EVERY as usize) {
         while synced.load(Ordering::Relaxed) <= number {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
+        // Without a random pause the two mounts fall into step, and their commits never cross.
+        tokio::time::sleep(Duration::from_millis(rng.below(12))).await;
         let at = start(number);
         let handle = open(&client, NAME, READ_WRITE).await;
         calm(client.write(handle, at as u64, vec![MARK].into()).await);

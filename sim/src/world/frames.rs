@@ -32,6 +32,7 @@ pub trait Watcher: Send + Sync + 'static {
 pub struct Frames {
     rng: Mutex<Rng>,
     options: NetOptions,
+    links: super::regions::Links,
     quiet: AtomicBool,
     watchers: RwLock<Vec<Box<dyn Watcher>>>,
     /// Links (sending machine, receiving address) on which every frame vanishes.
@@ -74,6 +75,7 @@ impl Frames {
         let frames = Arc::new(Frames {
             rng: Mutex::new(rng),
             options,
+            links: Default::default(),
             quiet: AtomicBool::new(false),
             watchers: RwLock::new(Vec::new()),
             holes: Mutex::default(),
@@ -318,6 +320,10 @@ impl Hook for FrameHook {
         }
         stats::count(UNANSWERED);
         Some(self.0.dial_timeout)
+    }
+
+    fn distance(&self, from: std::net::IpAddr, bytes: usize) -> Option<Duration> {
+        self.0.links.carry(self.0.options.regions.as_ref()?, from, &node::here(), bytes)
     }
 
     fn polls_allowed(&self, request: &FrameInfo<'_>) -> Option<u32> {

@@ -11,6 +11,7 @@ mod net;
 pub mod newcomers;
 mod node;
 pub mod options;
+pub mod regions;
 mod stalls;
 
 pub use frames::Frames;
@@ -302,6 +303,11 @@ impl World {
     pub fn step_clock(&self, name: &str, by_ms: i64) {
         trace::say(Kind::Clock, name, &format!("wall clock jumps by {by_ms} ms"));
         clocks::step_wall(self.node(name).id(), by_ms);
+    }
+
+    /// From now on the machine's clocks are too fast by this many parts per million.
+    pub fn drift_clock(&self, name: &str, ppm: i64) {
+        clocks::drift(self.node(name).id(), ppm);
     }
 
     /// What the machine's wall clock shows, milliseconds since 1970.

@@ -82,6 +82,9 @@ pub struct NetOptions {
     /// Names of the calls that these faults strike; empty for all calls.
     #[serde(default)]
     pub only: Vec<String>,
+    /// The distances of the regions; `None` if all machines stand in one place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub regions: Option<super::regions::Distances>,
 }
 
 /// Clocks of the nodes.
@@ -301,6 +304,7 @@ impl NetOptions {
             cut: Ratio::NEVER,
             cancel: Ratio::NEVER,
             only: Vec::new(),
+            regions: None,
         }
     }
 
@@ -326,6 +330,7 @@ impl NetOptions {
             cut,
             cancel,
             only: Vec::new(),
+            regions: None,
         }
     }
 }

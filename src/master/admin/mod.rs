@@ -144,6 +144,13 @@ impl Admin {
         let answer = pool.call::<calls::Admin>(leader, &request, vec![], FORWARD_DEADLINE).await;
         let answer = match answer {
             Ok((answer, _)) => answer,
+            // The leader denies this master, not its caller, who may ask another one.
+            Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::Denied => {
+                return Err(Failure::new(
+                    Code::Unavailable,
+                    "this master was removed from its group",
+                ));
+            }
             Err(CallError::Refused(refusal)) => return Err(refusal.into()),
             Err(error) => {
                 let unknown = error.outcome_unknown();
@@ -156,6 +163,13 @@ impl Admin {
             (Code::Ok, None) => Err(Failure::new(Code::Internal, "the leader's answer is empty")),
             (code, _) => Err(Failure::new(code, answer.message)),
         }
+    }
+
+    /// The answer to the call Status, for callers in this process.
+    pub async fn report(&self) -> Result<pb::StatusReply, Status> {
+        pb::admin_server::Admin::status(self, Request::new(pb::StatusRequest {}))
+            .await
+            .map(Response::into_inner)
     }
 
     /// Has the leader carry out a call about identity, volumes or exports.

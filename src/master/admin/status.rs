@@ -41,6 +41,7 @@ pub(super) async fn of_cluster(shared: &Shared) -> Result<pb::StatusReply, Failu
     })
     .await
     .map_err(broken)?;
+    status.warning = too_far(shared, &status.masters).unwrap_or_default();
     if shared.raft.space_is_low() {
         status.warning = format!(
             "the disk of master {} is nearly full: new files and writes fail with ENOSPC until \
@@ -49,6 +50,16 @@ pub(super) async fn of_cluster(shared: &Shared) -> Result<pb::StatusReply, Failu
         );
     }
     Ok(status)
+}
+
+/// A warning if a voter is so far that a lease from its answers would end before the next one comes.
+fn too_far(shared: &Shared, masters: &[pb::MasterStatus]) -> Option<String> {
+    let farthest =
+        masters.iter().filter(|master| master.voter).max_by_key(|master| master.round_trip_us)?;
+    let ms = farthest.round_trip_us / 1000;
+    (u128::from(ms) * 5 > shared.limits.election_max.as_millis()).then(|| {
+format!("a round trip to master m{} takes {ms} ms: on all masters set heartbeat_ms = {}, election_min_ms = {} and election_max_ms = {} in [limits]", farthest.node, ms * 2, ms * 6, ms * 12)
+})
 }
 
 /// Calls `visit` with every row from `from` on, and lets other tasks run in between. `visit` returns the smallest key
@@ -100,6 +111,10 @@ fn local(shared: &Shared, view: &View) -> Result<pb::StatusReply, TableError> {
         address: member.address,
         voter: member.voter,
         leader: member.node.get() == leader,
+        round_trip_us: shared
+            .raft
+            .round_trip(member.node)
+            .map_or(0, |time| time.as_micros() as u64),
     });
     Ok(pb::StatusReply {
         cluster: shared.cluster.to_string(),

@@ -1,0 +1,148 @@
+//! When a master stands for election (rule L2), and the heartbeats that keep the others from it. openraft's own timer
+//! is off, because it raises the term of a master that is cut off, which then deposes the leader when it returns.
+
+use super::contact::is_majority;
+use super::core::Core;
+use super::machine::Machine;
+use super::types::{LogId, Master, Members, Vote, id_from_wal, id_to_pb};
+use crate::limits::Limits;
+use crate::wire::{CallError, RefusalCode, calls};
+use crate::{guard, mark, pb, seam};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+fn between(least: Duration, most: Duration) -> Duration {
+    let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+    Duration::from_nanos(seam::rng::random_range(nanos(least), nanos(most)))
+}
+
+/// A silence after which a follower stands. It is longer than the promises of the others, which may have heard the
+/// leader one heartbeat later.
+fn patience(limits: &Limits) -> Duration {
+    between(limits.election_min.max(limits.promise() * 3 / 2), limits.election_max)
+}
+
+/// Runs for the life of the node.
+pub async fn run<M: Machine>(core: Arc<Core<M>>) {
+    let (limits, contact) = (&core.limits, &core.peers.contact);
+    let mut waits = patience(limits);
+    loop {
+        let members = core.raft.metrics().borrow().membership_config.clone();
+        let is_alone = members.voter_ids().eq([core.node.0]);
+        let pause = if let Some((vote, members)) = core.leadership() {
+            beat(&core, vote, &members)
+        } else if !members.voter_ids().any(|id| id == core.node.0) {
+            limits.heartbeat
+        } else if is_alone {
+            stand_alone(&core).await;
+            limits.heartbeat
+        } else if let Some(left) =
+            waits.checked_sub(contact.silence()).filter(|left| !left.is_zero())
+        {
+            left
+        } else {
+            // A leader may have called during the pre-vote, and relies on the answer.
+            if !guard!(NOPREVOTE, !pre_vote(&core, &members).await) && contact.silence() >= waits {
+                contact.hear();
+                let _ = core.raft.trigger().elect().await;
+            }
+            waits = patience(limits);
+            between(limits.heartbeat / 2, limits.heartbeat)
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// The only voter needs no other vote. It stands unless it is still writing its own.
+async fn stand_alone<M: Machine>(core: &Core<M>) {
+    if core.raft.metrics().borrow().state == openraft::ServerState::Follower {
+        let _ = core.raft.trigger().elect().await;
+    }
+}
+
+/// Sends a heartbeat to each member that openraft's own do not reach: it sends none during a long append or a
+/// snapshot, nor for a while after an error. Returns the time until the next one is due.
+fn beat<M: Machine>(core: &Core<M>, vote: Vote, members: &Members) -> Duration {
+    let every = core.limits.heartbeat * 11 / 10;
+    let others = members.nodes().filter(|(id, _)| **id != core.node.0);
+    let next = others.map(|(id, master)| {
+        let left = every.saturating_sub(core.peers.contact.since_sent(*id));
+        if !left.is_zero() {
+            return left;
+        }
+        core.peers.beat(vote, *id, master);
+        every
+    });
+    next.min().unwrap_or(every)
+}
+
+/// Whether a majority would vote for this node. The question changes nothing on the other masters.
+async fn pre_vote<M: Machine>(core: &Core<M>, members: &Members) -> bool {
+    let voters = core.other_voters();
+    let others = members.nodes().filter(|(id, _)| voters.contains(id));
+    let mut asked: FuturesUnordered<_> =
+        others.map(|(id, master)| ask(core, *id, master)).collect();
+    let mut answers = BTreeMap::from([(core.node.0, true)]);
+    while let Some(answer) = asked.next().await {
+        answers.extend([answer]);
+        if is_majority(members, |id| answers.get(&id) == Some(&true)) {
+            return true;
+        }
+    }
+    mark!("raft: a pre-vote keeps a master from standing");
+    false
+}
+
+/// Whether master `to` would vote for this node.
+async fn ask<M: Machine>(core: &Core<M>, to: u64, master: &Master) -> (u64, bool) {
+    let request = pb::RaftVoteRequest {
+        vote: None,
+        last_log: core.last_log().as_ref().map(id_to_pb),
+        from_incarnation: core.incarnation.bytes(),
+        to,
+        to_incarnation: master.incarnation.bytes(),
+    };
+    let deadline = core.limits.promise();
+    let would = match core
+        .pool
+        .call::<calls::RaftPreVote>(&master.address, &request, Vec::new(), deadline)
+        .await
+    {
+        Ok((reply, _)) => reply.granted,
+        // An older version does not know the call. Only the election shows how that master votes.
+        Err(CallError::Refused(refusal)) => refusal.code == RefusalCode::BadRequest,
+        Err(_) => false,
+    };
+    (to, would)
+}
+
+impl<M: Machine> Core<M> {
+    fn last_log(&self) -> Option<LogId> {
+        self.log.with_wal(|wal| wal.last()).map(id_from_wal)
+    }
+
+    /// The answer to the pre-vote of a master whose log ends at `last`.
+    pub fn would_vote(&self, last: Option<LogId>) -> bool {
+        let contact = &self.peers.contact;
+        let lately = seam::now() - self.limits.election_max;
+        let is_followed = self
+            .leadership()
+            .is_some_and(|(vote, members)| contact.is_confirmed(vote, &members, lately));
+        !is_followed && contact.silence() > self.limits.promise() && last >= self.last_log()
+    }
+
+    /// Whether the request for this vote may go to openraft, which lets a leader vote at any time. A leader counts
+    /// itself in the majority of its lease, so it votes only after it has given that up.
+    pub fn may_vote(&self, candidate: Vote) -> bool {
+        if self.lease().is_some() {
+            mark!("raft: a leader with a lease refuses a vote");
+            return false;
+        }
+        if let Some((own, _)) = self.leadership().filter(|(own, _)| candidate > *own) {
+            self.peers.contact.renounce(own.leader_id.term);
+        }
+        true
+    }
+}

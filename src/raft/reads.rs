@@ -1,0 +1,123 @@
+//! The leader makes sure that it still leads before it answers a read: by its lease, or else by one round of empty
+//! appends for all reads that wait (rule L1). openraft's own confirmation fails beyond a round trip of 66 ms.
+//!
+//! It suffices that the master leads at one moment after the read has arrived. Every change that a client knew of
+//! before is then applied here, and so is part of any view that is taken later.
+
+use super::ProposeError;
+use super::core::Core;
+use super::machine::Machine;
+use super::types::{Members, Vote};
+use crate::ids::{LogIndex, Term};
+use crate::{mark, maybe, seam};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use openraft::ServerState;
+use std::sync::Arc;
+use tokio::sync::{mpsc, oneshot};
+
+/// Most rounds under way. Where the majority is far, a read need not wait for the end of an earlier round.
+const ROUNDS_MAX: usize = 4;
+
+/// A read that waits for a round, as the place where its answer goes.
+pub type Reader = oneshot::Sender<Result<(Term, LogIndex), ProposeError>>;
+
+impl<M: Machine> Core<M> {
+    /// The vote and the members, while this node leads as far as it knows.
+    pub fn leadership(&self) -> Option<(Vote, Arc<Members>)> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        let is_own = metrics.vote.committed && metrics.vote.leader_id.node_id == self.node.0;
+        (metrics.state == ServerState::Leader && is_own)
+            .then(|| (metrics.vote, metrics.membership_config.clone()))
+    }
+
+    /// The term in which this node has a lease now.
+    pub fn lease(&self) -> Option<Term> {
+        let (vote, members) = self.leadership().filter(|_| self.limits.leader_lease)?;
+        self.peers.contact.has_lease(vote, &members).then_some(Term(vote.leader_id.term))
+    }
+
+    /// The last entry applied, if that includes all that was committed before this node led in `term`.
+    fn applied_in(&self, term: Term) -> Option<LogIndex> {
+        let last = self.shared.lock().last?;
+        let is_own = (last.leader_id.term, last.leader_id.node_id) == (term.0, self.node.0);
+        (is_own && !self.is_replaying()).then_some(LogIndex(last.index + 1))
+    }
+
+    /// Makes sure that this node leads after this call began. Returns the term, and the last entry applied.
+    pub async fn read_index(&self) -> Result<(Term, LogIndex), ProposeError> {
+        if let Some(term) = self.lease()
+            && let Some(applied) = self.applied_in(term)
+        {
+            return Ok((term, applied));
+        }
+        let (answer, done) = oneshot::channel();
+        self.reads.try_send(answer).map_err(|_| ProposeError::Busy)?;
+        match tokio::time::timeout(self.limits.append_deadline * 2, done).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) => Err(self.not_leader()),
+            Err(_) => Err(ProposeError::Deadline),
+        }
+    }
+}
+
+/// Answers reads until the queue is closed. A round counts only for the reads that were waiting when it began.
+pub async fn run<M: Machine>(core: Arc<Core<M>>, mut queue: mpsc::Receiver<Reader>) {
+    let mut rounds = FuturesUnordered::new();
+    loop {
+        let mut readers = Vec::new();
+        tokio::select! {
+            biased;
+            Some(()) = rounds.next() => continue,
+            _ = queue.recv_many(&mut readers, usize::MAX), if rounds.len() < ROUNDS_MAX => {}
+        }
+        if readers.is_empty() {
+            return;
+        }
+        maybe!(readers.len() > 1, "raft: reads confirmed together");
+        let core = &core;
+        rounds.push(async move {
+            let confirmed = confirm(core).await;
+            readers.into_iter().for_each(|reader| _ = reader.send(confirmed.clone()));
+        });
+    }
+}
+
+async fn confirm<M: Machine>(core: &Core<M>) -> Result<(Term, LogIndex), ProposeError> {
+    let round = tokio::time::timeout(core.limits.promise(), round(core)).await;
+    // A read changes nothing, so a failed confirmation means that nothing was done.
+    let term = round.ok().flatten().ok_or_else(|| core.not_leader())?;
+    let mut metrics = core.raft.metrics();
+    let caught_up = async {
+        loop {
+            if let Some(applied) = core.applied_in(term) {
+                return Ok((term, applied));
+            }
+            mark!("raft: a read waits for entries from before the election or restart");
+            if core.term() != term || metrics.changed().await.is_err() {
+                return Err(core.not_leader());
+            }
+        }
+    };
+    let caught_up = tokio::time::timeout(core.limits.append_deadline, caught_up).await;
+    caught_up.unwrap_or(Err(ProposeError::Deadline))
+}
+
+/// Waits until a majority has answered appends that were sent from now on; `None` if this node does not lead.
+async fn round<M: Machine>(core: &Core<M>) -> Option<Term> {
+    let (began, (vote, members)) = (seam::now(), core.leadership()?);
+    for id in members.voter_ids().filter(|id| *id != core.node.0) {
+        core.peers.beat(vote, id, members.membership().get_node(&id)?);
+    }
+    let contact = &core.peers.contact;
+    loop {
+        let changed = contact.changed.notified();
+        if contact.is_confirmed(vote, &core.leadership()?.1, began) {
+            return Some(Term(vote.leader_id.term));
+        }
+        if contact.highest_vote() > vote {
+            return None;
+        }
+        changed.await;
+    }
+}
