@@ -25,3 +25,9 @@ impl From<query::Query> for Query {
         Query { query: Some(query), by_root: false }
     }
 }
+
+/// The value of the label `region=`; empty if there is none.
+pub fn region_of(labels: &[String]) -> &str {
+    let mut pairs = labels.iter().filter_map(|label| label.split_once('='));
+    pairs.find(|(name, _)| name.trim() == "region").map_or("", |(_, region)| region.trim())
+}

@@ -328,6 +328,7 @@ async fn start_nodes(
             grpc: config::grpc_of(&plan.master(index))?,
             config: MasterConfig {
                 listen: plan.master(index),
+                region: String::new(),
                 advertise: None,
                 admission: Some(Admission::default()),
                 cluster,

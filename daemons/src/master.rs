@@ -31,6 +31,9 @@ struct Cli {
     /// The word that `mooseng token master` prints, or addresses of the masters of the cluster to join
     #[arg(long, value_delimiter = ',', value_name = "TOKEN|ADDR")]
     join: Vec<String>,
+    /// Where the master stands, such as region=eu; a mount is in the region of the master that answers fastest
+    #[arg(long, value_delimiter = ',', value_name = "LABEL")]
+    labels: Vec<String>,
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -66,6 +69,8 @@ fn run(cli: Cli) -> Result<(), Fail> {
         grpc,
         config: MasterConfig {
             listen,
+            region: mooseng::pb::region_of(&[cli.labels, config.node.labels.clone()].concat())
+                .to_owned(),
             advertise,
             cluster: config.cluster_id()?,
             join,

@@ -76,6 +76,7 @@ impl Cluster {
         let failures = self.failures.clone();
         let config = MasterConfig {
             listen: self.master_address.clone(),
+            region: String::new(),
             advertise: None,
             cluster: Some(CLUSTER),
             join: Vec::new(),

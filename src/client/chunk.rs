@@ -33,6 +33,8 @@ pub struct Home {
     pub replica: pb::ReplicaId,
     /// The ticket for the replica.
     pub ticket: Bytes,
+    /// The server's region, or empty.
+    pub region: String,
 }
 
 #[derive(Debug)]
@@ -404,6 +406,7 @@ pub fn homes(info: &pb::ChunkInfo) -> Vec<Home> {
             address: server.address.clone(),
             incarnation: server.incarnation,
             ticket: server.ticket.clone(),
+            region: server.region.clone(),
             replica: pb::ReplicaId {
                 chunk: chunk.id,
                 r#gen: replica.r#gen,

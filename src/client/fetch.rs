@@ -360,13 +360,14 @@ impl Fetcher {
         Err(if info.homes.is_empty() { Bad::Silent } else { worst })
     }
 
-    /// Replicas in the order in which to ask them. Slow and dead servers come last. Which of the others is first
-    /// depends on the chunk, so that the load is spread.
+    /// Replicas in the order in which to ask them. Slow and dead servers come last, and far ones before them. Which of
+    /// the others is first depends on the chunk, so that the load is spread.
     fn order<'a>(&self, chunk: ChunkId, info: &'a Info) -> Vec<&'a Home> {
         let now = seam::now();
         let mut slow = locked(&self.slow);
         slow.retain(|_, until| now < *until);
         let count = info.homes.len().max(1);
+        let region = self.masters.region.lock();
         let mut order: Vec<(bool, usize, &Home)> = info
             .homes
             .iter()
@@ -376,7 +377,7 @@ impl Fetcher {
                 (last, (i + count - chunk.get() as usize % count) % count, home)
             })
             .collect();
-        order.sort_by_key(|(last, turn, _)| (*last, *turn));
+        order.sort_by_key(|(last, turn, home)| (*last, home.region != *region, *turn));
         if crate::fault!("client: copies asked in another order") {
             order.reverse();
         }

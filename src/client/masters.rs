@@ -112,6 +112,8 @@ pub struct Masters {
     pub limits: Arc<Limits>,
     /// The leader's clock, as its answers tell it.
     pub clock: Clock,
+    /// The client's region; empty if the masters have none.
+    pub region: Mutex<String>,
     /// Number of the client's session; 0 before the first one.
     session: AtomicU64,
     /// What that session may do.
@@ -129,6 +131,7 @@ impl Masters {
             pool,
             limits,
             clock: Clock::default(),
+            region: Mutex::default(),
             session: AtomicU64::new(0),
             grant: Mutex::default(),
             targets: Mutex::new(targets),
@@ -368,13 +371,18 @@ impl Masters {
     }
 
     /// Asks for the addresses of all masters, so that the client can reach them when the configured ones are gone.
-    pub async fn refresh(&self) {
+    pub async fn refresh(&self) -> Option<pb::LeaderReply> {
         let target = self.target();
         let request = pb::LeaderRequest {};
         let call = self.pool.call::<calls::Leader>(&target, &request, Vec::new(), PROBE_DEADLINE);
-        if let Ok((reply, _)) = call.await {
-            self.learn(&reply.masters);
-        }
+        let (reply, _) = call.await.ok()?;
+        self.learn(&reply.masters);
+        Some(reply)
+    }
+
+    /// The addresses of all masters that the client knows.
+    pub fn known(&self) -> Vec<String> {
+        self.targets().known.clone()
     }
 }
 

@@ -48,6 +48,7 @@ mod queue;
 mod read;
 mod readahead;
 mod recall;
+mod region;
 mod removals;
 mod resize;
 mod rights;
@@ -188,7 +189,7 @@ impl Client {
         ready.map_err(|errno| {
             ConnectError::Refused(format!("cannot read storage classes: {errno}"))
         })?;
-        client.masters.refresh().await;
+        region::locate(&client.masters).await;
         Ok(client)
     }
 
@@ -196,7 +197,8 @@ impl Client {
         let watching = seam::spawn(watch::run(self.masters.clone(), self.session.clone()));
         let giving_back = seam::spawn(giving_back::run(self.me.clone()));
         let housekeeping = seam::spawn(housekeeping(self.me.clone(), self.tick_interval()));
-        *self.tasks.lock() = vec![watching, giving_back, housekeeping];
+        let locating = seam::spawn(region::run(self.masters.clone()));
+        *self.tasks.lock() = vec![watching, giving_back, housekeeping, locating];
     }
 
     /// Writes everything back, closes the session and stops. Returns the first error of a write-back, or EIO if the

@@ -485,6 +485,7 @@ impl Writers {
             class: key.class,
             volume: key.volume,
             avoid: self.avoided(),
+            region: self.masters.region.lock().clone(),
         };
         let until = seam::now() + self.limits.operation_deadline;
         let reply = match self.masters.call::<calls::OpenChunk>(&request, until).await {

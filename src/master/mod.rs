@@ -18,6 +18,7 @@ mod missing;
 mod opening;
 mod punch;
 mod recall;
+mod regions;
 mod rejoin;
 mod repair;
 mod rpc;
@@ -64,6 +65,8 @@ pub struct MasterConfig {
     pub cluster: Option<Uuid>,
     /// Masters to ask for admission when the data directory is empty.
     pub join: Vec<String>,
+    /// The master's region, or empty. A mount is in the region of the master that answers fastest.
+    pub region: String,
     /// How the master gets its credential. Without this it talks in clear and answers every caller.
     pub admission: Option<Admission>,
     /// Bounds and times.
@@ -111,6 +114,7 @@ pub(crate) struct Shared {
     pub(crate) pool: Arc<Pool>,
     pub(crate) limits: Arc<Limits>,
     pub(crate) cluster: Uuid,
+    region: String,
     superblock: Arc<Superblock>,
     fatal: FatalHook,
     soft: Mutex<Soft>,
@@ -154,6 +158,7 @@ impl Shared {
             pool,
             limits,
             cluster,
+            region: config.region.clone(),
             superblock,
             fatal,
             soft,

@@ -3,16 +3,17 @@
 
 use super::Shared;
 use super::leader::confirm_lead;
+use super::regions::Policies;
 use super::rpc::{Answer, must_lead, refusal};
 use super::{authority, gate, servers, space};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, ServerId};
 use crate::namespace;
 use crate::pb;
-use crate::placement::{self, NoRoom, ServerView};
+use crate::placement::{NoRoom, ServerView};
 use crate::seam::{self, Mono};
 use crate::trust::ticket::Right;
-use crate::wire::{Outgoing, Refusal, calls};
+use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -35,15 +36,8 @@ pub(super) async fn open_chunk(
         confirm_lead(shared).await?;
         return refuse(errno, shared.limits.server_suspect);
     }
-    let avoid: Vec<ServerId> = request.avoid.iter().map(|s| ServerId(*s)).collect();
-    let candidates = servers::candidates(shared)?;
-    // A repeated request has the same seed, so that the same servers are chosen.
-    let seed = request.session.rotate_left(32) ^ request.request;
-    let (data, parity) = (layout.data as usize, layout.parity as usize);
-    let chosen = placement::choose(&candidates, data, parity, &avoid, seed)
-        // If the other servers are too few, the client must also use those that it wants to avoid.
-        .or_else(|_| placement::choose(&candidates, data, parity, &[], seed));
-    let chosen = match chosen {
+    let pb::Layout { data, parity } = layout;
+    let chosen = match choose(shared, &request)? {
         Ok(chosen) => chosen,
         Err(no_room) => {
             confirm_lead(shared).await?;
@@ -92,6 +86,41 @@ pub(super) async fn open_chunk(
     }
     drop(soft);
     Ok(Outgoing::new::<calls::OpenChunk>(&reply))
+}
+
+/// The servers for a new chunk.
+fn choose(
+    shared: &Shared,
+    request: &pb::OpenChunkRequest,
+) -> Result<Result<Vec<ServerId>, NoRoom>, Refusal> {
+    let broken = |error| shared.broken(&error);
+    let (views, policies) = (
+        servers::views(shared).map_err(broken)?,
+        Policies::read(&shared.raft.view()).map_err(broken)?,
+    );
+    let (regions, layout) =
+        (policies.of(request.class, &views), request.layout.unwrap_or_default());
+    let avoid: Vec<ServerId> = request.avoid.iter().map(|s| ServerId(*s)).collect();
+    // A repeated request has the same seed, so that the same servers are chosen.
+    let seed = request.session.rotate_left(32) ^ request.request;
+    let chosen = regions
+        .choose(layout, &request.region, &avoid, seed)
+        // If the other servers are too few, the client must also use those that it wants to avoid.
+        .or_else(|_| regions.choose(layout, &request.region, &[], seed));
+    let is_misplaced =
+        chosen.as_ref().is_ok_and(|chosen| regions.misplaced(chosen, layout.data).is_some());
+    let (term, soft) = (shared.raft.term(), shared.soft());
+    let is_new = soft.term != term || soft.age() < shared.limits.server_suspect;
+    if is_misplaced
+        && is_new
+        && views.values().any(|view| !view.alive && view.state == pb::ServerState::Active)
+    {
+        return Err(Refusal::new(
+            RefusalCode::Busy,
+            "this leader has not heard from all regions yet",
+        ));
+    }
+    Ok(chosen)
 }
 
 /// Logs at most one line per [`WARN_AGAIN`], because waiting writers repeat their requests.

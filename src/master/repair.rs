@@ -217,20 +217,29 @@ pub(super) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let fatal = |error: TableError| shared.broken(&error);
     let views = servers::views(shared).map_err(fatal)?;
     let mut found: Vec<(Health, pb::Chunk)> = Vec::new();
-    for id in chunks_to_check(shared, &views).map_err(fatal)? {
+    let policies = super::regions::Policies::read(&shared.raft.view()).map_err(fatal)?;
+    let mut ids = chunks_to_check(shared, &views).map_err(fatal)?;
+    ids.extend(policies.scan(shared, &views).map_err(fatal)?);
+    for id in ids {
         let Some(chunk) = shared.raft.view().get::<Chunks>(&ChunkId(id)).map_err(fatal)? else {
             shared.soft().bad.remove(&id);
             continue;
         };
         let bad = known_bad(shared, &chunk);
-        found.push((placement::health(&chunk, &views, &bad), chunk));
+        let (mut health, regions) =
+            (placement::health(&chunk, &views, &bad), policies.of(chunk.class, &views));
+        if regions.policy.survive_region && regions.is_below_policy(&chunk) {
+            // One more loss, that of a region, would be too many.
+            health.spare = health.spare.min(0);
+        }
+        found.push((health, chunk));
     }
     found.sort_by_key(|(health, chunk)| (health.spare, chunk.id));
     for (_, chunk) in found {
         // A bad replica stays in the chunk until a verified copy takes its place. The other replicas may turn out to
         // be bad too, and a replica on a failed disk may be good again after its server has restarted.
         let bad = known_bad(shared, &chunk);
-        match placement::plan(&chunk, &views, &bad, seam::rng::random_u64()) {
+        match policies.of(chunk.class, &views).plan(&chunk, &bad, seam::rng::random_u64()) {
             Repair::Nothing => {}
             Repair::Seal => seal(shared, &chunk).await?,
             Repair::SealInTime => {

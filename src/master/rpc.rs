@@ -74,7 +74,12 @@ async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answe
         }
         calls::Admin::METHOD => return admin::forwarded(&shared, &peer, request).await,
         calls::Enrol::METHOD => return admin::enrol(&shared, &peer, request).await,
-        calls::Leader::METHOD => gate::known(&shared, &peer)?,
+        calls::Leader::METHOD => {
+            gate::known(&shared, &peer)?;
+            let reply =
+                pb::LeaderReply { region: shared.region.clone(), ..shared.raft.leader_reply() };
+            return Ok(Outgoing::new::<calls::Leader>(&reply));
+        }
         calls::Join::METHOD => gate::joining(&shared, &peer).await?,
         _ => gate::raft(&shared, &peer)?,
     }

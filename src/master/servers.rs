@@ -329,6 +329,7 @@ pub(super) async fn report_chunk(
 /// Declares those servers dead that have been silent for longer than `server_dead`.
 pub(super) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
     let rows = rows(shared).map_err(|error| shared.broken(&error))?;
+    let spared = super::regions::spared(shared, &rows);
     for row in rows {
         let server = ServerId(row.id);
         let in_use = matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining);
@@ -336,7 +337,8 @@ pub(super) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
             return Ok(());
         }
         let silence = shared.soft().silence(server);
-        if in_use && silence > shared.limits.server_dead {
+        let is_spared = crate::guard!(MASSGRAVE, spared.contains(pb::region_of(&row.labels)));
+        if in_use && !is_spared && silence > shared.limits.server_dead {
             tracing::warn!(
                 %server,
                 address = row.address,

@@ -31,6 +31,8 @@ pub(crate) struct Soft {
     pub(crate) unsent_seals: BTreeSet<u64>,
     /// Open chunks that have fewer copies than the cluster could hold, and when this leader first saw that.
     pub(crate) incomplete: BTreeMap<u64, Mono>,
+    /// When each region was last silent as a whole.
+    pub(crate) silent_regions: BTreeMap<String, Mono>,
     /// Full reports of chunkservers.
     pub(crate) reports: Reports,
     /// Chunks on which a task works (see `repair::Claim`).
@@ -63,6 +65,8 @@ pub(crate) struct Cursors {
     pub(crate) leaving: BTreeMap<ServerId, u64>,
     /// The next chunk with a bad replica.
     pub(crate) bad: u64,
+    /// The next chunk that is compared with its class's policy.
+    pub(crate) misplaced: u64,
     /// The next degraded chunk.
     pub(crate) degraded: u64,
     /// The next chunk under deletion.

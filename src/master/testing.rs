@@ -42,6 +42,7 @@ impl Drop for Dir {
 pub(super) fn config(listen: &str, join: Vec<String>, limits: Limits) -> MasterConfig {
     MasterConfig {
         listen: listen.to_owned(),
+        region: String::new(),
         advertise: None,
         cluster: None,
         join,

@@ -84,6 +84,8 @@ pub const RULES_LOCKS: u32 = 1;
 pub const RULES_LEASES: u32 = 1;
 /// From these rules on, a cluster can have an identity, volumes and exports.
 pub const RULES_ACCESS: u32 = 2;
+/// From these rules on, a storage class can name regions.
+pub const RULES_REGIONS: u32 = 2;
 /// The first cookie of a directory entry; 1 and 2 are "." and "..".
 pub const FIRST_COOKIE: u64 = 3;
 

@@ -102,6 +102,7 @@ pub fn chunk_info(read: &impl Read, id: ChunkId) -> Result<Option<ChunkInfo>, Ta
         if let Some(row) = read.get::<Servers>(&ServerId(replica.server))? {
             let alive = matches!(row.state(), ServerState::Active | ServerState::Draining);
             servers.push(ServerAddr {
+                region: pb::region_of(&row.labels).to_owned(),
                 server: row.id,
                 address: row.address,
                 alive,

@@ -53,7 +53,7 @@ impl State<'_> {
         counters.next_node = counters.next_node.max(first);
         counters.next_inode = counters.next_inode.max(first).max(ROOT.get() + 1);
         counters.next_class = counters.next_class.max(1);
-        self.put_class_row(0, DEFAULT_CLASS, cmd.default_layout)?;
+        self.put_class_row(0, DEFAULT_CLASS, cmd.default_layout, None)?;
         self.make_root()?;
         Ok(cmd.cluster_epoch)
     }
@@ -212,29 +212,42 @@ impl State<'_> {
     }
 
     /// Creates a storage class. Repeating the command changes nothing; EEXIST if the name has another layout. For the
-    /// name "default" it changes the layout of class 0, which then applies to new chunks.
+    /// name "default" it changes the layout of class 0, which then applies to new chunks. A policy replaces the class's
+    /// own.
     pub fn put_class(&mut self, cmd: &pb::PutClassCmd) -> Outcome<u64> {
         vet_layout(cmd.layout.as_ref())?;
         if cmd.name.is_empty() || cmd.name.len() > crate::limits::NAME_BYTES_MAX {
             return Err(Errno::EINVAL.into());
         }
+        let policy = cmd.policy.clone().filter(|_| self.rules >= super::RULES_REGIONS);
         if cmd.name == DEFAULT_CLASS {
-            self.put_class_row(0, DEFAULT_CLASS, cmd.layout)?;
+            self.put_class_row(0, DEFAULT_CLASS, cmd.layout, policy)?;
             return Ok(0);
         }
         if let Some(known) = self.db.get::<ClassNames>(&cmd.name.clone().into_bytes())? {
             let class = self.db.get::<Classes>(&known.id)?.ok_or(Errno::ENOENT)?;
-            let same = class.layout == cmd.layout;
-            return if same { Ok(known.id) } else { Err(Errno::EEXIST.into()) };
+            if class.layout != cmd.layout {
+                return Err(Errno::EEXIST.into());
+            }
+            self.put_class_row(class.id, &cmd.name, cmd.layout, policy)?;
+            return Ok(known.id);
         }
         let id = self.counters.next_class;
         self.counters.next_class += 1;
-        self.put_class_row(id, &cmd.name, cmd.layout)?;
+        self.put_class_row(id, &cmd.name, cmd.layout, policy)?;
         Ok(id.into())
     }
 
-    fn put_class_row(&mut self, id: u32, name: &str, layout: Option<pb::Layout>) -> Outcome<()> {
-        let row = StorageClass { id, name: name.to_owned(), layout };
+    fn put_class_row(
+        &mut self,
+        id: u32,
+        name: &str,
+        layout: Option<pb::Layout>,
+        policy: Option<pb::Policy>,
+    ) -> Outcome<()> {
+        let before = self.db.get::<Classes>(&id.into())?.and_then(|class| class.policy);
+        let policy = policy.or(before).filter(|policy| *policy != pb::Policy::default());
+        let row = StorageClass { id, name: name.to_owned(), layout, policy };
         self.db.put::<Classes>(&id.into(), &row)?;
         let key = name.to_owned().into_bytes();
         Ok(self.db.put::<ClassNames>(&key, &IdRow { id: id.into() })?)

@@ -2,7 +2,9 @@
 //! the servers and puts the decision into a command, so that every master applies the same one.
 
 mod choose;
+mod regions;
 mod repair;
 
 pub use choose::{Candidate, NoRoom, choose, choose_one, has_room};
+pub use regions::Regions;
 pub use repair::{Health, Repair, ServerView, health, plan};

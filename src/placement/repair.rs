@@ -136,7 +136,7 @@ pub fn plan(
 /// Servers that cannot take this shard, because a server holds at most one shard of a chunk: those with a replica of
 /// another shard, and those with a good replica of this one. A server whose replica of this shard is bad can take the
 /// new one, which replaces the bad one.
-fn beside(
+pub(super) fn beside(
     chunk: &pb::Chunk,
     servers: &BTreeMap<ServerId, ServerView>,
     bad: &BTreeSet<ReplicaKey>,
@@ -147,7 +147,7 @@ fn beside(
     others.chain(good).map(|r| ServerId(r.server)).collect()
 }
 
-fn good_replicas<'a>(
+pub(super) fn good_replicas<'a>(
     chunk: &'a pb::Chunk,
     servers: &'a BTreeMap<ServerId, ServerView>,
     bad: &'a BTreeSet<ReplicaKey>,

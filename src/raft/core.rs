@@ -272,10 +272,12 @@ pub async fn maintain<M: Machine>(core: Arc<Core<M>>, mut space: Space) {
         let low = core.space.is_low();
         let log_bytes_max = if low || core.space.is_tight() { segment / 2 } else { segment * 4 };
         let since = bytes - bytes_at_checkpoint;
-        // If the log has no next segment, a checkpoint frees one of the old ones.
-        let log_is_long = since >= log_bytes_max || log_is_low && since > 0;
-        core.shared.pressed.store(low && log_is_long, Ordering::Relaxed);
+        // If the log has no next segment, a checkpoint frees one of the old ones. The last one that was asked for may
+        // not have begun for want of space; then proposals wait, and the log does not grow.
         let overlay = core.shared.overlay_bytes();
+        let log_is_long = since >= log_bytes_max || log_is_low && (since > 0 || overlay > 0);
+        core.shared.pressed.store(low && log_is_long, Ordering::Relaxed);
+
         let due = log_is_long
             || overlay >= core.limits.overlay_bytes_checkpoint
             || core.is_checkpoint_urgent();

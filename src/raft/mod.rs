@@ -329,6 +329,11 @@ impl<M: Machine> RaftNode<M> {
         self.core.leader()
     }
 
+    /// The answer to the call Leader, without a region.
+    pub fn leader_reply(&self) -> pb::LeaderReply {
+        self.core.leader_reply()
+    }
+
     /// Damage that was found in the table file.
     pub fn corruption(&self) -> Option<String> {
         self.core.shared.lock().machine.db().corruption()

@@ -368,7 +368,7 @@ impl<M: Machine> Core<M> {
         Ok(Outgoing::new::<calls::Join>(&reply))
     }
 
-    fn leader_reply(&self) -> pb::LeaderReply {
+    pub fn leader_reply(&self) -> pb::LeaderReply {
         let (leader, address) = self.leader().unzip();
         let masters = self.members().into_iter().map(|member| pb::RaftNode {
             id: member.node.0,
@@ -380,6 +380,7 @@ impl<M: Machine> Core<M> {
             address: address.unwrap_or_default(),
             term: self.term().0,
             masters: masters.collect(),
+            region: String::new(),
         }
     }
 }

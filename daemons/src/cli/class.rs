@@ -12,12 +12,18 @@ use std::path::{Path, PathBuf};
 
 #[derive(Subcommand)]
 pub(super) enum ClassCommand {
-    /// Create a storage class
+    /// Create a storage class, or give one that exists other regions; its chunks then move
     Create {
         /// Name of the new class
         name: String,
         /// 1+1 is two copies, 4+2 is four data and two parity shards
         layout: String,
+        /// The region of its chunks [default: that of the writer]
+        #[arg(long, value_name = "REGION")]
+        home: Option<String>,
+        /// With `region`, no region gets more shards than may be lost [default: server]
+        #[arg(long, value_name = "LOSS", value_parser = ["server", "region"])]
+        survive: Option<String>,
     },
     /// Show all storage classes
     List,
@@ -37,9 +43,13 @@ pub(super) enum ClassCommand {
 
 pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fail> {
     match command {
-        ClassCommand::Create { name, layout } => {
+        ClassCommand::Create { name, layout, home, survive } => {
+            let is_given = home.is_some() || survive.is_some();
+            let (home, survive_region) =
+                (home.unwrap_or_default(), survive.is_some_and(|loss| loss == "region"));
+            let policy = is_given.then_some(pb::Policy { home, survive_region });
             let masters = common.connect()?;
-            let id = create(&masters, &name, parse(&layout)?).await?;
+            let id = create(&masters, &name, parse(&layout)?, policy).await?;
             if common.json {
                 out::json(&json!({ "id": id, "name": name }));
             } else {
@@ -63,7 +73,11 @@ async fn list(common: &Common) -> Result<(), Fail> {
     }
     let rows = known.classes.iter().map(|class| {
         let mark = if Some(class.id) == default { "default" } else { "" };
-        vec![class.name.clone(), layout_text(class.layout.as_ref()), mark.to_owned()]
+        vec![
+            class.name.clone(),
+            layout_text(class.layout.as_ref()),
+            format!("{mark}{}", policy_text(class)).trim().to_owned(),
+        ]
     });
     out::table(&["CLASS", "LAYOUT", ""], rows);
     Ok(())
@@ -78,11 +92,12 @@ async fn set(common: &Common, path: &Path, class: &str) -> Result<(), Fail> {
         // after it.
         None => {
             let layout = parse(class)?;
-            let has_layout = |one: &&pb::StorageClass| one.layout == Some(layout);
+            let has_layout =
+                |one: &&pb::StorageClass| one.layout == Some(layout) && one.policy.is_none();
             match known.classes.iter().find(has_layout) {
                 Some(fitting) => (fitting.name.clone(), layout),
                 None => {
-                    create(&target.masters, class, layout).await?;
+                    create(&target.masters, class, layout, None).await?;
                     (class.to_owned(), layout)
                 }
             }
@@ -114,17 +129,42 @@ async fn get(common: &Common, path: &Path) -> Result<(), Fail> {
         out::json(&value);
     } else {
         let mark = if inherited { " (the cluster's default)" } else { "" };
-        say!("{}: {} {}{mark}", path.display(), class.name, layout_text(class.layout.as_ref()));
+        say!(
+            "{}: {} {}{mark}{}",
+            path.display(),
+            class.name,
+            layout_text(class.layout.as_ref()),
+            policy_text(class)
+        );
     }
     Ok(())
 }
 
-async fn create(masters: &Masters, name: &str, layout: pb::Layout) -> Result<u64, Fail> {
+async fn create(
+    masters: &Masters,
+    name: &str,
+    layout: pb::Layout,
+    policy: Option<pb::Policy>,
+) -> Result<u64, Fail> {
     let ask = |mut client: Client| {
-        let request = pb::CreateClassRequest { name: name.to_owned(), layout: Some(layout) };
+        let request = pb::CreateClassRequest {
+            name: name.to_owned(),
+            layout: Some(layout),
+            policy: policy.clone(),
+        };
         async move { client.create_class(request).await }
     };
-    Ok(masters.call(ask).await?.id)
+    let id = masters.call(ask).await?.id;
+    // A master of an older version ignores the field.
+    let has_policy = |class: &pb::StorageClass| class.name == name && class.policy.is_some();
+    if policy.unwrap_or_default() != pb::Policy::default()
+        && !classes(masters).await?.classes.iter().any(has_policy)
+    {
+        return Err(Fail::new(format!(
+            "class {name} has no regions: upgrade all masters, and repeat the command"
+        )));
+    }
+    Ok(id)
 }
 
 pub(super) async fn classes(masters: &Masters) -> Result<pb::ListClassesReply, Fail> {
@@ -134,14 +174,24 @@ pub(super) async fn classes(masters: &Masters) -> Result<pb::ListClassesReply, F
 }
 
 fn class_json(class: &pb::StorageClass, default: bool) -> Value {
-    let layout = class.layout.unwrap_or_default();
+    let (layout, policy) =
+        (class.layout.unwrap_or_default(), class.policy.clone().unwrap_or_default());
     json!({
         "id": class.id,
         "name": class.name,
         "data": layout.data,
         "parity": layout.parity,
         "default": default,
+        "home": policy.home,
+        "survive_region": policy.survive_region,
     })
+}
+
+/// The flags that gave the class its policy, each after a space.
+fn policy_text(class: &pb::StorageClass) -> String {
+    let pb::Policy { home, survive_region } = class.policy.clone().unwrap_or_default();
+    let home = if home.is_empty() { home } else { format!(" --home {home}") };
+    home + if survive_region { " --survive region" } else { "" }
 }
 
 fn layout_text(layout: Option<&pb::Layout>) -> String {

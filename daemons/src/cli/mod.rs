@@ -9,6 +9,7 @@ mod export;
 mod file;
 mod init;
 pub(crate) mod out;
+mod region;
 mod status;
 mod target;
 mod umount;
@@ -108,6 +109,9 @@ enum Command {
     /// Give the cluster an identity, renew it, and show or revoke the keys that it knows
     #[command(subcommand)]
     Ca(ca::CaCommand),
+    /// Show the regions, or give one up
+    #[command(subcommand)]
+    Region(region::RegionCommand),
     /// Create and show volumes: directories that can be exported by themselves
     #[command(subcommand)]
     Volume(export::VolumeCommand),
@@ -146,6 +150,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Chunkserver(command) => wait(admin::chunkserver(&common, command)),
         Command::Token(args) => wait(ca::token(&common, args)),
         Command::Admit(args) => wait(ca::admit(&common, args)),
+        Command::Region(command) => wait(region::run(&common, command)),
         Command::Ca(command) => wait(ca::run(&common, command)),
         Command::Volume(command) => wait(export::volume(&common, command)),
         Command::Export(command) => wait(export::export(&common, command)),

@@ -29,6 +29,9 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
         status.deleting,
         status.sessions
     );
+    if status.below_policy > 0 {
+        say!("{} chunks are not in the regions that their class asks for", status.below_policy);
+    }
     if !status.warning.is_empty() {
         say!("warning: {}", status.warning);
     }
@@ -117,6 +120,7 @@ pub(super) fn masters_json(status: &pb::StatusReply) -> Value {
             "node": m.node,
             "address": m.address,
             "voter": m.voter,
+            "region": m.region,
             "round_trip_us": m.round_trip_us,
             "leader": m.leader,
         })
@@ -159,6 +163,7 @@ fn as_json(status: &pb::StatusReply) -> Value {
         "servers": servers_json(status),
         "chunks": status.chunks,
         "under_replicated": status.under_replicated,
+        "below_policy": status.below_policy,
         "unreadable": status.unreadable,
         "deleting": status.deleting,
         "inodes": status.inodes,

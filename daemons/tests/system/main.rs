@@ -26,6 +26,7 @@ mod main_job;
 mod mounting;
 mod order;
 mod races;
+mod regions;
 mod released;
 mod rot;
 mod stored;

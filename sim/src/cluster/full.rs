@@ -137,8 +137,10 @@ impl Cluster {
         };
         let disks = (0..world.options.server_disks).map(disk).collect();
         let (limits, masters) = (world.limits(), master_addresses(world.options.masters));
+        let labels = world.options.labels(&name);
         let start = move |context: NodeContext| {
             let config = ChunkserverConfig {
+                labels: labels.clone(),
                 listen: format!("{}:{CHUNK_PORT}", context.ip),
                 masters: masters.clone(),
                 limits: limits.clone(),
@@ -187,6 +189,7 @@ impl Cluster {
         let aborts = context.aborts();
         let config = MasterConfig {
             listen: format!("{}:{MASTER_PORT}", context.ip),
+            region: pb::region_of(&options.labels(&context.name)).to_owned(),
             advertise: None,
             admission: context.admission(),
             cluster: Some(CLUSTER),
@@ -378,6 +381,21 @@ impl Cluster {
     pub async fn remove_master(&self, world: &World, node: NodeId) -> Result<(), String> {
         let call = Call::RemoveMaster(pb::RemoveMasterRequest { node: node.get() });
         self.administer(world, call).await
+    }
+
+    /// Gives the default class this policy. If the leader refuses, the error is its reason.
+    pub async fn set_policy(
+        &self,
+        world: &World,
+        home: &str,
+        survive_region: bool,
+    ) -> Result<(), String> {
+        let request = pb::CreateClassRequest {
+            name: namespace::DEFAULT_CLASS.to_owned(),
+            layout: Some(pb::Layout { data: world.options.data, parity: world.options.parity }),
+            policy: Some(pb::Policy { home: home.to_owned(), survive_region }),
+        };
+        self.administer(world, Call::CreateClass(request)).await
     }
 
     /// Whether `mooseng master add` has returned for the last master, so that the chunkservers know all voters.

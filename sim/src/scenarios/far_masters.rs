@@ -12,7 +12,7 @@ use crate::world::Role;
 use crate::world::newcomers::Identified;
 use crate::world::regions::{Distances, region_of};
 use crate::{stats, trace};
-use mooseng::client::Client;
+use mooseng::client::{Client, Handle};
 use mooseng::ids::ROOT;
 use mooseng::limits::Limits;
 use mooseng::pb;
@@ -46,11 +46,16 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 async fn run(seed: u64) {
     let trip = [150, 30, 80][seed as usize % 3];
-    let calm =
-        CalmDay::new(seed).masters(3).production_limits().clocks_off_ms(50).latency_us(50, 150);
+    let calm = CalmDay::new(seed)
+        .masters(3)
+        .chunkservers(6)
+        .production_limits()
+        .clocks_off_ms(50)
+        .latency_us(50, 150);
     let day = calm.frames(|net| net.regions = Some(Distances::of([trip; 3]))).prepare();
     Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
     day.form().await;
+    day.cluster.set_policy(&day.world, "", true).await.expect("there are three regions");
     let home = region_of(&day.leader().await) as u32 + 1;
     for (number, hops) in [(home, 0), (home + 1, 1)] {
         day.program(number, move |machine| measures(machine, trip, hops))
@@ -60,7 +65,7 @@ async fn run(seed: u64) {
     commits(&day, trip).await;
     warns(&day, trip).await;
     stays(&day).await;
-    for round in 1..=4 {
+    for round in 1..=6 {
         goes(&day, trip, round).await;
     }
 }
@@ -123,6 +128,14 @@ async fn measures(machine: Machine, trip: u64, hops: u64) {
         50,
         (2 + 2 * hops) * trip + 2 * COMMIT_MS,
     );
+    let (_, handle) = create(&client, place).await;
+    let syncs = times(100, || synced_write(&client, handle)).await;
+    judge(&format!("write + fsync that survives a region {place}"), syncs, 99, trip * 500 / 80);
+}
+
+async fn synced_write(client: &Arc<Client>, handle: Handle) {
+    calm(client.write(handle, 0, vec![7; 32 << 10].into()).await);
+    calm(client.fsync(handle, false).await);
 }
 
 /// Whether a lease ends before the answer to the next heartbeat comes.
@@ -183,17 +196,24 @@ async fn stays(day: &Day) {
     }
 }
 
-/// The leader's region loses power under a writer of another region.
+/// The leader's region loses power under a writer of another region. It writes small files, and in the
+/// last two rounds chunks.
 async fn goes(day: &Day, trip: u64, round: u32) {
     let (world, made) = (&day.world, Arc::new(Mutex::new(Vec::new())));
     let (region, times) = (region_of(&day.leader().await), made.clone());
     let writer = 9 * round + region as u32 + 2 + round % 2;
+    let is_large = round > 4;
     day.program(writer, move |machine| {
         let times = times.clone();
         async move {
             let client = waiting_mount(machine).await;
+            let (_, handle) = create(&client, &format!("large {round}")).await;
             loop {
-                small_file(&client).await;
+                if is_large {
+                    synced_write(&client, handle).await
+                } else {
+                    small_file(&client).await
+                }
                 times.lock().push(trace::now_ns() / 1_000_000);
             }
         }
@@ -203,14 +223,15 @@ async fn goes(day: &Day, trip: u64, round: u32) {
     }
     let (mut machines, _) = world.region(region);
     machines.iter().for_each(|name| world.power_loss(name));
-    sleep(Duration::from_secs(5)).await;
+    sleep(Duration::from_secs(if is_large { 7 } else { 5 })).await;
     let mut made = made.lock().clone();
     made.push(trace::now_ns() / 1_000_000);
     let gaps: Vec<u64> = made.windows(2).map(|two| two[1] - two[0]).collect();
     // The pause is what the slowest file takes longer than one before the loss.
     let pause = gaps.iter().max().unwrap_or(&0) - gaps[..4].iter().min().unwrap_or(&0);
-    judge("the pause when the leader's region goes", vec![pause * 1000], 100, 4_000);
-    if !is_too_far(trip) {
+    let (files, bound_ms) = if is_large { ("large", 5_000) } else { ("small", 4_000) };
+    judge(&format!("the pause of a writer of {files} files"), vec![pause * 1000], 100, bound_ms);
+    if !is_large && !is_too_far(trip) {
         stats::count(if pause <= 880 + 4 * trip { PAUSES.good[0] } else { PAUSES.bad[0] });
     }
     world.kill(&format!("c{writer}"));

@@ -69,7 +69,8 @@ pub async fn make(client: &Arc<Client>, name: &str) {
     make_long(client, name, FILE_BYTES).await;
 }
 
-async fn make_long(client: &Arc<Client>, name: &str, bytes: usize) {
+/// Makes and syncs a file of this length.
+pub async fn make_long(client: &Arc<Client>, name: &str, bytes: usize) {
     let (_, handle) = create(client, name).await;
     calm(client.write(handle, 0, filled(name, bytes).into()).await);
     calm(client.fsync(handle, false).await);
@@ -81,7 +82,8 @@ pub async fn read(client: &Arc<Client>, name: &str) {
     read_long(client, name, FILE_BYTES).await;
 }
 
-async fn read_long(client: &Arc<Client>, name: &str, bytes: usize) {
+/// O3: reads a file that [`make_long`] made.
+pub async fn read_long(client: &Arc<Client>, name: &str, bytes: usize) {
     let handle = open(client, name, READ_ONLY).await;
     let found = calm(client.read(handle, 0, bytes).await).concat();
     if found != filled(name, bytes) {

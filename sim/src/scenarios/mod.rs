@@ -65,6 +65,7 @@ mod placement_model;
 mod programs;
 mod quiet_mount;
 mod raft_chaos;
+mod region_burns;
 mod region_chaos;
 mod removed_elsewhere;
 mod removed_master;
@@ -189,6 +190,7 @@ pub static ALL: &[Scenario] = &[
     far_masters::SCENARIO,
     leader_lease::SCENARIO,
     region_chaos::SCENARIO,
+    region_burns::SCENARIO,
 ];
 
 /// Every planted bug.

@@ -564,6 +564,16 @@ pub const ALL: &[Planted] = &[
         hunted_in: &[("far_masters", 2)],
     },
     Planted {
+        bug: "HUDDLE",
+        about: "one region gets all shards of a class that is to survive it",
+        hunted_in: &[("region_burns", 4)],
+    },
+    Planted {
+        bug: "MASSGRAVE",
+        about: "the chunkservers of a silent region are declared dead",
+        hunted_in: &[("region_burns", 6)],
+    },
+    Planted {
         bug: "ANYONE",
         about: "the masters answer a key that they do not know",
         hunted_in: &[("rights", 20)],

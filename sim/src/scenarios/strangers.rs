@@ -77,6 +77,7 @@ async fn strangers(machine: Machine) {
     stats::count("strangers turned away");
     let master = MasterConfig {
         listen: format!("{ip}:2"),
+        region: String::new(),
         advertise: None,
         cluster: Some(OTHER),
         join: masters,

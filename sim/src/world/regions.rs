@@ -68,3 +68,10 @@ impl World {
         self.all_names().into_iter().partition(|name| region_of(name) == region)
     }
 }
+
+impl super::Options {
+    /// The labels of a machine: its region, if the run has any.
+    pub fn labels(&self, machine: &str) -> Vec<String> {
+        Vec::from_iter(self.net.regions.map(|_| format!("region={}", REGIONS[region_of(machine)])))
+    }
+}

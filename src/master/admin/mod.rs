@@ -10,6 +10,7 @@ mod exports;
 #[cfg(not(feature = "sim"))]
 mod grpc;
 mod ops;
+mod regions;
 mod removal;
 mod status;
 #[cfg(all(test, not(feature = "sim")))]
@@ -180,6 +181,17 @@ impl Admin {
         }
     }
 
+    /// Has the leader give a region up.
+    pub async fn give_up(
+        &self,
+        request: pb::LoseRegionRequest,
+    ) -> Result<pb::LoseRegionReply, Status> {
+        match self.call(Call::LoseRegion(request)).await? {
+            Answer::Lost(reply) => Ok(reply),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// Has the leader carry out a write.
     pub async fn change(&self, call: Call) -> Result<Response<pb::AdminReply>, Status> {
         match self.call(call).await? {
@@ -311,6 +323,13 @@ impl pb::admin_server::Admin for Admin {
             .kind
             .ok_or_else(|| Status::invalid_argument("the request is empty"))?;
         admin.manage(kind).await.map(Response::new)
+    }
+
+    async fn lose_region(
+        &self,
+        request: Request<pb::LoseRegionRequest>,
+    ) -> Result<Response<pb::LoseRegionReply>, Status> {
+        self.of(&request).give_up(request.into_inner()).await.map(Response::new)
     }
 
     async fn set_class(

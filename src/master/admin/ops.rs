@@ -3,7 +3,7 @@
 use super::super::Shared;
 use super::super::authority::{self, Change};
 use super::super::{recall, rpc, servers, sessions, space};
-use super::{Failure, access, admission, removal, status};
+use super::{Failure, access, admission, regions, removal, status};
 use crate::erasure::Layout;
 use crate::errno::Errno;
 use crate::ids::{ChunkId, NodeId, ROOT, ServerId, SessionId};
@@ -43,6 +43,7 @@ pub(super) async fn carry_out(shared: &Arc<Shared>, call: Call) -> Result<Answer
         }
         Call::FileInfo(request) => Answer::File(file_info(shared, &request).await?),
         Call::SetClass(request) => done(set_class(shared, request).await?),
+        Call::LoseRegion(request) => Answer::Lost(Box::pin(regions::lose(shared, request)).await?),
         Call::Access(request) => {
             Answer::Access(Box::pin(access::carry_out(shared, request)).await?)
         }
@@ -199,11 +200,16 @@ async fn create_class(shared: &Shared, request: pb::CreateClassRequest) -> Resul
     let present = present.map_err(|error| Failure::broken(shared, &error))?.unwrap_or_default();
     if request.name == namespace::DEFAULT_CLASS && needs_more(present.layout, layout) {
         let (name, layout) = (request.name.clone(), request.layout);
-        vet_width(shared, &pb::StorageClass { id: 0, name, layout }, None)?;
+        vet_width(shared, &pb::StorageClass { id: 0, name, layout, policy: None }, None)?;
+    }
+    let kept = present.policy.filter(|_| request.name == namespace::DEFAULT_CLASS);
+    if let Some(policy) = request.policy.as_ref().or(kept.as_ref()) {
+        regions::vet_policy(shared, layout, policy)?;
     }
     let what = format!("class {}", request.name);
     space::vet_growth(shared).map_err(|errno| Failure::errno(&what, errno))?;
-    let command = pb::PutClassCmd { name: request.name, layout: Some(layout) };
+    let command =
+        pb::PutClassCmd { name: request.name, layout: Some(layout), policy: request.policy };
     let outcome = propose(shared, proposal::Kind::PutClass(command)).await?;
     match outcome.kind {
         Some(outcome::Kind::Id(id)) if outcome.errno == 0 => Ok(id),

@@ -23,7 +23,9 @@ pub(super) async fn of_cluster(shared: &Shared) -> Result<pb::StatusReply, Failu
     let views = servers::views(shared).map_err(broken)?;
     let bad = shared.soft().bad.clone();
     let none = BTreeSet::new();
+    let policies = super::super::regions::Policies::read(&view).map_err(broken)?;
     each_row::<Chunks>(&view, ChunkId(0), |id, chunk| {
+        status.below_policy += u64::from(policies.of(chunk.class, &views).is_below_policy(&chunk));
         count_chunk(&mut status, &chunk, &views, bad.get(&id.get()).unwrap_or(&none));
         ChunkId(id.get() + 1)
     })
@@ -41,6 +43,7 @@ pub(super) async fn of_cluster(shared: &Shared) -> Result<pb::StatusReply, Failu
     })
     .await
     .map_err(broken)?;
+    super::regions::locate(shared, &mut status.masters).await;
     status.warning = too_far(shared, &status.masters).unwrap_or_default();
     if shared.raft.space_is_low() {
         status.warning = format!(
@@ -111,6 +114,7 @@ fn local(shared: &Shared, view: &View) -> Result<pb::StatusReply, TableError> {
         address: member.address,
         voter: member.voter,
         leader: member.node.get() == leader,
+        region: String::new(),
         round_trip_us: shared
             .raft
             .round_trip(member.node)

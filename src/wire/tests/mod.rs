@@ -98,6 +98,7 @@ async fn echo(peer: &Peer, request: Incoming) -> Result<Outgoing, Refusal> {
                 address,
                 term: millis,
                 masters: vec![],
+                ..Default::default()
             };
             Ok(Outgoing::new::<calls::Leader>(&reply).with_payload(vec![request.payload]))
         }

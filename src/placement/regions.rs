@@ -1,0 +1,210 @@
+//! In which regions the shards of a chunk lie (rule R1). This narrows the choices of `choose` and `repair`.
+
+use super::choose::{Candidate, NoRoom, choose, choose_one};
+use super::repair::{Repair, ServerView, beside, good_replicas, plan};
+use crate::erasure::Layout;
+use crate::guard;
+use crate::ids::{Generation, ReplicaKey, ServerId};
+use crate::pb::{self, Policy, region_of};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The policy of a class, applied to the servers of the cluster.
+pub struct Regions<'a> {
+    /// The policy.
+    pub policy: &'a Policy,
+    /// All servers.
+    pub servers: &'a BTreeMap<ServerId, ServerView>,
+}
+
+fn servers_of<'a>(replicas: impl IntoIterator<Item = &'a pb::Replica>) -> Vec<ServerId> {
+    replicas.into_iter().map(|replica| ServerId(replica.server)).collect()
+}
+
+impl Regions<'_> {
+    fn region(&self, server: ServerId) -> &str {
+        self.servers.get(&server).map_or("", |view| region_of(&view.labels))
+    }
+
+    fn count_in(&self, region: &str, placed: &[ServerId]) -> usize {
+        placed.iter().filter(|server| self.region(**server) == region).count()
+    }
+
+    /// Whether the policy lets `shards` shards of a chunk that can lose `spare` lie in this region. A server without a
+    /// region may stand in any of them, so it helps no chunk to survive one.
+    fn allows(&self, region: &str, shards: usize, spare: usize) -> bool {
+        if guard!(HUDDLE, self.policy.survive_region) {
+            return !region.is_empty() && shards <= spare;
+        }
+        self.policy.home.is_empty() || self.policy.home == region
+    }
+
+    /// Of the servers of a chunk with `data` data shards, one whose shard lies against the policy.
+    pub fn misplaced(&self, placed: &[ServerId], data: u32) -> Option<ServerId> {
+        let spare = placed.len().saturating_sub(data as usize);
+        let is_allowed = |region| self.allows(region, self.count_in(region, placed), spare);
+        placed.iter().rev().copied().find(|server| !is_allowed(self.region(*server)))
+    }
+
+    /// Whether a shard of the chunk lies against the policy.
+    pub fn is_below_policy(&self, chunk: &pb::Chunk) -> bool {
+        chunk.state() != pb::ChunkState::Deleting
+            && self
+                .misplaced(&servers_of(&chunk.replicas), chunk.layout.unwrap_or_default().data)
+                .is_some()
+    }
+
+    /// All servers, of which only those that pass `test` can be chosen.
+    fn candidates(&self, test: impl Fn(ServerId) -> bool) -> Vec<Candidate> {
+        let all = self.servers.iter().map(|(server, view)| view.candidate(*server));
+        all.map(|one| Candidate { alive: one.alive && test(one.server), ..one }).collect()
+    }
+
+    /// A server that the policy allows beside `placed` and that is not in `avoid`: if possible at home, or in the
+    /// region `near` if the class has no home.
+    fn next(
+        &self,
+        (placed, avoid): (&[ServerId], &[ServerId]),
+        near: &str,
+        (parity, length): (u32, u64),
+        seed: u64,
+    ) -> Option<ServerId> {
+        let home = if self.policy.home.is_empty() { near } else { &self.policy.home };
+        [false, true].into_iter().find_map(|anywhere| {
+            let candidates = self.candidates(|server| {
+                let region = self.region(server);
+                let is_allowed =
+                    self.allows(region, self.count_in(region, placed) + 1, parity as usize);
+                is_allowed && (anywhere || region == home) && !avoid.contains(&server)
+            });
+            choose_one(&candidates, placed, length, seed).ok()
+        })
+    }
+
+    /// [`choose`] for a writer in the region `near`, which may be unknown. If too few servers fit the policy, others
+    /// take the remaining shards, so that writers go on.
+    pub fn choose(
+        &self,
+        layout: pb::Layout,
+        near: &str,
+        avoid: &[ServerId],
+        seed: u64,
+    ) -> Result<Vec<ServerId>, NoRoom> {
+        let anywhere = choose(
+            &self.candidates(|_| true),
+            layout.data as usize,
+            layout.parity as usize,
+            avoid,
+            seed,
+        )?;
+        if near.is_empty() && *self.policy == Policy::default() {
+            return Ok(anywhere);
+        }
+        let mut placed = Vec::new();
+        for shard in 0..anywhere.len() as u64 {
+            let fitting =
+                self.next((&placed, avoid), near, (layout.parity, 0), seed ^ (shard << 24));
+            placed.extend(
+                fitting
+                    .or_else(|| anywhere.iter().copied().find(|server| !placed.contains(server))),
+            );
+        }
+        Ok(placed)
+    }
+
+    /// [`plan`] with a target that fits the policy. A chunk that has all its shards moves one that is misplaced.
+    pub fn plan(&self, chunk: &pb::Chunk, bad: &BTreeSet<ReplicaKey>, seed: u64) -> Repair {
+        let step = plan(chunk, self.servers, bad, seed);
+        if self.servers.values().all(|view| region_of(&view.labels).is_empty()) {
+            return step;
+        }
+        match step {
+            Repair::Rebuild { shard, old, target, sources } => {
+                let target = self.target(chunk, bad, shard, seed).unwrap_or(target);
+                Repair::Rebuild {
+                    shard,
+                    old,
+                    target,
+                    sources: self.nearest(chunk, sources, target),
+                }
+            }
+            Repair::Nothing if self.is_below_policy(chunk) => {
+                self.move_one(chunk, bad, seed).unwrap_or(Repair::Nothing)
+            }
+            other => other,
+        }
+    }
+
+    fn move_one(&self, chunk: &pb::Chunk, bad: &BTreeSet<ReplicaKey>, seed: u64) -> Option<Repair> {
+        let data = chunk.layout?.data;
+        let from = self.misplaced(&servers_of(&chunk.replicas), data)?;
+        let moved = chunk.replicas.iter().find(|replica| replica.server == from.get())?;
+        let target = self.target(chunk, bad, moved.shard, seed)?;
+        if chunk.state() == pb::ChunkState::Open {
+            return Some(Repair::SealInTime);
+        }
+        let sources = good_replicas(chunk, self.servers, bad)
+            .filter(|replica| self.servers[&ServerId(replica.server)].alive);
+        let sources = self.nearest(chunk, sources.copied().collect(), target);
+        let old = Some(Generation(moved.r#gen));
+        (sources.len() >= data as usize).then_some(Repair::Rebuild {
+            shard: moved.shard,
+            old,
+            target,
+            sources,
+        })
+    }
+
+    /// A server for this shard that fits the policy. Without a home the shard stays in its region, or else joins the
+    /// first.
+    fn target(
+        &self,
+        chunk: &pb::Chunk,
+        bad: &BTreeSet<ReplicaKey>,
+        shard: u32,
+        seed: u64,
+    ) -> Option<ServerId> {
+        let layout = chunk.layout?;
+        let length = Layout::try_from(&layout).ok()?.shard_len(chunk.committed_len);
+        let placed = servers_of(
+            good_replicas(chunk, self.servers, bad).filter(|replica| replica.shard != shard),
+        );
+        let before = chunk
+            .replicas
+            .iter()
+            .find(|replica| replica.shard == shard)
+            .or(chunk.replicas.first())?;
+        let avoid = beside(chunk, self.servers, bad, shard);
+        self.next(
+            (&placed, &avoid),
+            self.region(ServerId(before.server)),
+            (layout.parity, length),
+            seed,
+        )
+    }
+
+    /// The sources in the target's region if they suffice, otherwise all.
+    fn nearest(
+        &self,
+        chunk: &pb::Chunk,
+        sources: Vec<pb::Replica>,
+        target: ServerId,
+    ) -> Vec<pb::Replica> {
+        let mut near = sources.clone();
+        near.retain(|replica| self.region(ServerId(replica.server)) == self.region(target));
+        if near.len() >= chunk.layout.unwrap_or_default().data as usize { near } else { sources }
+    }
+
+    /// How many shards of a chunk with this parity the active servers can take within the policy.
+    pub fn capacity(&self, parity: u32) -> usize {
+        let mut placed = Vec::new();
+        for (server, view) in self.servers {
+            let region = self.region(*server);
+            if view.state == pb::ServerState::Active
+                && self.allows(region, self.count_in(region, &placed) + 1, parity as usize)
+            {
+                placed.push(*server);
+            }
+        }
+        placed.len()
+    }
+}
