@@ -12,6 +12,7 @@ export MOOSENG_CREDENTIALS=$WORK/credentials MOOSENG_LOG__LEVEL=${MOOSENG_LOG__L
 mount -t tmpfs none /run
 ip link set lo up
 cd "$WORK"
+trap 'echo "failed: $BASH_COMMAND" >&2' ERR
 
 # machine NAME: makes a network namespace.
 machine() { ip netns add "$1" && on "$1" ip link set lo up; }

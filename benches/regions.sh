@@ -6,12 +6,12 @@
 regions=(eu us ap)
 declare -A switch master
 
-# Each region's wire to the hub takes half of the way.
-vde_switch --sock hub --nostdin &
+# Each region's wire to the hub takes half of the way. A switch ends with its standard input.
+vde_switch --sock hub < <(sleep infinity) > /dev/null &
 for n in 0 1 2; do
     r=${regions[n]}
     machine $r && mkdir -p $r/{2,3,mount}
-    nsenter --net=/run/netns/$r vde_switch --sock $r/switch --tap tap0 --nostdin & switch[$r]=$!
+    nsenter --net=/run/netns/$r vde_switch --sock $r/switch --tap tap0 < <(sleep infinity) > /dev/null & switch[$r]=$!
     soon "[ -e hub/ctl -a -e $r/switch/ctl ] && on $r ip link set tap0 up"
     on $r ip address add 10.0.0.$((n + 1))/24 dev tap0
     dpipe vde_plug "$WORK/hub" = wirefilter --delay 20 = vde_plug "$WORK/$r/switch" 2> /dev/null &
@@ -61,7 +61,7 @@ soon "admin status | grep 'leader m[23]'"
 
 # The region that is cut off does not lead, so the term must stay.
 away=$(admin status | grep -c 'leader m2' > /dev/null && echo ap || echo us)
-state() { admin status | grep -o 'term [0-9]*' && admin file info /$away-before | grep -o '10\.0\.0\.[0-9:]*' | sort; }
+state() { admin status | grep -o 'term [0-9]*' && admin --json file info /$away-before | grep -o '"server": *[0-9]*'; }
 dd if=content of=$away/mount/$away-before conv=fsync status=none
 before=$(state)
 kill -STOP ${switch[$away]}
@@ -70,5 +70,5 @@ cmp content eu/mount/$away-before
 sleep "${1:-180}"
 kill -CONT ${switch[$away]}
 for r in "${regions[@]}"; do cmp content $r/mount/meanwhile; cmp content $r/mount/$away-before; done
-[ "$(state)" = "$before" ]
+diff <(echo "$before") <(state)
 echo "$away has returned: no election, its file has not moved, and every region reads what was written"

@@ -197,7 +197,7 @@ impl<M: Machine> RaftNode<M> {
         let (db, checkpoint) = Db::open(config.disk.clone(), TABLES, &config.limits)?;
         seam::settle().await;
         check_not_rolled_back(&config, &wal, checkpoint.as_ref())?;
-        let observe = config.observe.clone();
+        let (observe, held) = (config.observe.clone(), Held::default());
         let (shared, checkpointed) =
             Shared::new(machine(db), checkpoint.as_ref(), &config.limits, observe, work)
                 .map_err(StartError::Identity)?;
@@ -206,7 +206,6 @@ impl<M: Machine> RaftNode<M> {
             wal.last().map_or(LogIndex(0), |id| id.index),
         );
         let log = Log::new(wal, &config.limits, checkpointed);
-        let held = Held::default();
         let clocks = Arc::new(Clocks::new(config.limits.clock_off_max));
         let peers = Arc::new(Peers {
             contact: contact::Contact::new(at_start.0.0),

@@ -153,7 +153,8 @@ async fn list(common: &Common) -> Result<(), Fail> {
         [short(&party.key), party.role().word().to_owned(), name(party), party.address.clone()]
     });
     if common.json {
-        out::json(&rows.map(|[key, role, name, from]| json!({ "key": key, "role": role, "name": name, "from": from })).collect());
+        let party = |[key, role, name, from]: [String; 4]| json!({ "key": key, "role": role, "name": name, "from": from });
+        out::json(&rows.map(party).collect());
     } else {
         out::table(&["KEY", "ROLE", "NAME", "ADMITTED FROM"], rows.map(Vec::from));
     }

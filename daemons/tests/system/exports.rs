@@ -66,7 +66,8 @@ fn root_is_squashed_and_other_users_keep_their_rights() {
     let cluster = Cluster::start("squash", Options::new(1, 2));
     cluster.admin("volume create /home");
     let all = cluster.mount("all");
-    shell(&all, 0, "cd home; chmod 1777 .; echo secret > secret; chmod 600 secret; mkdir -m 700 private; touch private/x").unwrap();
+    shell(&all, 0, "cd home; chmod 1777 .; echo secret > secret; chmod 600 secret").unwrap();
+    shell(&all, 0, "cd home; mkdir -m 700 private; touch private/x").unwrap();
     let home = cluster.mount_with("home", &[&cluster.export("home", "--volume /home")]);
     shell(
         &home,
@@ -113,7 +114,9 @@ fn root_is_squashed_and_other_users_keep_their_rights() {
     cluster.admin("class create single 1+0");
     let program =
         unprivileged(&cluster.temp, "mooseng").get_program().to_string_lossy().into_owned();
-    let said = shell(&home, 1000, &format!("{program} class set user single; {program} class get user; {program} file info user/file")).unwrap();
+    let lines = ["class set user single", "class get user", "file info user/file"];
+    let said =
+        shell(&home, 1000, &lines.map(|words| format!("{program} {words}")).join(";")).unwrap();
     assert!(said.contains("user: single 1+0") && said.contains("OFFSET"), "{said}");
     fails(&home, 1001, &format!("{program} class set user default"), "Permission denied");
     fails(&home, 0, &format!("{program} file info secret"), "Permission denied");

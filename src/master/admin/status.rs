@@ -61,8 +61,12 @@ fn too_far(shared: &Shared, masters: &[pb::MasterStatus]) -> Option<String> {
         masters.iter().filter(|master| master.voter).max_by_key(|master| master.round_trip_us)?;
     let ms = farthest.round_trip_us / 1000;
     (u128::from(ms) * 5 > shared.limits.election_max.as_millis()).then(|| {
-format!("a round trip to master m{} takes {ms} ms: on all masters set heartbeat_ms = {}, election_min_ms = {} and election_max_ms = {} in [limits]", farthest.node, ms * 2, ms * 6, ms * 12)
-})
+        let (node, [heartbeat, least, most]) = (farthest.node, [2, 6, 12].map(|trips| ms * trips));
+        format!(
+            "a round trip to master m{node} takes {ms} ms: on all masters set heartbeat_ms = \
+             {heartbeat}, election_min_ms = {least} and election_max_ms = {most} in [limits]"
+        )
+    })
 }
 
 /// Calls `visit` with every row from `from` on, and lets other tasks run in between. `visit` returns the smallest key

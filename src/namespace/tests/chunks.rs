@@ -343,7 +343,11 @@ fn classes_are_created_by_name_and_inherited() {
     let mut rig = Rig::production();
     let mut put = |name: &str, data, parity| {
         let layout = Some(Layout { data, parity });
-        let outcome = rig.ask(Kind::PutClass(pb::PutClassCmd { name: name.to_owned(), layout }));
+        let outcome = rig.ask(Kind::PutClass(pb::PutClassCmd {
+            name: name.to_owned(),
+            layout,
+            policy: None,
+        }));
         Errno::check(outcome.errno).map(|()| id_of(&outcome))
     };
     assert_eq!(put("ec", 4, 2), Ok(1));

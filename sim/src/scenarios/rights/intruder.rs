@@ -154,7 +154,11 @@ impl Intruder {
     }
 
     async fn ask(&self, query: Query, by_root: bool, volume: Volume) {
-        let is_private = matches!(query, Query::Lookup(pb::LookupQuery { parent: dir, .. }) | Query::Readdir(pb::ReaddirQuery { inode: dir, .. }) if dir == volume.private);
+        let is_private = match &query {
+            Query::Lookup(lookup) => lookup.parent == volume.private,
+            Query::Readdir(listing) => listing.inode == volume.private,
+            _ => false,
+        };
         let (since, queries) = (trace::now_ns(), vec![pb::Query { query: Some(query), by_root }]);
         let Some(mut reply) =
             self.call::<calls::Query>(&pb::QueryRequest { session: 0, queries }).await
