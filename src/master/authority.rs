@@ -20,8 +20,8 @@ use std::time::Duration;
 /// What the leader knows about identities beyond its tables.
 #[derive(Default)]
 pub(crate) struct Soft {
-    /// The epoch of the newest ticket key, and when this leader first saw it.
-    newest_key: (u64, Mono),
+    /// The epoch of the newest ticket key, and when this master first saw it, also as a follower.
+    pub(super) newest_key: (u64, Mono),
     /// The version of the roster and the newest ticket key that each chunkserver has.
     pub(super) servers: BTreeMap<ServerId, (u64, u64)>,
     /// Sessions whose mounts have shown a certificate, while calls in clear are allowed too.
@@ -112,6 +112,8 @@ pub(super) async fn commit(shared: &Shared, kind: Kind) -> Result<(), Refusal> {
 /// Brings this master's credential up to date with its tables.
 pub(super) fn follow(shared: &Shared) -> Result<(), Refusal> {
     let Some(gate) = gate(shared, &shared.raft.view())? else { return Ok(()) };
+    // A change of the leader must not prolong the life of a key.
+    key_age(shared, &gate);
     let trust = shared.pool.trust();
     let own = trust.credential();
     if trust.stage() != Stage::Member {
@@ -146,7 +148,7 @@ pub(super) async fn round(shared: &Shared) -> Result<(), Refusal> {
     let Some(gate) = gate(shared, &shared.raft.view())? else { return Ok(()) };
     admit_self(shared).await?;
     change_roster(shared, Change::Members).await?;
-    // The wall clock helps where leaders change more often than keys. If it is wrong, one key is drawn early.
+    // The wall clock helps where masters restart more often than keys change. If it is wrong, one key is drawn early.
     let by_clock = Duration::from_nanos(shared.raft.clock_ns().saturating_sub(gate.since_ns));
     let age = key_age(shared, &gate);
     if crate::guard!(FOREVER, age.max(by_clock) >= shared.limits.ticket_period)
@@ -205,6 +207,11 @@ pub(super) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, 
         enforced: old.enforced || why == Change::Enforce,
         ..old.clone()
     };
+    // The first master is in the roster before its row has its key. Without that key no process could trust any master.
+    for master in new.masters.iter_mut().filter(|master| master.key.is_empty()) {
+        let listed = old.masters.iter().find(|listed| listed.node == master.node);
+        master.key = listed.map(|listed| listed.key.clone()).unwrap_or_default();
+    }
     if new == old && why == Change::Members {
         return Ok(true);
     }
@@ -272,7 +279,7 @@ pub(super) async fn await_servers(shared: &Shared) -> Result<(), Refusal> {
 
 // ---- tickets ----
 
-/// For how long this leader has known the newest ticket key.
+/// For how long this master has known the newest ticket key.
 fn key_age(shared: &Shared, gate: &pb::GateRow) -> Duration {
     let (epoch, now) = (gate.ticket_keys.last().map_or(0, |key| key.epoch), seam::now());
     let seen = &mut shared.soft().access.newest_key;

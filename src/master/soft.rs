@@ -265,9 +265,10 @@ impl Soft {
         // This leader may have answered calls before its first background round. Seals that those calls have left to
         // the background work must not get lost.
         let unsent_seals = std::mem::take(&mut self.unsent_seals);
-        let watched = self.watched;
+        let (watched, newest_key) = (self.watched, self.access.newest_key);
         *self =
             Soft { term, since: now, last_round: now, unsent_seals, watched, ..Soft::default() };
+        self.access.newest_key = newest_key;
     }
 
     /// Starts the times to live of all servers and sessions anew (rule B2).
