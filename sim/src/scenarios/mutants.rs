@@ -546,7 +546,7 @@ pub const ALL: &[Planted] = &[
     Planted {
         bug: "CLINGING",
         about: "a leader keeps its lease while it hands over",
-        hunted_in: &[("leader_lease", 6)],
+        hunted_in: &[("leader_lease", 20)],
     },
     Planted {
         bug: "REBORN",

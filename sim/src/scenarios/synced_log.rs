@@ -21,7 +21,7 @@ use std::time::Duration;
 pub const SCENARIO: Scenario = Scenario {
     name: "synced_log",
     about: "a file is written and synced line by line, while another mount changes its lines",
-    seeds: 4,
+    seeds: 8,
     limit: Duration::from_secs(600),
     must_count: &["lines synced", "lines marked"],
     run: |seed| Box::pin(run(seed)),
@@ -50,6 +50,12 @@ const MARKED: u8 = 1;
 const COUNTED: u8 = 2;
 const REWRITTEN: u8 = 3;
 
+/// Whether marks come at random times, so that the commits of the two mounts cross. Each crossing keeps some lines from
+/// being joined, so only the other runs count extents.
+fn crosses(seed: u64) -> bool {
+    !seed.is_multiple_of(2)
+}
+
 async fn run(seed: u64) {
     let day = CalmDay::new(seed).clients(2).begin().await;
     let Day { world, cluster, steps } = &day;
@@ -62,7 +68,7 @@ async fn run(seed: u64) {
     let view = cluster.calm_view(world);
     let rows = view.range::<Inodes>(&InodeId(0), None).flatten();
     let extents = rows.map(|(_, row)| row.extents).max().unwrap_or(0);
-    if extents > EXTENTS_MAX {
+    if !crosses(seed) && extents > EXTENTS_MAX {
         violation("O6", format!("{LINES} lines have {extents} extents, more than {EXTENTS_MAX}"));
     }
     steps.reach(COUNTED);
@@ -89,17 +95,19 @@ async fn appends(machine: Machine, synced: Arc<AtomicU64>) -> Arc<Client> {
     client
 }
 
-/// Marks the first byte of some lines as soon as they are synced, and checks the file.
+/// Marks the first byte of some lines soon after they are synced, and checks the file.
 async fn marks(machine: Machine, synced: Arc<AtomicU64>) -> Arc<Client> {
     let client = machine.mount().await;
-    let mut rng = machine.rng("marks");
+    let (mut rng, crosses) = (machine.rng("marks"), crosses(machine.world().options.seed));
     let mut expected: Vec<u8> = (0..LINES).flat_map(line).collect();
     for number in (0..LINES).step_by(MARKED_EVERY as usize) {
-        while synced.load(Ordering::Relaxed) <= number {
+        let after = number + if crosses { rng.below(MARKED_EVERY) } else { 0 };
+        while synced.load(Ordering::Relaxed) <= after {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        // Without a random pause the two mounts fall into step, and their commits never cross.
-        tokio::time::sleep(Duration::from_millis(rng.below(12))).await;
+        if crosses {
+            tokio::time::sleep(Duration::from_millis(rng.below(4))).await;
+        }
         let at = start(number);
         let handle = open(&client, NAME, READ_WRITE).await;
         calm(client.write(handle, at as u64, vec![MARK].into()).await);

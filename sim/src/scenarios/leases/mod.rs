@@ -52,7 +52,7 @@ use tokio::sync::watch;
 pub const SCENARIO: Scenario = Scenario {
     name: "leases",
     about: "programs work on files that their mounts hold, while mounts die and others want them",
-    seeds: 24,
+    seeds: 40,
     limit: Duration::from_secs(900),
     must_count: &[
         "O1 changes checked",
