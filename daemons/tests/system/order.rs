@@ -55,7 +55,8 @@ fn quiet(cluster: &Cluster) -> Synced {
 
 #[test]
 fn chunkservers_and_masters_sync_before_fsync_returns() {
-    let _turn = turn();
+    // A program that another test starts inherits the open file and closes it, which begins a write-back.
+    let _turn = common::alone();
     need_fuse();
     let cluster = Cluster::start("order", Options::new(MASTERS, 3));
     let mount = cluster.mount("mount");
