@@ -1,8 +1,8 @@
 //! What the grant of an export allows (rule H4). The masters check every operation and query. A client uses the same
 //! functions before it answers a program from its caches.
 //!
-//! A mount's kernel checks owners and modes for ordinary users, but lets root pass. So where root is squashed, its
-//! calls are checked here, as those of the user `nobody`.
+//! A mount's kernel checks owners and modes for ordinary users, but lets root pass. So where root is squashed, the
+//! masters check root's calls as those of uid 65534.
 
 use super::state::{Outcome, State, inode, settle};
 use super::{Target, Touch, query_by, touched};
