@@ -7,6 +7,7 @@ if [ $$ != 1 ]; then
     WORK=$work unshare --net --mount --pid --fork --kill-child --mount-proc bash "$0" "$@"
     exit
 fi
+BENCHES=$(realpath "$(dirname "$0")")
 PATH=$(realpath "${MOOSENG_BINARIES:-$(dirname "$0")/../target/release}"):$PATH
 export MOOSENG_CREDENTIALS=$WORK/credentials MOOSENG_LOG__LEVEL=${MOOSENG_LOG__LEVEL:-error}
 mount -t tmpfs none /run

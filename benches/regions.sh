@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Three regions, 40 ms apart each way, each with a master, two chunkservers and a mount. Measures calls, kills the
 # leader, cuts a region off for $1 seconds (180), and reads everything in each region.
-# Needs root, and Debian's iproute2, vde-switch, vde-wirefilter and vdeplug.
+# Needs root, and Debian's iproute2, python3, vde-switch, vde-wirefilter and vdeplug.
 . "$(dirname "$0")/common.sh"
 regions=(eu us ap)
 declare -A switch master
@@ -31,8 +31,9 @@ for r in "${regions[@]}"; do
 done
 soon "admin chunkserver list | grep s6"
 admin class create default 1+1 --survive region
+admin class create near 1+1 --home eu --copy us,ap
 for r in "${regions[@]}"; do on $r env MOOSENG_LIMITS__INODES_HELD_MAX=0 mooseng-mount -o sync_close 10.0.0.1 $r/mount; done
-admin region list
+mkdir eu/mount/near && admin class set /near near
 
 # times N COMMAND: the milliseconds of N runs, sorted. The command gets the number of the run.
 times() {
@@ -43,6 +44,18 @@ times() {
     done | sort -n
 }
 head -c 32K /dev/urandom > content
+
+# No mount looks at one of these files and directories twice, so no answer comes from a cache.
+for n in $(seq 100); do (mkdir -p eu/mount/near/$n/empty && cp content eu/mount/near/$n/file) & writers+=($!); done
+wait "${writers[@]}"
+sleep 30
+soon "admin --json region list | grep -c '\"behind_bytes\": 0' | grep 3"
+admin region list
+for r in "${regions[@]}"; do
+    mkdir $r/cold && on $r mooseng-mount 10.0.0.1 $r/cold
+    echo "$r: $(python3 "$BENCHES/looks.py" $r/cold/near)"
+done
+
 opens() { : < $1/mount/$1-small-1; }
 small() { printf '%4096s' '' > $1/mount/$1-$2-$3; }
 syncs() { dd if=content bs=32K conv=fsync status=none >&3; }

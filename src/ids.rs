@@ -67,6 +67,13 @@ ids! {
     Incarnation "b";
 }
 
+impl Term {
+    /// The epoch of the cluster that this term belongs to (rule R4).
+    pub const fn epoch(self) -> u64 {
+        self.0 >> crate::limits::EPOCH_SHIFT
+    }
+}
+
 /// Names a replica among those of its chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplicaKey {

@@ -45,7 +45,11 @@ pub const WATCH_ANSWER_TIME: Duration = Duration::from_secs(1);
 
 /// Number of the newest apply rules that this program knows (rule V1). PROTOCOL.md lists what each number changed.
 /// Version 0.1.0 of the program has no such number and counts as 0.
-pub const RULES: u32 = 2;
+pub const RULES: u32 = 3;
+
+/// The bits from this one on of a Raft term, of a roster's version and of a ticket key's number are the cluster's
+/// epoch. So each of them is higher than all that masters of earlier epochs can reach (rule R4).
+pub const EPOCH_SHIFT: u32 = 32;
 
 const _: () = assert!(CELL_BYTES.is_multiple_of(BLOCK_BYTES));
 const _: () = assert!(CHUNK_BYTES_MAX.is_multiple_of(CELL_BYTES));
@@ -135,8 +139,10 @@ pub struct Limits {
     /// Garbage in a chunk at which the leader turns its dead ranges into holes. While a chunkserver is nearly full, one
     /// block of garbage is enough.
     pub punch_garbage_bytes: u64,
-    /// Repairs that the leader runs at the same time.
+    /// Repairs that the leader runs at the same time. Twice as many copies go into each region beside them.
     pub repairs_at_once: usize,
+    /// A client seals a chunk after this time if its class has copies in other regions.
+    pub copy_seal: Duration,
     /// Most bytes of one append call.
     pub append_bytes_max: usize,
     /// Requests that may wait for one disk of a chunkserver; more are refused as busy.
@@ -213,6 +219,8 @@ pub struct Limits {
     pub drain_max: Duration,
     /// Whether two processes on one machine go on over a Unix socket after their TLS handshake.
     pub local_sockets: bool,
+    /// Whether log, snapshots and copies are compressed on their way to and from other regions.
+    pub compression: bool,
 
     // Identity
     /// The leader draws a new ticket key at this interval. A ticket is good for at most twice as long.
@@ -235,6 +243,11 @@ impl Limits {
     /// the moment when it gets the name, which is a little later.
     pub fn name_use_max(&self) -> Duration {
         self.attr_ttl * 2
+    }
+
+    /// How old the state may be from which a follower answers a mount. The rest of `attr_ttl` is left for caching.
+    pub fn follower_age(&self) -> Duration {
+        self.attr_ttl * 3 / 4
     }
 
     /// A session that holds what another one wants is ended after this much silence, 10 s in production. A client's
@@ -296,6 +309,7 @@ impl Limits {
             chunk_read_deadline: Duration::from_millis(1500),
             punch_garbage_bytes: 1 << 20,
             repairs_at_once: 4,
+            copy_seal: Duration::from_secs(30),
             append_bytes_max: 4 << 20,
             store_queue_max: 1024,
             store_queue_bytes_max: 64 << 20,
@@ -330,6 +344,7 @@ impl Limits {
             handler_grace: Duration::from_secs(10),
             drain_max: Duration::from_millis(500),
             local_sockets: true,
+            compression: true,
             ticket_period: Duration::from_secs(600),
             vouch_period: Duration::from_secs(5),
         }
@@ -361,6 +376,7 @@ impl Limits {
             chunk_bytes: 256 << 10,
             server_dead: Duration::from_secs(6),
             punch_garbage_bytes: 16 << 10,
+            copy_seal: Duration::from_secs(2),
             append_bytes_max: 64 << 10,
             store_queue_max: 64,
             store_queue_bytes_max: 1 << 20,

@@ -13,6 +13,25 @@ impl Replica {
     }
 }
 
+impl Chunk {
+    /// Its replicas, and then its copies in other regions.
+    pub fn stored(&self) -> impl Iterator<Item = &Replica> + Clone {
+        self.replicas.iter().chain(&self.copies)
+    }
+}
+
+impl Roster {
+    /// The epoch of the cluster in which this roster was made (rule R4).
+    pub fn epoch(&self) -> u64 {
+        self.version >> crate::limits::EPOCH_SHIFT
+    }
+
+    /// The version of the roster that follows this one in `epoch`.
+    pub fn next_version(&self, epoch: u64) -> u64 {
+        self.version.saturating_add(1).max(epoch << crate::limits::EPOCH_SHIFT)
+    }
+}
+
 impl ReplicaId {
     /// Names this replica among those of its chunk.
     pub fn key(&self) -> ReplicaKey {

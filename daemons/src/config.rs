@@ -42,6 +42,8 @@ pub struct Cluster {
     pub token: Option<String>,
     /// The credential file of a mount or an administrator.
     pub credential: Option<PathBuf>,
+    /// The short key of a master that has gone on alone, as `mooseng-master --alone` prints it.
+    pub survivor: String,
 }
 
 /// `[node]`: this daemon.
@@ -60,7 +62,7 @@ pub struct Node {
     pub data_dir: Option<PathBuf>,
     /// A chunkserver's data directories, one for each disk.
     pub data_dirs: Vec<PathBuf>,
-    /// Where a chunkserver stands, such as `rack=r1`.
+    /// Where a master or chunkserver stands, such as `rack=r1`.
     pub labels: Vec<String>,
 }
 

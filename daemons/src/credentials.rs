@@ -12,9 +12,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The admission of a program that looks among its user's credentials, and otherwise prints its code and waits.
-pub fn admission(program: &'static str) -> Admission {
+pub fn admission(program: &'static str, survivor: &str) -> Admission {
     let announce = Arc::new(move |code: &str| eprintln!("{program}: {}", waiting_line(code)));
-    Admission { shelf: Shelf::of_user(), announce, ..Admission::default() }
+    Admission {
+        shelf: Shelf::of_user(),
+        announce,
+        survivor: survivor.trim().to_owned(),
+        ..Admission::default()
+    }
 }
 
 /// Reads the words of `--join`: a token, addresses of masters, or both. Returns the daemon's admission and all
@@ -35,7 +40,7 @@ pub fn joining(
     let token = word.map(|word| JoinToken::from_word(word).ok_or_else(mistyped)).transpose()?;
     let mut masters = address::masters(&addresses)?;
     masters.extend(token.iter().flat_map(|token| token.masters.clone()));
-    Ok((Admission { token, ..admission(program) }, masters))
+    Ok((Admission { token, ..admission(program, &config.cluster.survivor) }, masters))
 }
 
 /// The place of a credential file, which need not exist. Symbolic links are followed.

@@ -329,6 +329,7 @@ async fn start_nodes(
             config: MasterConfig {
                 listen: plan.master(index),
                 region: String::new(),
+                observer: false,
                 advertise: None,
                 admission: Some(Admission::default()),
                 cluster,

@@ -6,6 +6,8 @@
 #[cfg(not(feature = "sim"))]
 pub mod address;
 #[cfg(not(feature = "sim"))]
+mod alone;
+#[cfg(not(feature = "sim"))]
 pub mod bench;
 #[cfg(not(feature = "sim"))]
 pub mod chunkserver;

@@ -51,6 +51,7 @@ limits! {
         attr_ttl_ms => attr_ttl,
         dirty_age_ms_max => dirty_age_max,
         ticket_period_ms => ticket_period,
+        copy_seal_ms => copy_seal,
     }
     numbers {
         wal_segment_bytes,
@@ -71,6 +72,7 @@ limits! {
         connections_max,
         local_sockets,
         leader_lease,
+        compression,
     }
 }
 

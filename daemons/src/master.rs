@@ -4,7 +4,7 @@ use crate::config::Config;
 use crate::fail::{self, Fail};
 use crate::nodes::{self, MasterPlan, RunningMaster};
 use crate::signals::Stop;
-use crate::{address, credentials, files, logging, metrics};
+use crate::{address, alone, credentials, files, logging, metrics};
 use clap::Parser;
 use mooseng::master::{Master, MasterConfig};
 use mooseng::wire::address::DEFAULT_HOST;
@@ -34,6 +34,13 @@ struct Cli {
     /// Where the master stands, such as region=eu; a mount is in the region of the master that answers fastest
     #[arg(long, value_delimiter = ',', value_name = "LABEL")]
     labels: Vec<String>,
+    /// With --join: follow the other masters and answer the mounts of this region, but never vote
+    #[arg(long)]
+    observer: bool,
+    /// The majority of the masters is gone for good: go on as the only one. Asks for the names of the lost regions,
+    /// unless they are given as --alone=eu,us
+    #[arg(long, value_name = "LOST", num_args = 0.., value_delimiter = ',')]
+    alone: Option<Vec<String>>,
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -71,6 +78,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
             listen,
             region: mooseng::pb::region_of(&[cli.labels, config.node.labels.clone()].concat())
                 .to_owned(),
+            observer: cli.observer,
             advertise,
             cluster: config.cluster_id()?,
             join,
@@ -85,6 +93,9 @@ fn run(cli: Cli) -> Result<(), Fail> {
     // Raft, the log and the state machine share one thread: passing work between threads costs more than the work.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Fail::runtime)?;
+    if let Some(lost) = cli.alone {
+        alone::go(&plan, lost)?;
+    }
     runtime.block_on(serve(plan, metrics.as_deref(), failed))
 }
 
@@ -121,7 +132,7 @@ async fn serve(
 }
 
 fn counters(master: &Master) -> Vec<(&'static str, u64)> {
-    let now = master.raft().metrics();
+    let (now, behind) = (master.raft().metrics(), master.copies_behind());
     vec![
         ("master_log_fsyncs", now.fsyncs),
         ("master_log_entries", now.entries),
@@ -129,5 +140,10 @@ fn counters(master: &Master) -> Vec<(&'static str, u64)> {
         ("master_operations", now.operations),
         ("master_applied_index", master.raft().applied().get()),
         ("master_leads", u64::from(master.raft().is_leader_ready())),
+        ("master_copies_behind_bytes", behind.iter().map(|region| region.behind_bytes).sum()),
+        (
+            "master_copies_behind_seconds",
+            behind.iter().map(|region| region.behind_ms / 1000).max().unwrap_or(0),
+        ),
     ]
 }

@@ -34,7 +34,7 @@ struct Cli {
     #[arg(value_name = "[FILE|MASTERS] DIR", num_args = 1..=2, required = true)]
     places: Vec<String>,
     /// Mount options as for mount(8), separated by commas: ro, noexec, suid, dev, noatime, allow_other, noallow_other,
-    /// nolock, sync_close, remount, ...; also config=FILE, threads=N, credential=FILE, and export=NAME for an open
+    /// nolock, sync_close, open_age=SECONDS, remount, ...; also config=FILE, threads=N, credential=FILE, and export=NAME for an open
     /// export
     #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
@@ -136,7 +136,10 @@ fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
         }
         [] => return Err(Fail::usage("no directory to mount on")),
     };
-    let mut admission = Admission { export: flags.export, ..credentials::admission(NAME) };
+    let mut admission = Admission {
+        export: flags.export,
+        ..credentials::admission(NAME, &config.cluster.survivor)
+    };
     if let Some(file) = flags.credential.or(config
         .cluster
         .credential
@@ -203,7 +206,7 @@ fn remounts(options: &[String]) -> bool {
 fn remount(dir: &str, options: &[String]) -> Result<(), Fail> {
     let dir = std::fs::canonicalize(dir).map_err(|e| Fail::new(format!("{dir}: {e}")))?;
     mooseng_fuse::remount(&dir, options).map_err(|error| match error {
-        MountError::UnknownOption(_) => Fail::usage(error),
+        MountError::UnknownOption(_) | MountError::BadAge(_) => Fail::usage(error),
         _ => Fail::new(error),
     })
 }

@@ -96,17 +96,18 @@ impl RunningMaster {
     }
 }
 
+/// Opens a data directory that exists.
+pub fn open(dir: &std::path::Path) -> Result<Arc<dyn Disk>, Fail> {
+    Ok(RealDisk::open(dir).map_err(|e| unusable(dir, &e))?)
+}
+
 /// Starts a chunkserver on the current runtime. A missing directory is an error and is not created: an unmounted disk
 /// must not look like an empty one.
 pub async fn start_chunkserver(
     config: ChunkserverConfig,
     dirs: &[PathBuf],
 ) -> Result<Chunkserver, Fail> {
-    let open = |dir: &PathBuf| -> Result<Arc<dyn Disk>, Fail> {
-        let disk = RealDisk::open(dir).map_err(|e| unusable(dir, &e))?;
-        Ok(disk)
-    };
-    let disks = dirs.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+    let disks = dirs.iter().map(|dir| open(dir)).collect::<Result<Vec<_>, _>>()?;
     Chunkserver::start(config, disks).await.map_err(Fail::new)
 }
 

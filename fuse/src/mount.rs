@@ -70,6 +70,9 @@ pub enum MountError {
     /// An option after `-o` is unknown.
     #[error("unknown mount option `{0}`")]
     UnknownOption(String),
+    /// The value of `open_age` is no time, or too long.
+    #[error("mount option `{0}`: name at most one second, such as open_age=1 or open_age=500ms")]
+    BadAge(String),
     /// Any other error of the operating system.
     #[error("{}: mount failed: {}", .0.display(), .1)]
     Failed(PathBuf, String),
@@ -220,6 +223,7 @@ pub fn mount(
         tracing::info!("the masters keep no locks on files yet: they hold only within this mount");
     }
     client.set_sync_close(options.sync_close);
+    client.set_open_age(options.open_age);
     let shared = Arc::new(Shared {
         root: crate::convert::Root(client.root()),
         about: about(&client, config, &dir),

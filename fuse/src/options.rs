@@ -2,6 +2,7 @@
 
 use crate::mount::MountError;
 use rustix::mount::MountFlags;
+use std::time::Duration;
 
 /// For each mount flag of the kernel, the option that sets it and the one that clears it.
 const FLAGS: [(&str, &str, MountFlags); 13] = [
@@ -62,6 +63,8 @@ pub(crate) struct Options {
     pub(crate) local_locks: bool,
     /// close(2) always waits until the data of the file is durable.
     pub(crate) sync_close: bool,
+    /// How old the state may be that answers at an open.
+    pub(crate) open_age: Duration,
     /// Every caller counts as one user, so the kernel must not check permissions by the caller's own.
     pub(crate) one_user: bool,
     /// The source to show in the mount table.
@@ -81,7 +84,9 @@ impl Options {
     pub(crate) fn change(flags: MountFlags, list: &[String]) -> Result<Options, MountError> {
         let mut out = Options { flags, ..Options::none() };
         for option in list {
-            if !out.take(option) {
+            if let Some(age) = option.strip_prefix("open_age=") {
+                out.open_age = parse_age(age).ok_or_else(|| MountError::BadAge(option.clone()))?;
+            } else if !out.take(option) {
                 return Err(MountError::UnknownOption(option.clone()));
             }
         }
@@ -100,6 +105,7 @@ impl Options {
             source,
             security,
             one_user: false,
+            open_age: Duration::ZERO,
         }
     }
 
@@ -150,6 +156,16 @@ impl Options {
     }
 }
 
+/// Reads a time of at most a second: `1`, `0.5s` or `500ms`.
+fn parse_age(text: &str) -> Option<Duration> {
+    let (number, per_second) = match text.strip_suffix("ms") {
+        Some(number) => (number, 1000.0),
+        None => (text.strip_suffix('s').unwrap_or(text), 1.0),
+    };
+    let age = Duration::try_from_secs_f64(number.parse::<f64>().ok()? / per_second).ok()?;
+    (age <= Duration::from_secs(1)).then_some(age)
+}
+
 /// Splits the text after `-o` at its commas. Commas in double quotes do not count, because SELinux contexts have some.
 pub fn split_options(text: &str) -> Vec<String> {
     let mut quoted = false;
@@ -194,6 +210,10 @@ mod tests {
         assert_eq!(parse("allow_other,noallow_other").allow_other, Some(false));
         assert!(parse("lock,nolock").local_locks && parse("local_lock=all").local_locks);
         assert!(!parse("nolock,lock").local_locks && !parse("").local_locks);
+        for half in ["open_age=0.5", "open_age=.5s", "open_age=500ms"] {
+            assert_eq!(parse(half).open_age, Duration::from_millis(500));
+        }
+        assert_eq!(["2", "-1", "soon", "", "nan"].map(parse_age), [None; 5]);
         assert!(parse("sync_close").sync_close && !parse("sync_close,nosync_close").sync_close);
     }
 

@@ -77,6 +77,7 @@ impl Cluster {
         let config = MasterConfig {
             listen: self.master_address.clone(),
             region: String::new(),
+            observer: false,
             advertise: None,
             cluster: Some(CLUSTER),
             join: Vec::new(),

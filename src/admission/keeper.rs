@@ -221,7 +221,9 @@ impl Keeper {
     }
 
     async fn keep_up(&mut self) -> Result<(), NotAdmitted> {
-        let vouched = refresh(&self.pool, &self.masters(), &self.process.limits).await;
+        let vouched =
+            refresh(&self.pool, &self.masters(), &self.process.limits, &self.admission.survivor)
+                .await;
         let own = self.trust().credential();
         // An older token must not lead the process back to an old root, which a removed master still has.
         if self.admission.token.as_ref().is_some_and(|token| token.version > own.roster().version) {
@@ -326,11 +328,13 @@ fn check_fits(credential: &Credential, process: &Process) -> Result<(), String> 
     }
 }
 
-/// Asks the masters at these addresses for their roster, and takes the one that rule H2 allows.
+/// Asks the masters at these addresses for their roster, and takes the one that rule H2 allows. `survivor` is
+/// [`Admission::survivor`].
 pub async fn refresh(
     pool: &Arc<Pool>,
     masters: &[String],
     limits: &Limits,
+    survivor: &str,
 ) -> Result<(), NotAdmitted> {
     let trust = pool.trust();
     let (own, heard) = (trust.credential(), trust.take_heard());
@@ -354,6 +358,21 @@ pub async fn refresh(
                 break;
             }
         }
+    }
+    // The process obeys each master of a roster that a majority has lately vouched for, and so also one that goes on
+    // alone. Otherwise that master might be one that was removed meanwhile, and only a person can tell.
+    let vouched = trust.credential();
+    if let Some((key, roster)) = vouch::by_survivor(vouched.roster(), &answers) {
+        let key = trust::short(key);
+        if crate::guard!(PRETENDER, !trust.is_usable() && key != survivor) {
+            return Err(NotAdmitted::Unreachable(format!(
+                "the master with the key {key} has gone on alone: if an administrator has done that, \
+                 start this program with MOOSENG_CLUSTER__SURVIVOR={key}"
+            )));
+        }
+        trust.adopt(roster);
+        trust.vouched(limits.ticket_period);
+        return Ok(());
     }
     if believes_any || vouch::by_majority(known, &answers).is_some() {
         return Ok(());

@@ -23,6 +23,9 @@ pub struct Admission {
     pub token: Option<pb::JoinToken>,
     /// The open export that a mount wants; empty for any.
     pub export: String,
+    /// The short key of a master that has gone on alone, and that an administrator wants the process to follow; or
+    /// empty (rule R4).
+    pub survivor: String,
     /// The credentials that this user has on this machine.
     pub shelf: Option<Shelf>,
     /// Gets the code for `mooseng admit` when the process begins to wait.
@@ -35,6 +38,7 @@ impl Default for Admission {
             credential: None,
             token: None,
             export: String::new(),
+            survivor: String::new(),
             shelf: None,
             announce: Arc::new(|code| tracing::warn!("{}", waiting_line(code))),
         }

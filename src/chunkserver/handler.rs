@@ -24,6 +24,10 @@ type Answer = Pin<Box<dyn Future<Output = Result<Outgoing, Refusal>> + Send>>;
 pub(super) struct Answers(pub Arc<Shared>);
 
 impl Handler for Answers {
+    fn region(&self) -> &str {
+        self.0.pool.region()
+    }
+
     fn trust(&self) -> Arc<Trust> {
         self.0.pool.trust().clone()
     }
@@ -234,6 +238,7 @@ async fn delete(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal
     let id = replica(question.replica.as_ref())?;
     // From here on no late append or rebuild can create the replica again.
     shared.writers.iter().for_each(|writer| writer.store().disown(id));
+    shared.paused.give_up(id).await;
     match shared.writer_of(id) {
         Some(writer) => writer.delete(id).await?,
         // A failed create or an earlier delete may have removed the replica's file without syncing the directory, and a
@@ -275,7 +280,12 @@ async fn stat(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> 
             let _ = writer.verify(id).await;
         }
         let status = shared.writer_of(id).and_then(|writer| writer.store().status(id));
-        states.push(status.map_or_else(|| absent(*raw), state));
+        let mut found = status.map_or_else(|| absent(*raw), state);
+        if let Some(writer) = shared.writer_of(id).filter(|_| question.holes) {
+            let store = writer.store().clone();
+            found.holes = seam::blocking(move || store.holes(id)).await.unwrap_or_default();
+        }
+        states.push(found);
     }
     Ok(Outgoing::new::<calls::Stat>(&pb::StatReply { states }))
 }
@@ -293,5 +303,6 @@ pub(super) fn state(status: Status) -> pb::ReplicaState {
         durable: status.durable,
         sealed: status.sealed,
         corrupt: status.corrupt,
+        holes: Vec::new(),
     }
 }

@@ -9,6 +9,7 @@ mod handler;
 mod link;
 mod masters;
 mod outage;
+mod paused;
 mod rebuild;
 mod scrub;
 mod term;
@@ -118,6 +119,7 @@ struct Shared {
     known: Mutex<Known>,
     /// One permit for each further rebuild that may run.
     rebuilds: Semaphore,
+    paused: paused::Paused,
     counters: Counters,
 }
 
@@ -191,6 +193,7 @@ impl Chunkserver {
             opened = seam::blocking(move || open(disks, &limits)) => opened?,
             never = announcing => match never {},
         };
+        pool.set_region(crate::pb::region_of(&config.labels));
         let shared = Arc::new(Shared {
             limits: config.limits.clone(),
             incarnation,
@@ -202,6 +205,7 @@ impl Chunkserver {
             pool,
             known: Mutex::new(known),
             rebuilds: Semaphore::new(config.limits.rebuilds_at_once),
+            paused: paused::Paused::default(),
             counters: Counters::default(),
         });
         let handler = Arc::new(handler::Answers(shared.clone()));

@@ -1,6 +1,8 @@
 //! Builds a shard from the replicas of other servers: by copying one, or for k+m chunks by combining any `k` shards.
 //! Every block is verified when it is read from a source, and again after it was written, before the new replica counts
 //! (rule A7). The shard is built in pieces, so that memory is bounded for every layout.
+//!
+//! Between regions the leader asks for one *slice* at a time, and the rebuild rests in between.
 
 use super::handler::replica;
 use super::{Shared, add};
@@ -20,6 +22,10 @@ use std::time::Duration;
 
 /// Most bytes of all sources together that a rebuild reads at a time.
 const SOURCES_BYTES_MAX: usize = 16 << 20;
+/// Each piece from another region costs a round trip, so it is this many times as long.
+const FAR_PIECES: usize = 4;
+/// The reads of a slice end this long before the leader's deadline, so that it hears how far they came.
+const ANSWER_TIME: Duration = Duration::from_secs(2);
 
 /// Why a source cannot be used.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,6 +48,12 @@ struct Rebuild<'a> {
     layout: Layout,
     target: ReplicaId,
     length: u64,
+    /// Most bytes that this command builds; 0 for all.
+    slice: u64,
+    /// Where it stops.
+    end: u64,
+    /// Bytes of the rebuild that rests after this command.
+    built: u64,
     deadline: Mono,
     sources: Vec<Source>,
     codec: Codec,
@@ -57,7 +69,7 @@ pub(super) async fn rebuild(
     let mut work = check(shared, &request, deadline)?;
     if work.is_done().await {
         mark!("chunkserver: rebuild was done already");
-        return Ok(pb::RebuildReply { length: work.length, corrupt: Vec::new() });
+        return Ok(pb::RebuildReply { length: work.length, ..Default::default() });
     }
     let Ok(_permit) = shared.rebuilds.try_acquire() else {
         return Err(Refusal::new(RefusalCode::Busy, "too many rebuilds are under way"));
@@ -70,11 +82,12 @@ pub(super) async fn rebuild(
         .map(|source| source.id.to_pb())
         .collect();
     match built {
-        Ok(length) => {
+        Ok(Some(length)) => {
             add(&shared.counters.rebuilds, 1);
-            Ok(pb::RebuildReply { length, corrupt })
+            Ok(pb::RebuildReply { length, corrupt, built: 0 })
         }
-        Err(_) if !corrupt.is_empty() => Ok(pb::RebuildReply { length: 0, corrupt }),
+        Ok(None) => Ok(pb::RebuildReply { length: 0, corrupt, built: work.built }),
+        Err(_) if !corrupt.is_empty() => Ok(pb::RebuildReply { corrupt, ..Default::default() }),
         Err(refusal) => Err(refusal),
     }
 }
@@ -116,7 +129,10 @@ fn check<'a>(
         layout,
         target,
         length,
-        deadline,
+        slice: request.slice_bytes.min(length).next_multiple_of(BLOCK_BYTES as u64),
+        end: length,
+        built: 0,
+        deadline: if request.slice_bytes > 0 { deadline - ANSWER_TIME } else { deadline },
         sources: sources.into_values().collect(),
         codec: Codec::new(layout),
     })
@@ -147,7 +163,12 @@ impl Rebuild<'_> {
         writer.verify(id).await.is_ok_and(|bad| bad.is_empty())
     }
 
-    async fn run(&mut self) -> Result<u64, Refusal> {
+    /// The rebuild that rests, or a new one.
+    async fn begin(&self) -> Result<Build, Refusal> {
+        if let Some(build) = self.shared.paused.take(self.target) {
+            mark!("chunkserver: rebuild goes on where it stopped");
+            return Ok(build);
+        }
         let store = match self.shared.writer_of(self.target) {
             Some(writer) => writer.store().clone(),
             None => {
@@ -158,34 +179,58 @@ impl Rebuild<'_> {
         let (target, length) = (self.target, self.length);
         let begun: Result<Build, StoreError> =
             seam::blocking(move || store.build(target, length)).await;
-        let mut build = begun?;
+        Ok(begun?)
+    }
+
+    /// Returns the length of the finished replica; `None` if the rebuild rests.
+    async fn run(&mut self) -> Result<Option<u64>, Refusal> {
         let mut chosen = self.choose()?;
-        let mut at = 0;
-        let mut next = self.fetch(&mut chosen, at).await?;
-        while at < self.length {
-            let pieces = std::mem::take(&mut next);
+        let mut build = self.begin().await?;
+        let mut at = build.length();
+        if self.slice > 0 {
+            self.end = self.length.min(at + self.slice);
+        }
+        let mut next = self.fetch(&mut chosen, at).await;
+        while at < self.end {
+            let pieces = match next {
+                Ok(pieces) => pieces,
+                Err(_) if self.slice > 0 => break,
+                Err(refusal) => return Err(refusal),
+            };
             let after = at + pieces.first().map_or(0, |piece| piece.data.len() as u64);
             // The next piece is fetched while this one is written.
             let combine = chosen.combination.clone();
             let writing = seam::blocking(move || write(build, &combine, &pieces));
             let (written, fetched) = tokio::join!(writing, self.fetch(&mut chosen, after));
             build = written?;
-            next = fetched?;
+            next = fetched;
             at = after;
         }
-        Ok(seam::blocking(move || build.finish()).await?)
+        if at < self.length {
+            self.built = at;
+            self.shared.paused.keep(self.target, build).await;
+            return Ok(None);
+        }
+        Ok(Some(seam::blocking(move || build.finish()).await?))
     }
 
     /// Length of the piece that begins at `at`.
     fn piece_bytes(&self, at: u64) -> usize {
         let share =
             (SOURCES_BYTES_MAX / self.layout.data() / BLOCK_BYTES * BLOCK_BYTES).max(BLOCK_BYTES);
-        let most = self.shared.limits.rebuild_piece_bytes.min(share) as u64;
-        (self.length - at).min(most) as usize
+        let pieces = if self.slice > 0 { FAR_PIECES } else { 1 };
+        let most = (self.shared.limits.rebuild_piece_bytes * pieces).min(share) as u64;
+        self.end.saturating_sub(at).min(most) as usize
     }
 
-    /// Picks `k` different shards whose sources have not failed.
+    /// Picks `k` different shards whose sources have not failed. For a slice the target's twin suffices, so that the
+    /// bytes cross between regions once.
     fn choose(&self) -> Result<Chosen, Refusal> {
+        let is_twin =
+            |source: &Source| source.id.shard == self.target.shard && source.fault.is_none();
+        if let Some(twin) = self.sources.iter().position(is_twin).filter(|_| self.slice > 0) {
+            return Ok(Chosen { sources: vec![twin], combination: Combination::identity() });
+        }
         let mut by_shard: BTreeMap<u8, usize> = BTreeMap::new();
         for (index, source) in self.sources.iter().enumerate() {
             // All copies are candidates, even if two have the same number: any one of them is enough.
@@ -242,8 +287,12 @@ impl Rebuild<'_> {
     async fn read(&self, index: usize, at: u64, len: usize) -> Result<Piece, Fault> {
         let Source { id, address, ticket, .. } = &self.sources[index];
         let left = seam::now().until(self.deadline);
-        let deadline =
-            self.shared.limits.chunk_read_deadline.min(left).max(Duration::from_millis(1));
+        let deadline = match self.slice {
+            0 => self.shared.limits.chunk_read_deadline.min(left).max(Duration::from_millis(1)),
+            // Other sources would only add to the load of the link that was too slow.
+            _ if left.is_zero() => return Err(Fault::Silent),
+            _ => left,
+        };
         let request = pb::ReadRequest {
             replica: Some(id.to_pb()),
             offset: at,

@@ -15,7 +15,7 @@ impl Client {
     pub async fn getattr(&self, ino: InodeId) -> Result<Attr, Errno> {
         match self.getattr_cached(ino) {
             Some(attr) => Ok(attr),
-            None => self.getattr_fresh(ino).await,
+            None => self.getattr_nearest(ino).await,
         }
     }
 
@@ -48,7 +48,7 @@ impl Client {
     /// The target of a symbolic link.
     pub async fn readlink(&self, ino: InodeId) -> Result<Bytes, Errno> {
         let query = Query::Readlink(pb::ReadlinkQuery { inode: ino.get() });
-        data(self.ask(query).await?)
+        data(self.ask_nearest(query).await?)
     }
 
     /// Space and inode counts of the cluster.

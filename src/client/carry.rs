@@ -196,7 +196,7 @@ impl Client {
         if before.is_some() {
             return before;
         }
-        self.load_extents(inode, from).await.ok()?;
+        self.load_extents(inode, from, std::time::Duration::ZERO).await.ok()?;
         known(&mut inode.lock())
     }
 

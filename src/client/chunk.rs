@@ -71,6 +71,8 @@ pub struct OpenChunk {
     pub layout: Layout,
     /// The session that opened it.
     pub session: NthSession,
+    /// When the client seals it, however full it is.
+    pub seal_at: Option<crate::seam::Mono>,
     homes: Vec<Home>,
     capacity: u64,
     state: Mutex<State>,
@@ -98,7 +100,7 @@ impl OpenChunk {
     pub fn new(info: &pb::ChunkInfo, session: NthSession, limits: &Limits) -> Option<OpenChunk> {
         let chunk = info.chunk.as_ref()?;
         let layout = Layout::try_from(chunk.layout.as_ref()?).ok()?;
-        let homes = homes(info);
+        let homes = homes(info, &chunk.replicas);
         let enough = if layout.is_copies() { 1 } else { layout.shards() };
         if homes.len() < enough || chunk.state() != pb::ChunkState::Open {
             return None;
@@ -124,6 +126,7 @@ impl OpenChunk {
             },
             layout,
             session,
+            seal_at: None,
             homes,
             state: Mutex::new(state),
             changed: Notify::new(),
@@ -393,12 +396,15 @@ async fn call_again<C: Call>(
     }
 }
 
-/// The homes of all replicas whose servers are known, in the order of the shards.
-pub fn homes(info: &pb::ChunkInfo) -> Vec<Home> {
+/// The homes of those of these replicas whose servers are known, in the order of the shards.
+pub fn homes<'a>(
+    info: &pb::ChunkInfo,
+    replicas: impl IntoIterator<Item = &'a pb::Replica>,
+) -> Vec<Home> {
     let mut homes = Vec::new();
     let Some(chunk) = &info.chunk else { return homes };
     let data_shards = chunk.layout.map_or(0, |layout| layout.data);
-    for replica in &chunk.replicas {
+    for replica in replicas {
         let server = info.servers.iter().find(|server| server.server == replica.server);
         let Some(server) = server else { continue };
         homes.push(Home {

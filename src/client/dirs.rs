@@ -70,6 +70,8 @@ pub struct Dir {
     heard: u64,
     /// Until when the entries may be used without asking the masters.
     until: Mono,
+    /// Until when they may be used by the leader's word. Answers of followers do not prolong this.
+    pub exact_until: Mono,
     /// Until then, a higher change counter may come from an operation of this mount whose answer is on its way.
     own_until: Mono,
     /// `None` marks a name that is known to be absent.

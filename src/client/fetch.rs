@@ -23,7 +23,7 @@ use crate::seam::{Mutex, MutexGuard};
 use crate::wire::{CallError, RefusalCode, calls};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -77,7 +77,10 @@ impl Info {
         let layout = Layout::try_from(chunk.layout.as_ref()?).ok()?;
         let dead = info.servers.iter().filter(|server| !server.alive);
         let dead = dead.map(|server| ServerId(server.server)).collect();
-        Some((ChunkId(chunk.id), Arc::new(Info { layout, homes: homes(info), dead })))
+        Some((
+            ChunkId(chunk.id),
+            Arc::new(Info { layout, homes: homes(info, chunk.stored()), dead }),
+        ))
     }
 }
 
@@ -367,7 +370,7 @@ impl Fetcher {
         let mut slow = locked(&self.slow);
         slow.retain(|_, until| now < *until);
         let count = info.homes.len().max(1);
-        let region = self.masters.region.lock();
+        let region = self.masters.nearest.region();
         let mut order: Vec<(bool, usize, &Home)> = info
             .homes
             .iter()
@@ -377,7 +380,7 @@ impl Fetcher {
                 (last, (i + count - chunk.get() as usize % count) % count, home)
             })
             .collect();
-        order.sort_by_key(|(last, turn, home)| (*last, home.region != *region, *turn));
+        order.sort_by_key(|(last, turn, home)| (*last, *home.region != *region, *turn));
         if crate::fault!("client: copies asked in another order") {
             order.reverse();
         }
@@ -507,30 +510,33 @@ impl Fetcher {
         len: u64,
     ) -> Result<Bytes, Bad> {
         let mut worst = Bad::Gone;
-        // The shard's own server; `None` once it has been asked.
-        let mut own = info.homes.iter().find(|home| home.replica.shard as usize == shard);
-        if let Some(home) = own {
-            let slow = locked(&self.slow).contains_key(&home.server);
-            if !slow && !info.dead.contains(&home.server) {
-                own = None;
-                match self.read(chunk, info.layout, home, off, len).await {
-                    Ok(data) => return Ok(data),
-                    Err(bad) => worst = worse(worst, bad),
-                }
+        let holds = |home: &&Home| home.replica.shard as usize == shard;
+        let is_doubtful = |home: &&Home| {
+            locked(&self.slow).contains_key(&home.server) || info.dead.contains(&home.server)
+        };
+        // The servers of the shard and of its copies, nearest first.
+        let mut holders: Vec<&Home> = info.homes.iter().filter(holds).collect();
+        if holders.len() > 1 {
+            let region = self.masters.nearest.region();
+            holders.sort_by_key(|home| *home.region != *region);
+        }
+        for home in holders.extract_if(.., |home| !is_doubtful(&&**home)).collect::<Vec<_>>() {
+            match self.read(chunk, info.layout, home, off, len).await {
+                Ok(data) => return Ok(data),
+                Err(bad) => worst = worse(worst, bad),
             }
         }
         crate::mark!("degraded read");
         let k = info.layout.data();
         let mut sources: Vec<(usize, Bytes)> = Vec::new();
-        let mut others = self.order(chunk, info).into_iter();
+        let mut others = self.order(chunk, info);
         while sources.len() < k {
-            let next: Vec<&Home> = others
-                .by_ref()
-                .filter(|home| home.replica.shard as usize != shard)
-                .take(k - sources.len())
-                .collect();
+            let mut known: BTreeSet<usize> = sources.iter().map(|(other, _)| *other).collect();
+            known.insert(shard);
+            let is_new = |home: &mut &Home| known.insert(home.replica.shard as usize);
+            let next: Vec<&Home> = others.extract_if(.., is_new).take(k - sources.len()).collect();
             if next.is_empty() {
-                return self.last_resort(chunk, info, own, worst, off, len).await;
+                return self.last_resort(chunk, info, &holders, worst, off, len).await;
             }
             let reads = next.iter().map(|home| async move {
                 let data = self.read(chunk, info.layout, home, off, len).await;
@@ -547,24 +553,24 @@ impl Fetcher {
         rebuild(info.layout, &sources, shard, len as usize).ok_or(Bad::Corrupt)
     }
 
-    /// Fewer than k other shards could be read. The shard's own server is asked now if it was passed over as slow or
+    /// Fewer than k other shards could be read. The shard's own servers are asked now that were passed over as slow or
     /// dead.
     async fn last_resort(
         &self,
         chunk: ChunkId,
         info: &Info,
-        own: Option<&Home>,
-        worst: Bad,
+        own: &[&Home],
+        mut worst: Bad,
         off: u64,
         len: u64,
     ) -> Result<Bytes, Bad> {
-        match own {
-            Some(home) => {
-                let data = self.read(chunk, info.layout, home, off, len).await;
-                data.map_err(|bad| worse(worst, bad))
+        for home in own {
+            match self.read(chunk, info.layout, home, off, len).await {
+                Ok(data) => return Ok(data),
+                Err(bad) => worst = worse(worst, bad),
             }
-            None => Err(worst),
         }
+        Err(worst)
     }
 }
 

@@ -115,7 +115,7 @@ impl Client {
         {
             // The answer with the directory's attributes renews all cached names. If the directory has changed, the
             // cache gives none of them any more.
-            self.getattr_fresh(dir.inode).await?;
+            self.getattr_nearest(dir.inode).await?;
             next = self.next_names(dir.inode, (cookie, bounds.last), count, with_attrs);
         }
         let names = match next {
@@ -176,7 +176,7 @@ impl Client {
             // After the answer with the directory's attributes, the cached bounds are still there only if they are
             // valid.
             if !self.is_held(ino) {
-                self.getattr_fresh(ino).await?;
+                self.getattr_nearest(ino).await?;
             }
             if let Some((parent, last)) = end() {
                 return Ok(Bounds { parent, last });
@@ -317,7 +317,7 @@ impl Client {
             limit: limit.clamp(1, self.meta.page_entries()) as u32,
             with_attrs,
         });
-        let answer = self.ask(query).await?;
+        let answer = self.ask_nearest(query).await?;
         let dir = answer.result.dir;
         let Some(Found::Readdir(page)) = answer.result.result else { return Err(Errno::EIO) };
         self.meta.listed(ino, cookie, dir.as_ref(), &page, answer.asked);

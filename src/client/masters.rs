@@ -1,6 +1,7 @@
 //! Calls to the leader, repeated until a master answers or the deadline has passed.
 
 use super::clock::Clock;
+use super::nearest::Nearest;
 use crate::errno::Errno;
 use crate::ids::SessionId;
 use crate::limits::Limits;
@@ -112,8 +113,10 @@ pub struct Masters {
     pub limits: Arc<Limits>,
     /// The leader's clock, as its answers tell it.
     pub clock: Clock,
-    /// The client's region; empty if the masters have none.
-    pub region: Mutex<String>,
+    /// The client's region, and the master that answers there.
+    pub nearest: Nearest,
+    /// The epoch of the cluster in which the client's session was opened.
+    epoch: AtomicU64,
     /// Number of the client's session; 0 before the first one.
     session: AtomicU64,
     /// What that session may do.
@@ -131,7 +134,8 @@ impl Masters {
             pool,
             limits,
             clock: Clock::default(),
-            region: Mutex::default(),
+            nearest: Nearest::default(),
+            epoch: AtomicU64::new(0),
             session: AtomicU64::new(0),
             grant: Mutex::default(),
             targets: Mutex::new(targets),
@@ -149,8 +153,14 @@ impl Masters {
         SessionId(self.session.load(Ordering::Relaxed))
     }
 
+    /// The epoch of the cluster in which that session was opened (rule R4).
+    pub fn epoch(&self) -> u64 {
+        self.epoch.load(Ordering::Relaxed)
+    }
+
     /// The masters have opened another session for the client.
     pub fn opened(&self, reply: &pb::OpenSessionReply) {
+        self.epoch.store(reply.epoch, Ordering::Relaxed);
         self.session.store(reply.session, Ordering::Relaxed);
         *self.grant.lock() = reply.grant.unwrap_or_default();
     }

@@ -1,6 +1,7 @@
 //! The metadata cache of a mount: attributes, names, extents. Every answer of the masters fills it, this mount's own
 //! operations update it, and entries expire after their time to live.
 
+use super::aged::Aged;
 use super::ahead::Losses;
 use super::dirs::{CachedName, Dir, Target};
 use super::dirty::Dirty;
@@ -36,6 +37,8 @@ pub struct Meta {
     pub locks: HeldLocks,
     /// Inodes with lost changes.
     pub losses: Losses,
+    /// Answers of followers.
+    pub aged: Aged,
     /// Bounds and times.
     pub limits: Arc<Limits>,
 }
@@ -50,6 +53,7 @@ impl Meta {
             inline_kept: InlineKept::new(limits.data_cache_bytes / INLINE_SHARE),
             locks: HeldLocks::default(),
             losses: Losses::default(),
+            aged: Aged::default(),
             limits,
         }
     }
@@ -115,7 +119,13 @@ impl Meta {
             let dir = self.table.get(parent)?;
             let state = dir.lock();
             let names = state.dir.as_ref()?;
-            if state.is_held(now) { names.find(name) } else { names.get(name, now) }
+            let is_held = state.is_held(now);
+            let known = if is_held { names.find(name) } else { names.get(name, now) };
+            let is_sure = || is_held || now < names.exact_until || self.aged.trusts_absence(now);
+            if crate::guard!(UNLISTED, known == CachedName::Absent && !is_sure()) {
+                return None;
+            }
+            known
         };
         match known {
             CachedName::Is(inode) => self.table.get(inode)?.lock().fresh(now).map(Ok),
@@ -160,6 +170,15 @@ impl Meta {
             let added = known.len().saturating_sub(before);
             drop(state);
             self.bound_names(parent, added);
+        }
+    }
+
+    /// The leader has shown this directory in its answer to a call that was sent at `asked`.
+    pub fn exact(&self, dir: &Attr, asked: Mono) {
+        if let Some(inode) = self.table.get(InodeId(dir.inode))
+            && let Some(names) = inode.lock().dir.as_mut().filter(|names| names.is_of(dir.change))
+        {
+            names.exact_until = names.exact_until.max(self.until(asked));
         }
     }
 
@@ -253,6 +272,7 @@ impl Meta {
         {
             self.created(create, attr, asked);
         }
+        result.parent.iter().chain(&result.new_parent).for_each(|dir| self.exact(dir, asked));
         self.pins_changed(op, result);
         self.locks.applied(op, result);
     }

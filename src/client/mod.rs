@@ -3,6 +3,7 @@
 //! Methods named `*_cached` and `*_buffered` never wait, so a kernel thread may call them directly. The others are
 //! asynchronous, each with a deadline. No lock is held across an await.
 
+mod aged;
 mod ahead;
 mod attempts;
 mod attributes;
@@ -36,6 +37,7 @@ mod masters;
 mod meta;
 mod misses;
 mod names;
+mod nearest;
 mod open_dirs;
 mod opening;
 mod order;
@@ -48,7 +50,6 @@ mod queue;
 mod read;
 mod readahead;
 mod recall;
-mod region;
 mod removals;
 mod resize;
 mod rights;
@@ -189,7 +190,7 @@ impl Client {
         ready.map_err(|errno| {
             ConnectError::Refused(format!("cannot read storage classes: {errno}"))
         })?;
-        region::locate(&client.masters).await;
+        nearest::locate(&client.masters).await;
         Ok(client)
     }
 
@@ -197,7 +198,7 @@ impl Client {
         let watching = seam::spawn(watch::run(self.masters.clone(), self.session.clone()));
         let giving_back = seam::spawn(giving_back::run(self.me.clone()));
         let housekeeping = seam::spawn(housekeeping(self.me.clone(), self.tick_interval()));
-        let locating = seam::spawn(region::run(self.masters.clone()));
+        let locating = seam::spawn(nearest::run(self.masters.clone()));
         *self.tasks.lock() = vec![watching, giving_back, housekeeping, locating];
     }
 
@@ -238,6 +239,12 @@ impl Client {
     /// Whether the masters keep locks on files. Those of version 0.1.0 do not, nor do newer ones in a group with them.
     pub fn has_locks(&self) -> bool {
         self.session.rules() >= locks::RULES
+    }
+
+    /// Lets the nearest master answer at an open, from a state that is at most so old. Then an open may miss what another
+    /// mount has created or closed in that time. By default it is zero, and the leader answers.
+    pub fn set_open_age(&self, age: Duration) {
+        self.meta.aged.set_open_age(age.min(self.limits.attr_ttl));
     }
 
     /// Drops all cached attributes, names, extents and data except uncommitted bytes, for measurements and tests with
@@ -337,6 +344,7 @@ async fn housekeeping(client: Weak<Client>, interval: Duration) {
         let Some(client) = client.upgrade() else { return };
         client.advance_all();
         client.pin_open_files();
+        client.writers.retire_due();
         if seam::now().since(released) >= RELEASED_EVERY {
             released = seam::now();
             client.release_idle();

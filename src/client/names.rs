@@ -10,6 +10,7 @@ use crate::ids::InodeId;
 use crate::pb::{self, Attr, FileKind, op::Op, query::Query, query_result::Result as Found};
 use crate::seam;
 use bytes::Bytes;
+use std::time::Duration;
 
 impl Client {
     /// Finds a name in a directory. If that directory was removed and another one has taken its place under the same
@@ -22,7 +23,7 @@ impl Client {
         if let Some(known) = self.lookup_in_prefetch(parent, name).await {
             return known;
         }
-        match self.lookup_now(parent, name).await {
+        match self.lookup_within(parent, name, self.limits.follower_age()).await {
             Err(errno) if crate::guard!(NOHEIR, self.is_gone(parent, errno)) => {
                 self.lookup_in_successor(parent, name).await.map_err(|_| errno)
             }
@@ -30,13 +31,22 @@ impl Client {
         }
     }
 
-    /// Asks the masters for a name in exactly this directory.
+    /// Asks the leader for a name in exactly this directory.
     pub async fn lookup_now(&self, parent: InodeId, name: &[u8]) -> Result<Attr, Errno> {
+        self.lookup_within(parent, name, Duration::ZERO).await
+    }
+
+    async fn lookup_within(
+        &self,
+        parent: InodeId,
+        name: &[u8],
+        age: Duration,
+    ) -> Result<Attr, Errno> {
         let query = Query::Lookup(pb::LookupQuery {
             parent: parent.get(),
             name: Bytes::copy_from_slice(name),
         });
-        let answer = self.ask_raw(query).await?;
+        let answer = self.ask_raw_within(query, age).await?;
         let found = match &answer.result.result {
             Some(Found::Attr(attr)) if answer.result.errno == 0 => Some(*attr),
             _ => None,
@@ -45,6 +55,7 @@ impl Client {
         let dir = answer.result.dir.as_ref();
         if found.is_some() || errno == Errno::ENOENT.get() {
             self.meta.looked_up(parent, name, dir, found.as_ref(), answer.asked);
+            dir.filter(|_| answer.age.is_zero()).inspect(|dir| self.meta.exact(dir, answer.asked));
             self.maybe_prefetch(parent, name);
         }
         Errno::check(errno)?;
@@ -80,7 +91,7 @@ impl Client {
         Some(found)
     }
 
-    /// Asks the masters for an inode's attributes. If the masters have deleted an inode that this mount may still use,
+    /// Asks the leader for an inode's attributes. If the masters have deleted an inode that this mount may still use,
     /// returns the last known attributes, with a link count of 0.
     pub async fn getattr_now(&self, ino: InodeId) -> Result<Attr, Errno> {
         self.getattr_fresh(ino).await

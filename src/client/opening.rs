@@ -35,7 +35,7 @@ impl Client {
         let held = inode.lock().held_content(seam::now());
         let loaded = match held {
             Some(attr) => Ok(attr),
-            None => self.load_extents(&inode, 0).await,
+            None => self.load_extents(&inode, 0, self.meta.aged.open_age()).await,
         };
         let attr = match loaded {
             Ok(attr) => attr,

@@ -34,7 +34,12 @@ impl Client {
         // The masters find the session by its nonce. If they have forgotten the session, they open a new one, and this
         // function closes that instead.
         let host = "a dead mount".to_owned();
-        let request = pb::OpenSessionRequest { client_nonce: nonce, host, leases: true };
+        let request = pb::OpenSessionRequest {
+            client_nonce: nonce,
+            host,
+            leases: true,
+            epoch: self.masters.epoch(),
+        };
         let found = self.masters.call::<calls::OpenSession>(&request, until).await;
         let found = found.map_err(failed)?;
         if found.errno != 0 {

@@ -1,5 +1,6 @@
 //! Queries of the namespace. They are linearizable, and are sent again if the leader fails. A few calls are under way
-//! at once; queries that come meanwhile wait, and share the next call.
+//! at once; queries that come meanwhile wait, and share the next call. Those for the nearest master have a
+//! queue of their own, so that they do not wait for a far leader.
 //!
 //! Queries do not travel in the session's stream. So [`Client::ask`] first waits for the operations on the inode that
 //! were answered early: their effects must be in the answer.
@@ -15,6 +16,7 @@ use crate::wire::calls;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// Most calls under way at once. Further queries wait, and share the next call.
@@ -32,12 +34,31 @@ type Done = oneshot::Sender<Result<Answer, Errno>>;
 pub struct Answer {
     /// The result; its errno is 0 unless it comes from [`Queries::ask_raw`].
     pub result: pb::QueryResult,
-    /// When the query was about to be sent. The time to live of everything cached from the answer begins then.
+    /// When the query was about to be sent, less the age. The time to live of everything cached from the answer begins
+    /// then.
     pub asked: Mono,
+    /// How much older the state may have been; zero if the answer is linearizable.
+    pub age: Duration,
+}
+
+impl Answer {
+    /// The answer, or its errno.
+    pub fn checked(self) -> Result<Answer, Errno> {
+        Errno::check(self.result.errno).map(|()| self)
+    }
+}
+
+/// The two queues.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum To {
+    Leader,
+    Nearest,
 }
 
 struct Waiting {
     query: pb::Query,
+    /// How old the state may be that answers.
+    age: Duration,
     done: Done,
     /// One of `WAITING_MAX` places, held until the query is answered.
     _place: OwnedSemaphorePermit,
@@ -53,7 +74,7 @@ struct State {
 /// The queue of queries to the masters.
 pub struct Queries {
     masters: Arc<Masters>,
-    state: Mutex<State>,
+    states: [Mutex<State>; 2],
     places: Arc<Semaphore>,
     sent: AtomicU64,
 }
@@ -63,14 +84,14 @@ impl Queries {
     pub fn new(masters: Arc<Masters>) -> Arc<Queries> {
         Arc::new(Queries {
             masters,
-            state: Mutex::default(),
+            states: Default::default(),
             places: Arc::new(Semaphore::new(WAITING_MAX)),
             sent: AtomicU64::new(0),
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+    fn state(&self, to: To) -> MutexGuard<'_, State> {
+        self.states[to as usize].lock()
     }
 
     /// Requests sent.
@@ -80,9 +101,14 @@ impl Queries {
 
     /// Sends a query and waits for the answer. An errno in it is returned as the error.
     pub async fn ask(self: &Arc<Queries>, query: Kind) -> Result<Answer, Errno> {
-        let answer = self.ask_raw(query).await?;
-        Errno::check(answer.result.errno)?;
-        Ok(answer)
+        self.ask_raw(query).await?.checked()
+    }
+
+    /// The answer of the nearest master, from a state that is at most `age` old. `None` if only the leader can answer.
+    pub async fn ask_near(self: &Arc<Queries>, query: &Kind, age: Duration) -> Option<Answer> {
+        self.masters.near().filter(|_| !age.is_zero())?;
+        let asked = self.queue(To::Nearest, query.clone(), age);
+        tokio::time::timeout(self.masters.limits.connect_deadline, asked).await.ok()?.ok()
     }
 
     /// As [`Queries::ask`], but an answer that holds an errno is returned too: it may hold attributes as well.
@@ -102,7 +128,7 @@ impl Queries {
     /// Asks again while other mounts hold an inode that the answer needs.
     async fn ask_holders(self: &Arc<Queries>, query: Kind) -> Result<Answer, Errno> {
         loop {
-            let answer = self.queue(query.clone()).await?;
+            let answer = self.queue(To::Leader, query.clone(), Duration::ZERO).await?;
             if answer.result.held == 0 {
                 return Ok(answer);
             }
@@ -114,29 +140,34 @@ impl Queries {
     }
 
     /// Waits for a place among the queries, and then for the answer.
-    async fn queue(self: &Arc<Queries>, query: Kind) -> Result<Answer, Errno> {
+    async fn queue(
+        self: &Arc<Queries>,
+        to: To,
+        query: Kind,
+        age: Duration,
+    ) -> Result<Answer, Errno> {
         crate::maybe!(self.places.available_permits() == 0, "query waited for a place");
         let place = self.places.clone().acquire_owned().await.map_err(|_| Errno::EIO)?;
         let (done, answer) = oneshot::channel();
         let query = pb::Query { query: Some(query), by_root: self.masters.is_squashed_root() };
         let begin = {
-            let mut state = self.state();
-            state.waiting.push_back(Waiting { query, done, _place: place });
+            let mut state = self.state(to);
+            state.waiting.push_back(Waiting { query, age, done, _place: place });
             let begin = state.calls < CALLS_MAX;
             state.calls += usize::from(begin);
             begin
         };
         if begin {
-            seam::spawn_eager(self.clone().work());
+            seam::spawn_eager(self.clone().work(to));
         }
         answer.await.unwrap_or(Err(Errno::EIO))
     }
 
     /// Sends queued queries until none is left.
-    async fn work(self: Arc<Queries>) {
+    async fn work(self: Arc<Queries>, to: To) {
         loop {
             let batch: Vec<Waiting> = {
-                let mut state = self.state();
+                let mut state = self.state(to);
                 // Drop the queries of callers that have given up.
                 state.waiting.retain(|waiting| !waiting.done.is_closed());
                 let count = state.waiting.len().min(QUERIES_MAX);
@@ -146,36 +177,48 @@ impl Queries {
                 }
                 state.waiting.drain(..count).collect()
             };
-            self.send(batch).await;
+            self.send(to, batch).await;
         }
     }
 
-    async fn send(&self, batch: Vec<Waiting>) {
+    async fn call(&self, to: To, request: &pb::QueryRequest) -> Result<pb::QueryReply, Errno> {
+        if to == To::Nearest {
+            let master = self.masters.near().ok_or(Errno::EAGAIN)?;
+            return self.masters.ask_near(&master, request).await.ok_or(Errno::EAGAIN);
+        }
+        let until = seam::now() + self.masters.limits.operation_deadline;
+        self.masters.call::<calls::Query>(request, until).await.map_err(|error| {
+            if !matches!(error, MasterError::Denied(_)) {
+                tracing::warn!(%error, "queries got no answer and fail with EIO");
+            }
+            error.into()
+        })
+    }
+
+    async fn send(&self, to: To, batch: Vec<Waiting>) {
         let queries = batch.iter().map(|w| w.query.clone()).collect::<Vec<_>>();
         crate::maybe!(queries.len() > 1, "queries shared a call");
         let count = queries.len();
-        let request = pb::QueryRequest { session: self.masters.session().get(), queries };
-        let asked = seam::now();
-        let until = asked + self.masters.limits.operation_deadline;
+        let age_max = batch.iter().map(|waiting| waiting.age).min().filter(|_| to == To::Nearest);
+        let (request, sent) = (self.masters.query_request(queries, age_max), seam::now());
         self.sent.fetch_add(1, Ordering::Relaxed);
-        match self.masters.call::<calls::Query>(&request, until).await {
+        match self.call(to, &request).await {
             // If all results together are too long, the leader answers only the first queries. The others go back to
             // the front of the queue.
             Ok(reply) if (1..=count).contains(&reply.results.len()) => {
-                self.masters.clock.heard(reply.time_ns, asked);
+                self.masters.clock.heard(reply.time_ns, sent);
+                self.masters.nearest.heard(request.session, reply.term, reply.index);
+                let age = Duration::from_millis(reply.age_ms.into());
+                let asked = if crate::guard!(YOUTH, true) { sent - age } else { sent };
                 let mut batch = batch.into_iter();
                 for (result, waiting) in reply.results.into_iter().zip(batch.by_ref()) {
-                    let _ = waiting.done.send(Ok(Answer { result, asked }));
+                    let _ = waiting.done.send(Ok(Answer { result, asked, age }));
                 }
-                let mut state = self.state();
+                let mut state = self.state(to);
                 batch.rev().for_each(|waiting| state.waiting.push_front(waiting));
             }
             Ok(_) => fail(batch, Errno::EPROTO),
-            Err(denied @ MasterError::Denied(_)) => fail(batch, denied.into()),
-            Err(error) => {
-                tracing::warn!(%error, "queries got no answer and fail with EIO");
-                fail(batch, Errno::EIO);
-            }
+            Err(errno) => fail(batch, errno),
         }
     }
 }
@@ -183,19 +226,17 @@ impl Queries {
 impl Client {
     /// Like [`Queries::ask`], but only after the masters have applied what was answered early about the inode.
     pub(super) async fn ask(&self, query: Kind) -> Result<Answer, Errno> {
-        let answer = self.ask_raw(query).await?;
-        Errno::check(answer.result.errno)?;
-        Ok(answer)
+        self.ask_within(query, Duration::ZERO).await
     }
 
-    /// Like [`Client::ask`], but an answer that holds an errno is returned too.
-    pub(super) async fn ask_raw(&self, query: Kind) -> Result<Answer, Errno> {
-        let ahead = subject(&query).and_then(|id| self.meta.table.get(id));
+    /// Waits until the masters have applied what was answered early about the inode of the query.
+    pub(super) async fn catch_up(&self, query: &Kind) -> Result<(), Errno> {
+        let ahead = subject(query).and_then(|id| self.meta.table.get(id));
         let ahead = ahead.map(|inode| inode.lock().ahead).unwrap_or_default();
         if crate::guard!(OVERTAKE, ahead.early > 0) {
             self.session.passed(ahead.place).await?;
         }
-        self.queries.ask_raw(query).await
+        Ok(())
     }
 }
 

@@ -13,6 +13,7 @@ use crate::seam;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Extents asked for at a time.
 const EXTENTS_ASKED: u32 = 1024;
@@ -101,6 +102,7 @@ impl Client {
         off: u64,
         len: u64,
     ) -> Result<Vec<Bytes>, Errno> {
+        let mut age = self.limits.follower_age();
         for _ in 0..ATTEMPTS_MAX {
             let parts = plan(&mut inode.lock(), off, len);
             let unknown = parts.iter().find_map(|part| match part {
@@ -108,7 +110,7 @@ impl Client {
                 _ => None,
             });
             if let Some(at) = unknown {
-                self.load_extents(inode, at).await?;
+                self.load_extents(inode, at, age).await?;
                 continue;
             }
             match self.gather(parts).await {
@@ -119,6 +121,8 @@ impl Client {
                     crate::mark!("extents were out of date");
                     let mut state = inode.lock();
                     state.file().extents.forget_chunk(chunk);
+                    // A follower may name the same extents again.
+                    age = Duration::ZERO;
                 }
                 Err((_, error @ ReadError::Failed)) => return Err(error.into()),
             }
@@ -152,11 +156,13 @@ impl Client {
         Ok(found)
     }
 
-    /// Loads the extents from the file offset `from` on, together with the attributes.
+    /// Loads the extents from the file offset `from` on, together with the attributes, from a state that is at most
+    /// `age` old.
     pub(super) async fn load_extents(
         &self,
         inode: &Arc<Inode>,
         from: u64,
+        age: Duration,
     ) -> Result<pb::Attr, Errno> {
         let query = Query::Extents(pb::ExtentsQuery {
             inode: inode.id.get(),
@@ -164,7 +170,7 @@ impl Client {
             to: 0,
             limit: EXTENTS_ASKED,
         });
-        let answer = self.ask(query).await?;
+        let answer = self.ask_within(query, age).await?;
         let Some(Found::Extents(found)) = answer.result.result else { return Err(Errno::EIO) };
         let attr = found.attr.ok_or(Errno::EIO)?;
         self.fetcher.learn(&found.chunks);
@@ -228,7 +234,7 @@ impl Client {
                 at += len;
             }
             if let Some(from) = unknown {
-                self.load_extents(&open.inode, from).await?;
+                self.load_extents(&open.inode, from, self.limits.follower_age()).await?;
             }
         }
         Err(Errno::EIO)
@@ -238,15 +244,24 @@ impl Client {
     /// called before requests for which the kernel does not ask for the attributes itself.
     async fn refresh(&self, inode: &Inode) -> Result<(), Errno> {
         if !is_fresh(inode) {
-            self.getattr_fresh(inode.id).await?;
+            self.getattr_nearest(inode.id).await?;
         }
         Ok(())
     }
 
-    /// Asks the masters for the inode's attributes. Returns them with this mount's uncommitted writes included.
+    /// Asks the leader for the inode's attributes. Returns them with this mount's uncommitted writes included.
     pub(super) async fn getattr_fresh(&self, ino: InodeId) -> Result<pb::Attr, Errno> {
+        self.getattr_within(ino, Duration::ZERO).await
+    }
+
+    /// [`Client::getattr_fresh`] for attributes that may be as old as cached ones.
+    pub(super) async fn getattr_nearest(&self, ino: InodeId) -> Result<pb::Attr, Errno> {
+        self.getattr_within(ino, self.limits.follower_age()).await
+    }
+
+    async fn getattr_within(&self, ino: InodeId, age: Duration) -> Result<pb::Attr, Errno> {
         let query = Query::Getattr(pb::GetattrQuery { inode: ino.get() });
-        let answer = match self.ask(query).await {
+        let answer = match self.ask_within(query, age).await {
             Err(Errno::ESTALE) => {
                 // The masters have deleted the inode. If it may still be in use here, programs get its last known
                 // attributes.

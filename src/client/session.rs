@@ -583,6 +583,7 @@ impl Session {
         let sent = self.masters.call::<calls::SubmitBatch>(&batch.request, Mono(u64::MAX)).await;
         if let Ok(reply) = &sent {
             self.masters.clock.heard(reply.time_ns, asked);
+            self.masters.nearest.heard(batch.request.session, reply.term, reply.index);
         }
         match sent {
             Ok(reply) if reply.errno == 0 && reply.results.len() == batch.entries.len() => {

@@ -453,11 +453,24 @@ impl Writers {
         let retired: Vec<_> =
             lanes.into_iter().take(surplus).filter_map(|lane| lane.chunk.take()).collect();
         drop(groups);
-        for chunk in retired {
-            chunk.begin_placement();
-            chunk.retire();
-            self.end_placement(&chunk);
-        }
+        retired.iter().for_each(|chunk| self.retire(chunk));
+    }
+
+    /// Seals the chunks whose time is over, so that the masters can copy them to other regions (rule R3).
+    pub fn retire_due(&self) {
+        let (now, mut groups) = (seam::now(), self.groups());
+        let is_due = |chunk: &mut Arc<OpenChunk>| chunk.seal_at.is_some_and(|at| at <= now);
+        let lanes = groups.values_mut().flat_map(|group| &mut group.lanes);
+        let due: Vec<_> = lanes.filter_map(|lane| lane.chunk.take_if(is_due)).collect();
+        drop(groups);
+        due.iter().for_each(|chunk| self.retire(chunk));
+    }
+
+    /// The chunk takes no more bytes, and is sealed when those that it has are committed.
+    fn retire(&self, chunk: &OpenChunk) {
+        chunk.begin_placement();
+        chunk.retire();
+        self.end_placement(chunk);
     }
 
     /// The number of the lane's request for a chunk. A request whose outcome is unknown is repeated with its number,
@@ -485,7 +498,7 @@ impl Writers {
             class: key.class,
             volume: key.volume,
             avoid: self.avoided(),
-            region: self.masters.region.lock().clone(),
+            region: self.masters.nearest.region().to_string(),
         };
         let until = seam::now() + self.limits.operation_deadline;
         let reply = match self.masters.call::<calls::OpenChunk>(&request, until).await {
@@ -515,7 +528,10 @@ impl Writers {
         Errno::check(reply.errno).map_err(OpenError::Errno)?;
         let info = reply.chunk.as_ref().inspect(|info| self.masters.learn_servers(info));
         let opened = info.and_then(|info| OpenChunk::new(info, current.nth, &self.limits));
-        opened.map(Arc::new).ok_or(OpenError::Errno(Errno::EIO))
+        let mut opened = opened.ok_or(OpenError::Errno(Errno::EIO))?;
+        let time = Duration::from_millis(reply.seal_after_ms.into());
+        opened.seal_at = (!time.is_zero()).then(|| seam::now() + time);
+        Ok(Arc::new(opened))
     }
 
     /// How long the client should ask again for a chunk of this layout after the masters refused one with ENOSPC.

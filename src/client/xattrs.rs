@@ -98,7 +98,7 @@ impl Client {
         let change = self.known_attr(ino).map(|attr| attr.change);
         let name = Bytes::copy_from_slice(name);
         let query = Query::Getxattr(pb::GetxattrQuery { inode: ino.get(), name: name.clone() });
-        let found = self.ask(query).await.and_then(data);
+        let found = self.ask_nearest(query).await.and_then(data);
         let value = match &found {
             Ok(value) => Some(value.clone()),
             Err(Errno::ENODATA) => None,
@@ -127,7 +127,7 @@ impl Client {
         }
         let change = self.known_attr(ino).map(|attr| attr.change);
         let query = Query::Listxattr(pb::ListxattrQuery { inode: ino.get() });
-        let mut names = match self.ask(query).await?.result.result {
+        let mut names = match self.ask_nearest(query).await?.result.result {
             Some(Found::Names(found)) => found.names,
             None => Vec::new(),
             _ => return Err(Errno::EIO),

@@ -39,6 +39,13 @@ pub struct Combination {
     coefficients: Vec<u8>,
 }
 
+impl Combination {
+    /// The combination of a single source that is the target's shard itself.
+    pub fn identity() -> Combination {
+        Combination { coefficients: vec![1] }
+    }
+}
+
 impl Codec {
     /// The codec of `layout`.
     pub fn new(layout: Layout) -> Codec {

@@ -229,7 +229,7 @@ pub(super) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, 
             (root.certificate, root.secret, ticket_secret());
     }
     let rotates = new.root != old.root;
-    command.roster = Some(pb::Roster { version: old.version + 1, ..new });
+    command.roster = Some(pb::Roster { version: old.next_version(shared.raft.epoch()), ..new });
     commit(shared, Kind::Roster(command)).await?;
     if rotates {
         tracing::info!("the cluster has a new root and new ticket keys; all tokens have ended");
@@ -318,9 +318,7 @@ pub(super) fn add_tickets(
     for pb::ChunkInfo { chunk, servers } in chunks {
         let Some(chunk) = chunk else { continue };
         for server in servers {
-            if let Some(replica) =
-                chunk.replicas.iter().find(|replica| replica.server == server.server)
-            {
+            if let Some(replica) = chunk.stored().find(|replica| replica.server == server.server) {
                 let replica = super::repair::replica_id(chunk, replica);
                 server.ticket = key.of_server(server.server).issue(holder, &replica, right);
             }

@@ -247,15 +247,16 @@ fn delete(shared: &Arc<Shared>, chunk: pb::Chunk) {
 
 /// Asks a server to delete its replica. Returns whether the replica is gone for certain.
 async fn delete_one(shared: &Shared, chunk: &pb::Chunk, replica: &pb::Replica) -> bool {
-    let server = ServerId(replica.server);
+    delete_at(shared, ServerId(replica.server), repair::replica_id(chunk, replica)).await
+}
+
+/// [`delete_one`] by the replica's name.
+pub(super) async fn delete_at(shared: &Shared, server: ServerId, id: pb::ReplicaId) -> bool {
     if !shared.soft().alive(server, &shared.limits) || !shared.raft.is_leader_ready() {
         return false;
     }
     let Some(address) = repair::address(shared, server) else { return false };
-    let request = pb::DeleteRequest {
-        replica: Some(repair::replica_id(chunk, replica)),
-        term: shared.raft.term().get(),
-    };
+    let request = pb::DeleteRequest { replica: Some(id), term: shared.raft.term().get() };
     let deadline = shared.limits.chunk_write_deadline;
     match shared.pool.call::<calls::Delete>(&address, &request, vec![], deadline).await {
         Ok(_) => true,

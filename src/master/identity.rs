@@ -96,6 +96,24 @@ pub enum IdentityError {
         /// Highest number that this program knows.
         known: u32,
     },
+    /// Another master has begun a later epoch (rule R4).
+    #[error(
+        "{dir} holds a history that was given up when another master went on alone: start this \
+         master in an empty directory with --join"
+    )]
+    Superseded {
+        /// The directory.
+        dir: String,
+    },
+    /// The master has joined to vote, and is now started as an observer.
+    #[error(
+        "{dir} belongs to a master that may vote: start it without --observer, or remove it from \
+         the group and join it in an empty directory"
+    )]
+    NoObserver {
+        /// The directory.
+        dir: String,
+    },
     /// A running process uses the directory.
     #[error("{dir} is in use by another running process: stop that one first")]
     InUse {
@@ -240,6 +258,17 @@ impl Superblock {
         seam::blocking(move || superblock.change(|member| member.peers = peers)).await
     }
 
+    /// Records that another master has begun a later epoch.
+    pub(super) async fn note_superseded(self: &Arc<Superblock>) -> Result<(), IdentityError> {
+        let superblock = self.clone();
+        seam::blocking(move || superblock.change(|member| member.superseded = true)).await
+    }
+
+    /// The reason for which this master stops then.
+    pub(super) fn superseded(&self) -> IdentityError {
+        IdentityError::Superseded { dir: self.disk.describe() }
+    }
+
     /// Records which apply rules the tables follow, so that a program that does not know them refuses to start here
     /// (rule V3).
     pub(super) async fn note_rules(
@@ -316,6 +345,12 @@ pub(super) fn load(
     if rules > known {
         return Err(IdentityError::Newer { dir, rules, known });
     }
+    if member.superseded {
+        return Err(IdentityError::Superseded { dir });
+    }
+    if config.observer && !member.observer && member.node != 0 && !member.began_epoch {
+        return Err(IdentityError::NoObserver { dir });
+    }
     if member.node == 0 && config.join.is_empty() {
         return Err(IdentityError::Missing { dir });
     }
@@ -374,14 +409,18 @@ pub(super) async fn join(
     address: &str,
 ) -> Result<(), IdentityError> {
     let give_up = seam::now() + JOIN_DEADLINE;
-    let mine = incarnation(disk, member)?;
+    let request = pb::JoinRequest {
+        cluster: config.cluster.map(|cluster| cluster.bytes()).unwrap_or_default(),
+        incarnation: incarnation(disk, member)?.bytes(),
+        address: address.to_owned(),
+        observer: config.observer,
+    };
     let mut last = String::from("none of them answered");
     while seam::now() < give_up {
-        let asked = raft::join(pool, &config.join, config.cluster, mine, address, &config.limits);
-        match asked.await {
-            Ok((node, cluster)) => {
+        match raft::join(pool, &config.join, &request, &config.limits).await {
+            Ok(raft::Joined { node, cluster, epoch }) => {
                 prepare(disk, &config.limits)?;
-                member.node = node.get();
+                (member.node, member.epoch, member.observer) = (node.get(), epoch, config.observer);
                 member.cluster = cluster.bytes();
                 member.address = address.to_owned();
                 return store(disk, member);

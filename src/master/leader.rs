@@ -2,7 +2,9 @@
 //! chunks and collects garbage.
 
 use super::Shared;
-use super::{authority, garbage, missing, punch, repair, rpc, servers, sessions};
+use super::{
+    alone, authority, garbage, missing, order, policies, punch, repair, rpc, servers, sessions,
+};
 use crate::errno::Errno;
 use crate::namespace;
 use crate::namespace::tables::Masters;
@@ -18,7 +20,7 @@ pub(super) const ROUND: Duration = Duration::from_millis(200);
 
 /// Runs for as long as the master does. While the master does not lead, a round only brings its superblock up to date.
 pub(super) async fn run(shared: Arc<Shared>) {
-    tokio::join!(rounds(shared.clone()), watch_for_stalls(shared));
+    tokio::join!(biased; rounds(shared.clone()), watch_for_stalls(shared.clone()), order::run(&shared), policies::run(&shared));
 }
 
 /// Checks for stalls in a task of its own. Otherwise a long round of background work would look like one.
@@ -62,6 +64,7 @@ async fn rounds(shared: Arc<Shared>) {
         }
         // An error of the tables has ended this master.
         let _ = authority::follow(&shared);
+        alone::stop_if_superseded(&shared).await;
         let since = shared.raft.members_since();
         if noted_members != Some(since) && note_peers(&shared).await {
             noted_members = Some(since);

@@ -65,7 +65,7 @@ fn unnamed(
     if !in_use || length == 0 {
         return Vec::new();
     }
-    let here = chunk.replicas.iter().filter(|r| r.server == server.get());
+    let here = chunk.stored().filter(|r| r.server == server.get());
     let missing = here.filter(|r| !named.contains(&(chunk.id, r.r#gen, r.shard)));
     missing.map(|replica| (repair::replica_id(chunk, replica), length)).collect()
 }
@@ -75,7 +75,7 @@ fn unnamed(
 async fn ask(shared: &Arc<Shared>, server: ServerId, lacking: Vec<(pb::ReplicaId, u64)>) -> bool {
     let Some(address) = repair::address(shared, server) else { return true };
     let replicas = lacking.iter().map(|(id, _)| *id).collect();
-    let request = pb::StatRequest { replicas, verify: false };
+    let request = pb::StatRequest { replicas, verify: false, holes: false };
     let reply = shared.pool.call::<calls::Stat>(&address, &request, vec![], DEADLINE).await;
     let Ok((reply, _)) = reply else { return false };
     // The server gives a replica that it does not have the length 0.

@@ -1,13 +1,16 @@
 //! The master: a thin shell around the replicated namespace. It answers clients, chunkservers and administrators, and
 //! does the background work while it leads.
 //!
-//! - Calls: `rpc` hands them to `sessions`, `watch`, `recall`, `opening`, `servers` and `admin`.
+//! - Calls: `rpc` hands them to `queries`, `sessions`, `watch`, `recall`, `opening`, `servers` and `admin`.
 //! - Identity: `gate` judges each caller, `authority` keeps the cluster's root, roster and ticket keys.
 //! - Background work: `leader` runs the rounds of `servers`, `sessions`, `missing`, `repair`, `garbage` and `punch`.
+//! - Regions: `policies` finds chunks to move or copy, `transfer` paces their bytes, `regions` spares silent ones,
+//!   `order` moves the leadership, `alone` goes on without a majority.
 //! - Its own disk: `identity` keeps the superblock, `rejoin` replaces a damaged log or damaged tables, `space` refuses
 //!   operations that grow the metadata while the disk is nearly full.
 
 pub mod admin;
+mod alone;
 mod authority;
 mod garbage;
 mod gate;
@@ -16,7 +19,10 @@ mod leader;
 mod locked;
 mod missing;
 mod opening;
+mod order;
+mod policies;
 mod punch;
+mod queries;
 mod recall;
 mod regions;
 mod rejoin;
@@ -30,8 +36,10 @@ mod statfs;
 #[cfg(all(test, not(feature = "sim")))]
 mod testing;
 mod told;
+mod transfer;
 mod watch;
 
+pub use alone::{AloneError, go_alone};
 pub use identity::{IdentityError, format, found};
 
 use crate::admission::{Admission, Keeper, Keeping, Process};
@@ -67,6 +75,8 @@ pub struct MasterConfig {
     pub join: Vec<String>,
     /// The master's region, or empty. A mount is in the region of the master that answers fastest.
     pub region: String,
+    /// Whether a master that joins never votes. The data directory remembers that.
+    pub observer: bool,
     /// How the master gets its credential. Without this it talks in clear and answers every caller.
     pub admission: Option<Admission>,
     /// Bounds and times.
@@ -115,6 +125,7 @@ pub(crate) struct Shared {
     pub(crate) limits: Arc<Limits>,
     pub(crate) cluster: Uuid,
     region: String,
+    steady: order::Steady,
     superblock: Arc<Superblock>,
     fatal: FatalHook,
     soft: Mutex<Soft>,
@@ -159,6 +170,7 @@ impl Shared {
             limits,
             cluster,
             region: config.region.clone(),
+            steady: order::Steady::default(),
             superblock,
             fatal,
             soft,
@@ -189,10 +201,11 @@ impl Master {
             rejoin::start_empty(&disk, &mut member, &config.limits)?;
         }
         let (pool, keeping) = enter(&config, &disk, &member).await?;
+        pool.set_region(&config.region);
         let trust = pool.trust();
         // The port is bound first, because the other masters are told the bound address. Calls that arrive before Raft
         // has started are refused as NotLeader.
-        let router = Arc::new(rpc::Router::new(trust.clone()));
+        let router = Arc::new(rpc::Router::new(trust.clone(), pool.region()));
         let known = identity::on_the_wire(&member);
         let listen = address::to_bind(&config.listen, trust);
         let server = Server::start(&listen, known, config.limits.clone(), router.clone())
@@ -258,6 +271,11 @@ impl Master {
     /// The Raft node, for administration and simulations.
     pub fn raft(&self) -> &Arc<RaftNode<Namespace>> {
         &self.shared.raft
+    }
+
+    /// On the leader: how far the copies in each region were behind a short while ago.
+    pub fn copies_behind(&self) -> Vec<pb::RegionStatus> {
+        self.shared.soft().due.lag.0.values().cloned().collect()
     }
 
     /// The administration of the cluster through this master.
@@ -346,6 +364,8 @@ fn raft_config(
         limits: config.limits.clone(),
         disk: disk.clone(),
         bootstrap: member.founder,
+        epoch: member.epoch,
+        began_epoch: member.began_epoch,
         fatal: config.fatal.clone(),
         observe: config.observe.clone(),
     }

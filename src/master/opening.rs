@@ -3,15 +3,16 @@
 
 use super::Shared;
 use super::leader::confirm_lead;
-use super::regions::Policies;
 use super::rpc::{Answer, must_lead, refusal};
 use super::{authority, gate, servers, space};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, ServerId};
 use crate::namespace;
+use crate::namespace::tables::Classes;
 use crate::pb;
-use crate::placement::{NoRoom, ServerView};
+use crate::placement::{NoRoom, Regions, ServerView};
 use crate::seam::{self, Mono};
+use crate::tables::Read;
 use crate::trust::ticket::Right;
 use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,7 +38,10 @@ pub(super) async fn open_chunk(
         return refuse(errno, shared.limits.server_suspect);
     }
     let pb::Layout { data, parity } = layout;
-    let chosen = match choose(shared, &request)? {
+    let class = shared.raft.view().get::<Classes>(&request.class.into());
+    let class = class.map_err(|error| shared.broken(&error))?;
+    let policy = class.and_then(|class| class.policy).unwrap_or_default();
+    let chosen = match choose(shared, &request, &policy)? {
         Ok(chosen) => chosen,
         Err(no_room) => {
             confirm_lead(shared).await?;
@@ -78,7 +82,14 @@ pub(super) async fn open_chunk(
     if let Some(key) = &key {
         authority::add_tickets(key, &pass.key, reply.chunk.as_mut_slice(), Right::Write);
     }
-    let soft = shared.soft();
+    if !policy.copies.is_empty() {
+        reply.seal_after_ms =
+            u32::try_from(shared.limits.copy_seal.as_millis()).unwrap_or(u32::MAX);
+    }
+    let mut soft = shared.soft();
+    if policy != pb::Policy::default() {
+        soft.due.add(chunk.id);
+    }
     for server in reply.chunk.iter_mut().flat_map(|c| &mut c.servers) {
         let id = ServerId(server.server);
         server.alive = soft.alive(id, &shared.limits);
@@ -92,14 +103,11 @@ pub(super) async fn open_chunk(
 fn choose(
     shared: &Shared,
     request: &pb::OpenChunkRequest,
+    policy: &pb::Policy,
 ) -> Result<Result<Vec<ServerId>, NoRoom>, Refusal> {
-    let broken = |error| shared.broken(&error);
-    let (views, policies) = (
-        servers::views(shared).map_err(broken)?,
-        Policies::read(&shared.raft.view()).map_err(broken)?,
-    );
+    let views = servers::views(shared).map_err(|error| shared.broken(&error))?;
     let (regions, layout) =
-        (policies.of(request.class, &views), request.layout.unwrap_or_default());
+        (Regions { policy, servers: &views }, request.layout.unwrap_or_default());
     let avoid: Vec<ServerId> = request.avoid.iter().map(|s| ServerId(*s)).collect();
     // A repeated request has the same seed, so that the same servers are chosen.
     let seed = request.session.rotate_left(32) ^ request.request;

@@ -127,7 +127,7 @@ fn with_unfreed_holes(shared: &Shared) -> Result<Vec<(pb::Chunk, pb::HolesRow)>,
 
 fn reachable(shared: &Shared, chunk: &pb::Chunk) -> bool {
     let soft = shared.soft();
-    chunk.replicas.iter().all(|replica| soft.alive(ServerId(replica.server), &shared.limits))
+    chunk.stored().all(|replica| soft.alive(ServerId(replica.server), &shared.limits))
 }
 
 /// The holes as ranges of a shard. They are the same for every shard.
@@ -146,7 +146,7 @@ fn free_holes(shared: &Arc<Shared>, chunk: pb::Chunk, row: pb::HolesRow) {
     seam::spawn(async move {
         let holes = in_shards(&chunk, &row.holes);
         let mut all = true;
-        for replica in &chunk.replicas {
+        for replica in chunk.stored() {
             all &= punch(&shared, &chunk, replica, holes.clone()).await;
         }
         if all {

@@ -73,20 +73,24 @@ pub(super) async fn rejoin(
         address: member.address.clone(),
         peers: member.peers.clone(),
         set_aside: true,
+        observer: member.observer,
         ..Default::default()
     };
     let pool =
         Pool::with_trust(identity::on_the_wire(&successor), config.limits.clone(), trust.clone());
-    let mine = identity::incarnation(disk, &successor)?;
+    let request = pb::JoinRequest {
+        cluster: cluster.bytes(),
+        incarnation: identity::incarnation(disk, &successor)?.bytes(),
+        address: successor.address.clone(),
+        observer: successor.observer,
+    };
     let give_up = seam::now() + patience;
     loop {
-        let address = &successor.address;
-        let answer = raft::join(&pool, &asked, Some(cluster), mine, address, &config.limits).await;
-        match answer {
-            Ok((node, _)) => {
+        match raft::join(&pool, &asked, &request, &config.limits).await {
+            Ok(raft::Joined { node, epoch, .. }) => {
                 delete_aside(disk.as_ref())
                     .map_err(|error| IdentityError::Disk { dir: disk.describe(), error })?;
-                *member = pb::MasterSuperblock { node: node.get(), ..successor };
+                *member = pb::MasterSuperblock { node: node.get(), epoch, ..successor };
                 identity::store(disk, member)?;
                 break;
             }

@@ -3,8 +3,9 @@
 
 use super::Shared;
 use super::leader;
+use super::policies::{self, Policies};
 use super::rpc::refusal;
-use super::servers;
+use super::{servers, transfer};
 use crate::erasure::Layout;
 use crate::errno::Errno;
 use crate::ids::{ChunkId, Generation, ReplicaKey, ServerId, Term};
@@ -13,7 +14,7 @@ use crate::pb;
 use crate::placement::{self, Health, Repair, ServerView};
 use crate::seam;
 use crate::tables::{Read, TableError};
-use crate::wire::{Refusal, Role, calls};
+use crate::wire::{CallError, Refusal, RefusalCode, Role, calls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,8 +90,7 @@ pub(super) fn recheck_bad(shared: &Arc<Shared>, chunk: &pb::Chunk, named: &pb::R
 /// of the bad replicas verified again, because their disks may have failed only for a moment.
 fn recheck_some_bad(shared: &Arc<Shared>, chunk: &pb::Chunk, bad: &BTreeSet<ReplicaKey>) {
     let rounds = shared.limits.server_dead.as_millis() / leader::ROUND.as_millis();
-    let named: Vec<&pb::Replica> =
-        chunk.replicas.iter().filter(|r| bad.contains(&r.key())).collect();
+    let named: Vec<&pb::Replica> = chunk.stored().filter(|r| bad.contains(&r.key())).collect();
     let rounds = u64::try_from(rounds).unwrap_or(u64::MAX);
     if named.is_empty() || seam::rng::random_range(0, rounds) > 0 {
         return;
@@ -99,9 +99,9 @@ fn recheck_some_bad(shared: &Arc<Shared>, chunk: &pb::Chunk, bad: &BTreeSet<Repl
     recheck_bad(shared, chunk, &replica_id(chunk, named[at]));
 }
 
-/// The replica of the chunk's set with this generation and shard.
+/// The replica or copy of the chunk with this generation and shard.
 fn named_by(chunk: &pb::Chunk, generation: u64, shard: u32) -> Option<pb::Replica> {
-    chunk.replicas.iter().find(|r| r.r#gen == generation && r.shard == shard).copied()
+    chunk.stored().find(|r| r.r#gen == generation && r.shard == shard).copied()
 }
 
 /// Has a server read and verify its whole replica, and tells `judge` whether the replica is good. A good replica is not
@@ -117,7 +117,7 @@ fn verify(
     let (id, wanted) = (replica_id(chunk, &replica), shard_len(chunk));
     let (server, shared) = (ServerId(replica.server), shared.clone());
     seam::spawn(async move {
-        let request = pb::StatRequest { replicas: vec![id], verify: true };
+        let request = pb::StatRequest { replicas: vec![id], verify: true, holes: false };
         if let Some(address) = address(&shared, server)
             && let Ok((reply, _)) =
                 shared.pool.call::<calls::Stat>(&address, &request, vec![], VERIFY_DEADLINE).await
@@ -189,6 +189,8 @@ pub(super) fn send_seal(shared: &Arc<Shared>, chunk: &pb::Chunk) {
                 // The server's next full report shows this too (`servers::report`), but that may take ten minutes.
                 Ok((reply, _)) if reply.length < length => found_bad(&shared, &id),
                 Ok(_) => {}
+                // Masters of an earlier epoch have sealed the replica at a greater length.
+                Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::BadRequest => {}
                 Err(error) => {
                     tracing::debug!(
                         chunk = chunk.id,
@@ -217,12 +219,13 @@ pub(super) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let fatal = |error: TableError| shared.broken(&error);
     let views = servers::views(shared).map_err(fatal)?;
     let mut found: Vec<(Health, pb::Chunk)> = Vec::new();
-    let policies = super::regions::Policies::read(&shared.raft.view()).map_err(fatal)?;
+    let policies = Policies::read(&shared.raft.view()).map_err(fatal)?;
     let mut ids = chunks_to_check(shared, &views).map_err(fatal)?;
-    ids.extend(policies.scan(shared, &views).map_err(fatal)?);
+    ids.extend(shared.soft().due.some());
     for id in ids {
         let Some(chunk) = shared.raft.view().get::<Chunks>(&ChunkId(id)).map_err(fatal)? else {
             shared.soft().bad.remove(&id);
+            shared.soft().due.remove(id, false);
             continue;
         };
         let bad = known_bad(shared, &chunk);
@@ -239,34 +242,90 @@ pub(super) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
         // A bad replica stays in the chunk until a verified copy takes its place. The other replicas may turn out to
         // be bad too, and a replica on a failed disk may be good again after its server has restarted.
         let bad = known_bad(shared, &chunk);
-        match policies.of(chunk.class, &views).plan(&chunk, &bad, seam::rng::random_u64()) {
-            Repair::Nothing => {}
-            Repair::Seal => seal(shared, &chunk).await?,
-            Repair::SealInTime => {
-                // After the seal the client opens another chunk, which should have all copies. But a client avoids a
-                // failed server for 3 × `server_suspect`, so the leader waits for longer than that.
-                if shared.soft().incomplete_for(chunk.id) > shared.limits.server_suspect * 4 {
-                    crate::mark!("open chunk with too few copies sealed in time");
-                    seal(shared, &chunk).await?;
-                }
-            }
-            Repair::Blocked => {
-                crate::mark!("repair blocked");
-                recheck_some_bad(shared, &chunk, &bad);
-            }
-            Repair::Rebuild { shard, old, target, sources } => {
-                start_rebuild(shared, chunk, shard, old, target, sources);
-            }
+        let regions = policies.of(chunk.class, &views);
+        let step = regions.plan(&chunk, &bad, seam::rng::random_u64());
+        if matches!(step, Repair::Nothing | Repair::Blocked)
+            && !policies::is_watched(&regions, &chunk)
+        {
+            shared.soft().due.remove(chunk.id, regions.is_unsettled(&chunk, &bad));
         }
+        take_step(shared, &views, chunk, step).await?;
     }
-    drop_unneeded(shared, &views).await?;
+    drop_unneeded(shared, &views, &policies).await?;
     // Seals come after the repairs, because a chunk can be claimed by one task only.
     let unsent = shared.soft().take_unsent_seals(RESEND_CHUNKS);
     send_seals(shared, &unsent.into_iter().map(ChunkId).collect::<Vec<_>>());
     Ok(())
 }
 
-fn known_bad(shared: &Shared, chunk: &pb::Chunk) -> BTreeSet<ReplicaKey> {
+async fn take_step(
+    shared: &Arc<Shared>,
+    views: &BTreeMap<ServerId, ServerView>,
+    chunk: pb::Chunk,
+    step: Repair,
+) -> Result<(), Refusal> {
+    let is_copy = matches!(step, Repair::Copy { .. });
+    match step {
+        Repair::Nothing => {}
+        Repair::Seal => seal(shared, &chunk).await?,
+        Repair::SealInTime => {
+            // After the seal the client opens another chunk, which should have all copies. But a client avoids a
+            // failed server for 3 × `server_suspect`, so the leader waits for longer than that.
+            if shared.soft().incomplete_for(chunk.id) > shared.limits.server_suspect * 4 {
+                crate::mark!("open chunk with too few copies sealed in time");
+                seal(shared, &chunk).await?;
+            }
+        }
+        Repair::Blocked => {
+            crate::mark!("repair blocked");
+            recheck_some_bad(shared, &chunk, &known_bad(shared, &chunk));
+        }
+        Repair::SealToCopy => {
+            // The writer has had its time. It is of an older version, or the class had no copies at the opening.
+            if shared.soft().incomplete_for(chunk.id) > shared.limits.copy_seal * 3 / 2 {
+                seal(shared, &chunk).await?;
+            }
+        }
+        Repair::Rebuild { shard, old, target, sources }
+        | Repair::Copy { shard, old, target, sources } => {
+            let job = Job { chunk, shard, old, target, sources, is_copy, region: None };
+            start_rebuild(shared, Job { region: transfer::destination(views, &job), ..job });
+        }
+        Repair::Promote(copy) => {
+            crate::mark!("copy promoted");
+            let command =
+                pb::PromoteCopyCmd { chunk: chunk.id, epoch: chunk.epoch, r#gen: copy.r#gen };
+            change_copies(shared, chunk.id, pb::proposal::Kind::PromoteCopy(command), None);
+        }
+        Repair::Discard(copy) => {
+            crate::mark!("copy discarded");
+            change_copies(shared, chunk.id, dropping(&chunk, &copy), Some(copy.key()));
+        }
+    }
+    Ok(())
+}
+
+/// Proposes a command on a chunk's copies in a task, so that those of many chunks share a commit. `gone` is the copy
+/// that it deletes.
+fn change_copies(
+    shared: &Arc<Shared>,
+    chunk: u64,
+    kind: pb::proposal::Kind,
+    gone: Option<ReplicaKey>,
+) {
+    let Some(claim) = claim_chunk(shared, chunk) else { return };
+    let shared = shared.clone();
+    seam::spawn(async move {
+        let done = shared.raft.propose(pb::Proposal { kind: Some(kind) }).await;
+        if let Some(gone) = gone.filter(|_| done.is_ok_and(|(_, _, outcome)| outcome.errno == 0)) {
+            forget_bad(&shared, chunk, gone);
+        }
+        shared.soft().due.add(chunk);
+        drop(claim);
+    });
+}
+
+pub(super) fn known_bad(shared: &Shared, chunk: &pb::Chunk) -> BTreeSet<ReplicaKey> {
     shared.soft().bad.get(&chunk.id).cloned().unwrap_or_default()
 }
 
@@ -301,18 +360,22 @@ fn chunks_to_check(
     Ok(chunks)
 }
 
-async fn drop_replica(
-    shared: &Shared,
-    chunk: &pb::Chunk,
-    replica: &pb::Replica,
-) -> Result<(), Refusal> {
-    let command = pb::DropReplicaCmd {
+/// The command that drops a replica.
+fn dropping(chunk: &pb::Chunk, replica: &pb::Replica) -> pb::proposal::Kind {
+    pb::proposal::Kind::DropReplica(pb::DropReplicaCmd {
         chunk: chunk.id,
         epoch: chunk.epoch,
         r#gen: replica.r#gen,
         shard: replica.shard,
-    };
-    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::DropReplica(command)) };
+    })
+}
+
+pub(super) async fn drop_replica(
+    shared: &Shared,
+    chunk: &pb::Chunk,
+    replica: &pb::Replica,
+) -> Result<(), Refusal> {
+    let proposal = pb::Proposal { kind: Some(dropping(chunk, replica)) };
     shared.raft.propose(proposal).await.map_err(refusal).map(drop)
 }
 
@@ -333,47 +396,74 @@ fn forget_bad(shared: &Shared, chunk: u64, replica: ReplicaKey) {
     }
 }
 
-fn start_rebuild(
-    shared: &Arc<Shared>,
-    chunk: pb::Chunk,
-    shard: u32,
+/// A replica or copy to build.
+pub(super) struct Job {
+    pub chunk: pb::Chunk,
+    pub shard: u32,
+    /// The one that it replaces.
     old: Option<Generation>,
-    target: ServerId,
-    sources: Vec<pb::Replica>,
-) {
-    if shared.soft().repairs >= shared.limits.repairs_at_once {
+    pub target: ServerId,
+    pub sources: Vec<pb::Replica>,
+    pub is_copy: bool,
+    /// The target's region, if the rebuild goes by slices.
+    pub region: Option<String>,
+}
+
+fn start_rebuild(shared: &Arc<Shared>, job: Job) {
+    // Copies have room of their own, so that they neither delay a repair nor one another's regions.
+    let (copies_into, most) =
+        (job.region.clone().filter(|_| job.is_copy), shared.limits.repairs_at_once);
+    let is_full = match &copies_into {
+        Some(region) => shared.soft().link(region).copies >= most * 2,
+        None => shared.soft().repairs >= most,
+    };
+    if is_full {
         return;
     }
-    let Some(mut claim) = claim_chunk(shared, chunk.id) else { return };
-    shared.soft().repairs += 1;
-    claim.rebuilds = true;
+    let Some(mut claim) = claim_chunk(shared, job.chunk.id) else { return };
+    match &copies_into {
+        Some(region) => shared.soft().link(region).copies += 1,
+        None => shared.soft().repairs += 1,
+    }
+    (claim.rebuilds, claim.copies_into) = (!job.is_copy, copies_into);
     let shared = shared.clone();
     seam::spawn(async move {
-        let id = chunk.id;
-        match rebuild(&shared, &claim, &chunk, shard, old, target, &sources).await {
+        let (id, shard, target) = (job.chunk.id, job.shard, job.target);
+        match rebuild(&shared, &claim, &job).await {
+            Ok(()) if job.is_copy => tracing::debug!(chunk = id, shard, %target, "shard copied"),
             Ok(()) => tracing::info!(chunk = id, shard, %target, "replica rebuilt"),
             Err(error) => {
                 tracing::warn!(chunk = id, shard, %target, error, "rebuild failed, trying again")
             }
         }
+        // The new replica may lie against the policy, or copies may come next.
+        shared.soft().due.add(id);
         drop(claim);
     });
 }
 
-/// Drops the unfinished replicas of earlier attempts to repair this chunk, by this leader or another one. That dooms
-/// them, and garbage collection has their servers delete them.
-async fn drop_pending(shared: &Shared, chunk: &pb::Chunk) -> Result<(), Refusal> {
+/// The unfinished replicas of earlier attempts to repair this chunk, by this leader or another one.
+fn pending(shared: &Shared, chunk: &pb::Chunk) -> Result<Vec<pb::Replica>, Refusal> {
     let view = shared.raft.view();
     let from = (ChunkId(chunk.id), Generation(0));
     let to = (ChunkId(chunk.id + 1), Generation(0));
-    let mut stale = Vec::new();
+    let mut found = Vec::new();
     for row in view.range::<PendingReplicas>(&from, Some(&to)) {
         let (_, row) = row.map_err(|error| shared.broken(&error))?;
-        stale.extend(row.replica);
+        found.extend(row.replica);
     }
+    Ok(found)
+}
+
+/// Drops these unfinished replicas. That dooms them, and garbage collection has their servers delete them.
+async fn drop_pending(
+    shared: &Shared,
+    chunk: &pb::Chunk,
+    stale: &[pb::Replica],
+) -> Result<(), Refusal> {
     for replica in stale {
         crate::mark!("unfinished repair copy given up");
-        drop_replica(shared, chunk, &replica).await?;
+        drop_replica(shared, chunk, replica).await?;
     }
     Ok(())
 }
@@ -383,9 +473,11 @@ async fn drop_pending(shared: &Shared, chunk: &pb::Chunk) -> Result<(), Refusal>
 async fn drop_unneeded(
     shared: &Arc<Shared>,
     views: &BTreeMap<ServerId, ServerView>,
+    policies: &Policies,
 ) -> Result<(), Refusal> {
     let fatal = |error: TableError| shared.broken(&error);
     let view = shared.raft.view();
+    let any_is_silent = views.values().any(|server| server.counts() && !server.alive);
     let from = std::mem::take(&mut shared.soft().cursors.pending);
     let mut chunks = BTreeSet::new();
     for (at, row) in view.range::<PendingReplicas>(&from, None).take(SCAN_CHUNKS).enumerate() {
@@ -398,35 +490,49 @@ async fn drop_unneeded(
     for id in chunks {
         let Some(chunk) = view.get::<Chunks>(&id).map_err(fatal)? else { continue };
         let bad = known_bad(shared, &chunk);
-        let is_whole = placement::plan(&chunk, views, &bad, 0) == Repair::Nothing;
+        let regions = policies.of(chunk.class, views);
+        // A copy or a move goes on where it stopped when its region answers again.
+        let waits = any_is_silent && regions.is_unsettled(&chunk, &bad);
+        let is_whole = !waits && regions.plan(&chunk, &bad, 0) == Repair::Nothing;
         if is_whole && let Some(_claim) = claim_chunk(shared, chunk.id) {
             crate::mark!("unfinished repair copy not needed any more");
-            drop_pending(shared, &chunk).await?;
+            drop_pending(shared, &chunk, &pending(shared, &chunk)?).await?;
         }
     }
     Ok(())
 }
 
-/// Has `target` build a replica of the shard from `sources`, and then commits it in the place of the replica with the
-/// generation `old`, if there is one.
-async fn rebuild(
-    shared: &Shared,
-    claim: &Claim,
-    chunk: &pb::Chunk,
-    shard: u32,
-    old: Option<Generation>,
-    target: ServerId,
-    sources: &[pb::Replica],
-) -> Result<(), String> {
+/// The unfinished replica that the job builds: one that was begun for it, or a new one. Drops all others.
+async fn allocate(shared: &Shared, job: &Job) -> Result<pb::Replica, String> {
     let text = |error: Refusal| error.to_string();
-    drop_pending(shared, chunk).await.map_err(text)?;
-    let command = pb::AllocReplicaCmd { chunk: chunk.id, shard, server: target.get() };
+    let (chunk, shard, server) = (&job.chunk, job.shard, job.target.get());
+    let mut stale = pending(shared, chunk).map_err(text)?;
+    let begun = transfer::begun(shared, job, &stale);
+    stale.retain(|replica| Some(*replica) != begun);
+    drop_pending(shared, chunk, &stale).await.map_err(text)?;
+    if let Some(begun) = begun {
+        crate::mark!("unfinished repair copy taken up again");
+        return Ok(begun);
+    }
+    let command = pb::AllocReplicaCmd { chunk: chunk.id, shard, server };
     let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::AllocReplica(command)) };
-    let (term, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal).map_err(text)?;
+    let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal).map_err(text)?;
     let Some(pb::outcome::Kind::Id(generation)) = outcome.kind else {
         return Err(format!("the new replica was refused: {}", Errno::new(outcome.errno)));
     };
-    let replica = pb::Replica { r#gen: generation, shard, server: target.get() };
+    Ok(pb::Replica { r#gen: generation, shard, server })
+}
+
+/// Sends the command Rebuild, and remembers the sources that turn out to be bad. The outer error says why it was not
+/// sent.
+pub(super) async fn ask_to_build(
+    shared: &Shared,
+    claim: &Claim,
+    Job { chunk, sources, .. }: &Job,
+    replica: pb::Replica,
+    slice_bytes: u64,
+) -> Result<Result<pb::RebuildReply, CallError>, String> {
+    let target = ServerId(replica.server);
     let address_of = |server| address(shared, server).ok_or("a server of the chunk is not active");
     let mut from = Vec::with_capacity(sources.len());
     for source in sources {
@@ -434,27 +540,40 @@ async fn rebuild(
         let (replica, server) = (Some(replica_id(chunk, source)), source.server);
         from.push(pb::RebuildSource { replica, address, server, ..Default::default() });
     }
-    super::authority::add_source_tickets(shared, target, &mut from).map_err(text)?;
+    super::authority::add_source_tickets(shared, target, &mut from)
+        .map_err(|error| error.to_string())?;
     let request = pb::RebuildRequest {
         target: Some(replica_id(chunk, &replica)),
         layout: chunk.layout,
         sealed_len: chunk.committed_len,
         sources: from,
-        term: term.get(),
+        term: claim.term.get(),
+        slice_bytes,
     };
     let to = address_of(target)?;
-    let (reply, _) = shared
-        .pool
-        .call::<calls::Rebuild>(&to, &request, vec![], REBUILD_DEADLINE)
-        .await
-        .map_err(|error| error.to_string())?;
-    reply.corrupt.iter().for_each(|bad| found_bad(shared, bad));
-    if reply.length < shard_len(chunk) {
-        return Err(format!(
-            "the new replica has {} bytes instead of {}",
-            reply.length,
-            shard_len(chunk)
-        ));
+    let answer = shared.pool.call::<calls::Rebuild>(&to, &request, vec![], REBUILD_DEADLINE).await;
+    let reply = answer.map(|(reply, _)| reply);
+    reply.iter().flat_map(|reply| &reply.corrupt).for_each(|bad| found_bad(shared, bad));
+    Ok(reply)
+}
+
+/// Has the job's replica built, and then commits it.
+async fn rebuild(shared: &Shared, claim: &Claim, job: &Job) -> Result<(), String> {
+    let text = |error: Refusal| error.to_string();
+    let (chunk, shard, old) = (&job.chunk, job.shard, job.old);
+    let replica = allocate(shared, job).await?;
+    if let Some(region) = &job.region {
+        transfer::build(shared, claim, (job, region), replica).await?;
+    } else {
+        let reply = ask_to_build(shared, claim, job, replica, 0).await?;
+        let reply = reply.map_err(|error| error.to_string())?;
+        if reply.length < shard_len(chunk) {
+            return Err(format!(
+                "the new replica has {} bytes instead of {}",
+                reply.length,
+                shard_len(chunk)
+            ));
+        }
     }
     if crate::fault!("master: repair given up before its commit") {
         return Err("stopped by a fault point".to_owned());
@@ -468,6 +587,7 @@ async fn rebuild(
         epoch: chunk.epoch,
         old_gen: old.map_or(0, Generation::get),
         replica: Some(replica),
+        copy: job.is_copy,
     };
     let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::ReplaceReplica(command)) };
     let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal).map_err(text)?;
@@ -503,11 +623,13 @@ pub(super) struct Claim {
     term: Term,
     /// Whether the task is a rebuild, which counts in `Soft::repairs`.
     rebuilds: bool,
+    /// The region into which the task makes a copy, which counts in that region's link.
+    copies_into: Option<String>,
 }
 
 impl Claim {
     /// Whether this master still leads in the term of the claim.
-    fn holds(&self) -> bool {
+    pub(super) fn holds(&self) -> bool {
         self.shared.raft.is_leader() && self.shared.raft.term() == self.term
     }
 }
@@ -518,6 +640,7 @@ impl Drop for Claim {
         if soft.term == self.term {
             soft.claimed.remove(&self.chunk);
             soft.repairs -= usize::from(self.rebuilds);
+            self.copies_into.iter().for_each(|region| soft.link(region).copies -= 1);
         }
     }
 }
@@ -527,5 +650,5 @@ pub(super) fn claim_chunk(shared: &Arc<Shared>, chunk: u64) -> Option<Claim> {
     let mut soft = shared.soft();
     let term = soft.term;
     let free = soft.claimed.len() < CLAIMS_MAX && soft.claimed.insert(chunk);
-    free.then(|| Claim { shared: shared.clone(), chunk, term, rebuilds: false })
+    free.then(|| Claim { shared: shared.clone(), chunk, term, rebuilds: false, copies_into: None })
 }

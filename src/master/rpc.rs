@@ -1,35 +1,30 @@
-//! Dispatches the calls of clients, chunkservers and other masters; carries out batches of operations and queries.
+//! Dispatches the calls of clients, chunkservers and other masters; carries out batches of operations.
 
 use super::Shared;
 use super::{
-    admin, authority, gate, locked, opening, recall, repair, servers, sessions, space, statfs,
-    told, watch,
+    admin, gate, locked, opening, queries, recall, repair, servers, sessions, space, told, watch,
 };
 use crate::errno::Errno;
-use crate::ids::{ChunkId, ServerId, SessionId};
+use crate::ids::{ChunkId, SessionId};
 use crate::namespace;
 use crate::pb;
 use crate::raft::ProposeError;
 use crate::trust::Trust;
-use crate::trust::ticket::Right;
 use crate::wire::{Call, Handler, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
-use prost::Message;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
-/// Most queries in one call.
-const QUERIES_MAX: usize = 1024;
-
 /// Hands each call to its handler, once the master has started.
 pub(super) struct Router {
     trust: Arc<Trust>,
+    region: String,
     shared: OnceLock<Arc<Shared>>,
 }
 
 impl Router {
-    pub(super) fn new(trust: Arc<Trust>) -> Router {
-        Router { trust, shared: OnceLock::new() }
+    pub(super) fn new(trust: Arc<Trust>, region: &str) -> Router {
+        Router { trust, region: region.to_owned(), shared: OnceLock::new() }
     }
 
     /// Begins to answer calls.
@@ -41,6 +36,10 @@ impl Router {
 pub(super) type Answer = Result<Outgoing, Refusal>;
 
 impl Handler for Router {
+    fn region(&self) -> &str {
+        &self.region
+    }
+
     fn trust(&self) -> Arc<Trust> {
         self.trust.clone()
     }
@@ -76,12 +75,15 @@ async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answe
         calls::Enrol::METHOD => return admin::enrol(&shared, &peer, request).await,
         calls::Leader::METHOD => {
             gate::known(&shared, &peer)?;
-            let reply =
-                pb::LeaderReply { region: shared.region.clone(), ..shared.raft.leader_reply() };
+            let (region, steady) = (shared.region.clone(), shared.steady.masters(&shared.limits));
+            let reply = pb::LeaderReply { region, steady, ..shared.raft.leader_reply() };
             return Ok(Outgoing::new::<calls::Leader>(&reply));
         }
         calls::Join::METHOD => gate::joining(&shared, &peer).await?,
         _ => gate::raft(&shared, &peer)?,
+    }
+    if request.method == calls::Committed::METHOD {
+        shared.told.lose_track();
     }
     shared.raft.handle(peer, request).await
 }
@@ -94,7 +96,9 @@ async fn of_mount(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -> Answ
             pass(batch.session).await?;
             submit(shared, batch).await
         }
-        calls::Query::METHOD => query(shared, peer, incoming.decode::<calls::Query>()?).await,
+        calls::Query::METHOD => {
+            queries::query(shared, peer, incoming.decode::<calls::Query>()?).await
+        }
         calls::OpenSession::METHOD => {
             let request = incoming.decode::<calls::OpenSession>()?;
             sessions::open(shared, pass(0).await?, request, incoming.deadline).await
@@ -244,89 +248,5 @@ fn sealed_by(op: &pb::Op) -> Option<ChunkId> {
     match &op.op {
         Some(pb::op::Op::SealOwn(op)) => Some(ChunkId(op.chunk)),
         _ => None,
-    }
-}
-
-/// Answers queries from one linearizable view.
-async fn query(shared: &Shared, peer: &Peer, request: pb::QueryRequest) -> Answer {
-    if request.queries.len() > QUERIES_MAX {
-        return Err(Refusal::new(
-            RefusalCode::BadRequest,
-            format!("{} queries in one call, at most {QUERIES_MAX}", request.queries.len()),
-        ));
-    }
-    let (term, _) = shared.raft.read_index().await.map_err(refusal)?;
-    if request.queries.iter().any(statfs::asks) {
-        statfs::await_heartbeats(shared).await?;
-    }
-    // The caller is judged last, so that the answer holds nothing from after its rights have changed.
-    let pass = gate::mount(shared, peer, request.session).await?;
-    let session = SessionId(request.session);
-    let (reply, held) = loop {
-        let (reply, held) = answer(shared, &pass, session, &request.queries)?;
-        if told::tell(shared, session, &reply.results) {
-            break (reply, held);
-        }
-        crate::mark!("query answered anew, because of a new lease");
-    };
-    recall::begin(shared, session, &held)?;
-    Ok(Outgoing::new::<calls::Query>(&pb::QueryReply { term: term.get(), ..reply }))
-}
-
-/// The answer to queries from the current state, without the term, and the held inodes that the session needs.
-fn answer(
-    shared: &Shared,
-    pass: &gate::Pass,
-    session: SessionId,
-    queries: &[pb::Query],
-) -> Result<(pb::QueryReply, Vec<u64>), Refusal> {
-    let (index, view) = shared.raft.view_at();
-    let mut results = Vec::with_capacity(queries.len());
-    let (mut bytes, mut held) = (0, Vec::new());
-    for query in queries {
-        // The reply must fit into a frame, and one caller must not keep the others waiting. The caller sends the
-        // remaining queries again.
-        if bytes >= shared.limits.query_reply_bytes {
-            crate::mark!("not all queries of a call answered");
-            break;
-        }
-        let mut result = namespace::rights::query_within(&pass.grant, session, &view, query)
-            .map_err(|error| shared.broken(&error))?;
-        if result.held != 0 {
-            held.push(result.held);
-            held.extend(&result.also_held);
-        }
-        mark_alive(shared, &mut result);
-        if let chunks @ [_, ..] = chunks_in(&mut result)
-            && let Some(key) = authority::ticket_key(shared, &view)?
-        {
-            authority::add_tickets(&key, &pass.key, chunks, Right::Read);
-        }
-        statfs::fill(shared, &view, &mut result)?;
-        bytes += result.encoded_len();
-        results.push(result);
-    }
-    // After the clock was set back, commands keep the time from before (rule B3), and so must the clients.
-    let latest = namespace::time_ns(&view).map_err(|error| shared.broken(&error))?;
-    let time_ns = latest.max(shared.raft.clock_ns());
-    Ok((pb::QueryReply { index: index.get(), results, time_ns, ..Default::default() }, held))
-}
-
-/// Marks the servers that are alive, so that the client reads from those first.
-pub(super) fn mark_alive(shared: &Shared, result: &mut pb::QueryResult) {
-    let chunks @ [_, ..] = chunks_in(result) else { return };
-    let soft = shared.soft();
-    for info in chunks {
-        for server in &mut info.servers {
-            server.alive = soft.alive(ServerId(server.server), &shared.limits);
-        }
-    }
-}
-
-fn chunks_in(result: &mut pb::QueryResult) -> &mut [pb::ChunkInfo] {
-    match &mut result.result {
-        Some(pb::query_result::Result::Extents(extents)) => &mut extents.chunks,
-        Some(pb::query_result::Result::Chunks(chunks)) => &mut chunks.chunks,
-        _ => &mut [],
     }
 }

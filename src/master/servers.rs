@@ -267,11 +267,14 @@ pub(super) async fn report(
     let server = ServerId(request.server);
     let view = shared.raft.view();
     let fatal = |error: TableError| shared.broken(&error);
-    let mut too_short = BTreeSet::new();
+    let (mut too_short, mut unknown) = (BTreeSet::new(), Vec::new());
     for state in &request.replicas {
         let Some(id) = &state.replica else { continue };
-        let Some(chunk) = view.get::<Chunks>(&ChunkId(id.chunk)).map_err(fatal)? else { continue };
-        if !chunk.replicas.iter().any(|r| r.r#gen == id.r#gen && r.shard == id.shard) {
+        let Some(chunk) = view.get::<Chunks>(&ChunkId(id.chunk)).map_err(fatal)? else {
+            unknown.push(*id);
+            continue;
+        };
+        if !chunk.stored().any(|r| r.r#gen == id.r#gen && r.shard == id.shard) {
             continue;
         }
         let sealed = chunk.state() == pb::ChunkState::Sealed;
@@ -286,6 +289,7 @@ pub(super) async fn report(
             repair::send_seal(shared, &chunk);
         }
     }
+    super::alone::delete_foreign(shared, server, unknown);
     let report = (request.incarnation, request.report);
     let named = request.replicas.iter().filter_map(|state| state.replica.as_ref());
     let named = named.map(|r| (r.chunk, r.r#gen, r.shard)).filter(|r| !too_short.contains(r));

@@ -42,6 +42,7 @@ pub(super) async fn open(
             "a session needs a nonce and a host name of at most 255 bytes",
         ));
     }
+    super::alone::vet_epoch(shared, request.epoch)?;
     // Such a session would take the leases of all other mounts away (rule G5).
     if !request.leases && !pass.export.is_empty() {
         return Err(Refusal::new(
@@ -68,7 +69,7 @@ pub(super) async fn open(
     if !leases {
         recall::clear(shared, deadline).await?;
     }
-    reply.ttl_ms = ttl_ms(shared);
+    (reply.ttl_ms, reply.epoch) = (ttl_ms(shared), shared.raft.epoch());
     Ok(Outgoing::new::<calls::OpenSession>(&reply))
 }
 

@@ -3,8 +3,10 @@
 //! new leader does not expire a session that the old one has just kept alive (rule B2).
 
 use super::garbage::Lingering;
+use super::policies::Due;
 use super::recall::Cleared;
 use super::space::Room;
+use super::transfer::Link;
 use crate::ids::{ChunkId, Generation, ReplicaKey, ServerId, SessionId, Term};
 use crate::limits::Limits;
 use crate::pb;
@@ -33,6 +35,10 @@ pub(crate) struct Soft {
     pub(crate) incomplete: BTreeMap<u64, Mono>,
     /// When each region was last silent as a whole.
     pub(crate) silent_regions: BTreeMap<String, Mono>,
+    /// Chunks that may not be as their policy wants them.
+    pub(crate) due: Due,
+    /// The rebuilds into each region.
+    links: BTreeMap<String, Link>,
     /// Full reports of chunkservers.
     pub(crate) reports: Reports,
     /// Chunks on which a task works (see `repair::Claim`).
@@ -65,8 +71,6 @@ pub(crate) struct Cursors {
     pub(crate) leaving: BTreeMap<ServerId, u64>,
     /// The next chunk with a bad replica.
     pub(crate) bad: u64,
-    /// The next chunk that is compared with its class's policy.
-    pub(crate) misplaced: u64,
     /// The next degraded chunk.
     pub(crate) degraded: u64,
     /// The next chunk under deletion.
@@ -246,6 +250,11 @@ impl Soft {
             self.unsent_seals.remove(id);
         }
         found
+    }
+
+    /// The rebuilds into a region.
+    pub(crate) fn link(&mut self, region: &str) -> &mut Link {
+        self.links.entry(region.to_owned()).or_default()
     }
 
     /// For how long this leader has known that an open chunk has fewer copies than the cluster could hold. The first

@@ -43,6 +43,7 @@ pub(super) fn config(listen: &str, join: Vec<String>, limits: Limits) -> MasterC
     MasterConfig {
         listen: listen.to_owned(),
         region: String::new(),
+        observer: false,
         advertise: None,
         cluster: None,
         join,

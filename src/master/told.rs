@@ -41,7 +41,7 @@ pub(super) struct Told {
 struct State {
     /// Raft term of this record. A new term resets it, because it lacks the answers of other leaders.
     term: Term,
-    /// When the record was last reset. It covers all answers since then.
+    /// The record covers all answers since then.
     complete_since: Mono,
     /// Two generations: `latest` has the directories named in answers since `turned`, `before` those of the previous
     /// period. A period lasts at least as long as names stay cached.
@@ -105,6 +105,14 @@ impl Told {
     /// An empty record.
     pub(super) fn new(limits: &Limits) -> Told {
         Told { state: Mutex::default(), cached_for: limits.name_use_max() }
+    }
+
+    /// A follower is about to get a confirmed index, by which it answers queries that this record does not see. What
+    /// mounts learn from them expires as if they had asked now.
+    pub(super) fn lose_track(&self) {
+        if crate::guard!(UNTOLD, true) {
+            self.state.lock().complete_since = seam::now();
+        }
     }
 
     fn with<T>(&self, term: Term, act: impl FnOnce(&mut State, Mono) -> T) -> T {

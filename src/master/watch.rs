@@ -485,7 +485,8 @@ mod lock_tests {
             let pool = Pool::new(me, Arc::new(Limits::production()));
             let mut mount = Mount { pool, master: master.to_owned(), session: 0, next_seq: 1 };
             let host = "test".to_owned();
-            let request = pb::OpenSessionRequest { client_nonce: nonce, host, leases: true };
+            let request =
+                pb::OpenSessionRequest { client_nonce: nonce, host, leases: true, epoch: 0 };
             mount.session = mount.call::<calls::OpenSession>(&request).await.session;
             mount
         }
@@ -544,7 +545,7 @@ mod lock_tests {
             let lock = Some(pb::Lock { inode, owner: 1, ..Default::default() });
             let query = pb::query::Query::Lock(pb::LockQuery { lock, session, request });
             let queries = vec![pb::Query { query: Some(query), by_root: false }];
-            let request = pb::QueryRequest { session, queries };
+            let request = pb::QueryRequest { session, queries, ..Default::default() };
             self.call::<calls::Query>(&request).await.results[0].errno
         }
     }

@@ -3,7 +3,7 @@
 
 use super::RULES_ACCESS;
 use super::state::{Outcome, State};
-use super::tables::{Authority, Exports, Gate, Masters, Parties, Servers, Sessions};
+use super::tables::{Authority, Cluster, Exports, Gate, Masters, Parties, Servers, Sessions};
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{NodeId, ServerId, SessionId};
@@ -74,7 +74,8 @@ impl State<'_> {
         let mut authority = self.authority()?;
         let new = cmd.roster.as_ref().ok_or(Errno::EINVAL)?;
         let old = authority.roster.replace(new.clone()).unwrap_or_default();
-        if old.version.checked_add(1) != Some(new.version) {
+        let epoch = self.db.get::<Cluster>(&0)?.unwrap_or_default().cluster_epoch;
+        if old.next_version(epoch) != new.version {
             return Err(Errno::EAGAIN.into());
         }
         for gone in old.masters.iter().filter(|master| !new.has_key(&master.key)) {
@@ -185,7 +186,7 @@ impl State<'_> {
             }
             (Some(present), Some(_)) => {
                 if guard!(OLDGRANT, present.grant != export.grant) {
-                    self.end_sessions_of(&export.name)?;
+                    self.end_sessions(|session| session.export == export.name)?;
                 }
             }
             (None, None) if export.key.is_empty() => {}
@@ -209,14 +210,14 @@ impl State<'_> {
             self.revoke(&export.key)?;
         }
         self.db.delete::<Exports>(&key)?;
-        self.end_sessions_of(name)
+        self.end_sessions(|session| session.export == name)
     }
 
     /// The table has only the open sessions and a bounded number of tombstones, so one command may read all of it.
-    fn end_sessions_of(&mut self, export: &str) -> Outcome<()> {
+    pub fn end_sessions(&mut self, ends: impl Fn(&pb::SessionRow) -> bool) -> Outcome<()> {
         let all: Vec<_> =
             self.db.range::<Sessions>(&SessionId(0), None).collect::<Result<_, _>>()?;
-        for (id, session) in all.into_iter().filter(|(_, row)| !row.ended && row.export == export) {
+        for (id, session) in all.into_iter().filter(|(_, row)| !row.ended && ends(row)) {
             self.close_session(id, session)?;
             // The leader's background work drops its pins and locks.
             self.drop_claims(id, 0)?;

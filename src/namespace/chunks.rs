@@ -9,7 +9,7 @@ use super::tables::{
     ChunkRequests, Chunks, Degraded, Deletable, Deleting, Doomed, OpenChunks, PendingReplicas,
     ServerChunks, Servers, Sessions,
 };
-use super::{CHUNK_REQUESTS_KEPT, OPEN_CHUNKS_MAX, PENDING_REPLICAS_MAX};
+use super::{CHUNK_REQUESTS_KEPT, OPEN_CHUNKS_MAX, PENDING_REPLICAS_MAX, RULES_COPIES};
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{ChunkId, Generation, ServerId, SessionId};
@@ -125,6 +125,8 @@ impl State<'_> {
             session: cmd.session,
             class: cmd.class,
             volume: cmd.volume,
+            copies: Vec::new(),
+            opened_ns: if self.rules >= RULES_COPIES { self.counters.time_ns } else { 0 },
         }
     }
 
@@ -215,6 +217,9 @@ impl State<'_> {
         for pending in self.pending_of(id)? {
             self.db.delete::<PendingReplicas>(&(id, Generation(pending.r#gen)))?;
             self.doom(&chunk, pending)?;
+        }
+        while let Some(copy) = chunk.copies.last().copied() {
+            self.remove_copy(&mut chunk, copy.r#gen)?;
         }
         self.db.delete::<Deletable>(&id)?;
         self.forget_holes(id)?;
@@ -315,7 +320,7 @@ impl State<'_> {
 
     /// Lists a replica that has left its chunk's set, or was never finished, as doomed: its server is to delete it. A
     /// removed server deletes nothing any more, so its replicas are not listed.
-    fn doom(&mut self, chunk: &Chunk, replica: Replica) -> Outcome<()> {
+    pub(super) fn doom(&mut self, chunk: &Chunk, replica: Replica) -> Outcome<()> {
         let server = self.db.get::<Servers>(&ServerId(replica.server))?;
         if server.is_none_or(|row| row.state() == ServerState::Removed) {
             return Ok(());
@@ -348,13 +353,16 @@ impl State<'_> {
             return Err(Errno::ESTALE.into());
         }
         self.vet_server(new.server)?;
+        if cmd.copy && self.rules >= RULES_COPIES {
+            return self.add_copy(chunk, new, cmd.old_gen);
+        }
         let slot = chunk.replicas.iter().position(|r| r.shard == new.shard);
         let old = slot.map(|at| chunk.replicas[at]);
         if cmd.old_gen != old.map_or(0, |old| old.r#gen) {
             return Err(if cmd.old_gen == 0 { Errno::EEXIST } else { Errno::ESTALE }.into());
         }
         let others = chunk.replicas.iter().filter(|r| r.shard != new.shard);
-        if others.into_iter().any(|r| r.server == new.server) {
+        if others.chain(&chunk.copies).any(|r| r.server == new.server) {
             return Err(Errno::EINVAL.into());
         }
         self.db.delete::<PendingReplicas>(&pending)?;
@@ -365,14 +373,19 @@ impl State<'_> {
         }
         self.db.put::<ServerChunks>(&(ServerId(new.server), id), &EmptyRow {})?;
         chunk.replicas.push(new);
+        self.changed_set(chunk)
+    }
+
+    /// Saves a chunk whose replicas or copies have changed. A new one may lack holes that the others have.
+    pub(super) fn changed_set(&mut self, mut chunk: Chunk) -> Outcome<Chunk> {
         chunk.replicas.sort_by_key(|r| r.shard);
         chunk.epoch += 1;
         self.put_chunk(&chunk)?;
-        self.punch_again(id)?;
+        self.punch_again(ChunkId(chunk.id))?;
         Ok(chunk)
     }
 
-    /// Takes a bad or surplus replica out of the set, or drops an unfinished repair replica. Both are doomed then.
+    /// Takes a bad or surplus replica or copy out of the chunk, or drops an unfinished repair replica. It is doomed then.
     /// EBUSY if the set would have too few replicas left to read the chunk.
     pub fn drop_replica(&mut self, cmd: &pb::DropReplicaCmd) -> Outcome<Chunk> {
         let id = ChunkId(cmd.chunk);
@@ -387,6 +400,10 @@ impl State<'_> {
         }
         if chunk.epoch != cmd.epoch {
             return Err(Errno::ESTALE.into());
+        }
+        if chunk.copies.iter().any(|copy| copy.r#gen == cmd.r#gen) {
+            self.remove_copy(&mut chunk, cmd.r#gen)?;
+            return self.changed_set(chunk);
         }
         let found =
             chunk.replicas.iter().position(|r| r.r#gen == cmd.r#gen && r.shard == cmd.shard);

@@ -15,6 +15,7 @@
 mod access;
 mod check;
 mod chunks;
+mod copies;
 mod dirs;
 pub(crate) mod effects;
 mod extents;
@@ -23,6 +24,7 @@ mod holes;
 mod leases;
 mod locks;
 mod query;
+mod regions;
 mod rename;
 pub mod rights;
 mod servers;
@@ -41,6 +43,7 @@ pub use holes::{dead_ranges, hole_unit};
 pub use leases::holder;
 pub use locks::has_wanted_lock;
 pub use query::{chunk_info, cluster, query, query_by, query_settled, time_ns};
+pub use regions::first_id;
 pub use servers::DEFAULT_CLASS;
 pub use state::apply_limits;
 pub use touch::{Target, Touch, Touched, touched};
@@ -86,6 +89,9 @@ pub const RULES_LEASES: u32 = 1;
 pub const RULES_ACCESS: u32 = 2;
 /// From these rules on, a storage class can name regions.
 pub const RULES_REGIONS: u32 = 2;
+/// From these rules on, chunks can have copies in other regions, masters can be observers, regions have an order and
+/// limits, and a master can begin a new epoch.
+pub const RULES_COPIES: u32 = 3;
 /// The first cookie of a directory entry; 1 and 2 are "." and "..".
 pub const FIRST_COOKIE: u64 = 3;
 
@@ -170,6 +176,14 @@ impl State<'_> {
             Kind::RegisterMaster(cmd) => Reply::Id(self.register_master(cmd)?),
             Kind::PunchChunk(cmd) => Reply::Id(self.punch_chunk(cmd)?),
             Kind::Punched(cmd) => Reply::Id(self.punched(cmd)?),
+            Kind::Regions(_) | Kind::BeginEpoch(_) | Kind::PromoteCopy(_)
+                if self.rules < RULES_COPIES =>
+            {
+                return Err(Errno::EINVAL.into());
+            }
+            Kind::PromoteCopy(cmd) => Reply::Chunk(self.promote_copy(cmd)?),
+            Kind::Regions(cmd) => return self.change_regions(cmd).map(|()| None),
+            Kind::BeginEpoch(epoch) => return self.begin_epoch(*epoch).map(|()| None),
             Kind::Access(cmd) => return self.access(cmd).map(|()| None),
         };
         Ok(Some(reply))

@@ -98,7 +98,7 @@ pub fn time_ns(read: &impl Read) -> Result<u64, TableError> {
 pub fn chunk_info(read: &impl Read, id: ChunkId) -> Result<Option<ChunkInfo>, TableError> {
     let Some(chunk) = read.get::<Chunks>(&id)? else { return Ok(None) };
     let mut servers = Vec::with_capacity(chunk.replicas.len());
-    for replica in &chunk.replicas {
+    for replica in chunk.stored() {
         if let Some(row) = read.get::<Servers>(&ServerId(replica.server))? {
             let alive = matches!(row.state(), ServerState::Active | ServerState::Draining);
             servers.push(ServerAddr {

@@ -14,9 +14,6 @@ use crate::pb::{
 };
 use crate::tables::Read;
 
-/// The bits of an id from this one on are the cluster's epoch. A restore from a backup raises the epoch, so that no id
-/// is given again that was given after the backup was made (rule B4).
-const EPOCH_SHIFT: u32 = 40;
 /// Number of the master that founded the cluster.
 const FOUNDER: u64 = 1;
 /// The name of class 0.
@@ -30,11 +27,11 @@ impl State<'_> {
             let same = known.cluster == cmd.cluster;
             return if same { Ok(known.cluster_epoch) } else { Err(Errno::EEXIST.into()) };
         }
-        let epoch_fits = cmd.cluster_epoch < 1 << (64 - EPOCH_SHIFT - 1);
-        if Uuid::from_bytes(&cmd.cluster).is_none() || !epoch_fits {
+        if Uuid::from_bytes(&cmd.cluster).is_none() {
             return Err(Errno::EINVAL.into());
         }
         vet_layout(cmd.default_layout.as_ref())?;
+        self.raise_ids(cmd.cluster_epoch)?;
         let limits = cmd.limits.unwrap_or(self.limits);
         self.limits = limits;
         self.ready = true;
@@ -46,13 +43,7 @@ impl State<'_> {
                 limits: Some(limits),
             },
         )?;
-        let first = (cmd.cluster_epoch << EPOCH_SHIFT) + 1;
-        let counters = &mut self.counters;
-        counters.next_id = counters.next_id.max(first);
-        counters.next_server = counters.next_server.max(first);
-        counters.next_node = counters.next_node.max(first);
-        counters.next_inode = counters.next_inode.max(first).max(ROOT.get() + 1);
-        counters.next_class = counters.next_class.max(1);
+        self.counters.next_inode = self.counters.next_inode.max(ROOT.get() + 1);
         self.put_class_row(0, DEFAULT_CLASS, cmd.default_layout, None)?;
         self.make_root()?;
         Ok(cmd.cluster_epoch)
@@ -95,7 +86,8 @@ impl State<'_> {
             None => cmd.node,
         };
         let (incarnation, address) = (cmd.incarnation.clone(), cmd.address.clone());
-        let mut row = MasterRow { node, incarnation, address, ..MasterRow::default() };
+        let observer = cmd.observer && self.rules >= super::RULES_COPIES;
+        let mut row = MasterRow { node, incarnation, address, observer, ..MasterRow::default() };
         if !cmd.key.is_empty() {
             self.bind_master(&mut row, &cmd.key)?;
         }
@@ -219,7 +211,10 @@ impl State<'_> {
         if cmd.name.is_empty() || cmd.name.len() > crate::limits::NAME_BYTES_MAX {
             return Err(Errno::EINVAL.into());
         }
-        let policy = cmd.policy.clone().filter(|_| self.rules >= super::RULES_REGIONS);
+        let mut policy = cmd.policy.clone().filter(|_| self.rules >= super::RULES_REGIONS);
+        if self.rules < super::RULES_COPIES {
+            policy.iter_mut().for_each(|policy| policy.copies.clear());
+        }
         if cmd.name == DEFAULT_CLASS {
             self.put_class_row(0, DEFAULT_CLASS, cmd.layout, policy)?;
             return Ok(0);

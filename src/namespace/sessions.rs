@@ -63,6 +63,7 @@ impl State<'_> {
             errno: 0,
             rules: self.rules,
             grant: session.grant,
+            epoch: 0,
         }
     }
 

@@ -110,4 +110,6 @@ tables! {
     Exports = 41: Vec<u8> => pb::ExportRow;
     /// Volumes by their root directories.
     Volumes = 42: InodeId => pb::VolumeRow;
+    /// One row, key 0, once an administrator has set one of them: the order of the regions, and their limits.
+    RegionSettings = 43: u64 => pb::RegionsRow;
 }

@@ -2,9 +2,10 @@
 //! the servers and puts the decision into a command, so that every master applies the same one.
 
 mod choose;
+mod copies;
 mod regions;
 mod repair;
 
 pub use choose::{Candidate, NoRoom, choose, choose_one, has_room};
 pub use regions::Regions;
-pub use repair::{Health, Repair, ServerView, health, plan};
+pub use repair::{Health, Repair, ServerView, distinct, health, plan};

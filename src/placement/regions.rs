@@ -1,7 +1,7 @@
 //! In which regions the shards of a chunk lie (rule R1). This narrows the choices of `choose` and `repair`.
 
 use super::choose::{Candidate, NoRoom, choose, choose_one};
-use super::repair::{Repair, ServerView, beside, good_replicas, plan};
+use super::repair::{Repair, ServerView, beside, distinct, good_replicas, plan, sources};
 use crate::erasure::Layout;
 use crate::guard;
 use crate::ids::{Generation, ReplicaKey, ServerId};
@@ -16,22 +16,22 @@ pub struct Regions<'a> {
     pub servers: &'a BTreeMap<ServerId, ServerView>,
 }
 
-fn servers_of<'a>(replicas: impl IntoIterator<Item = &'a pb::Replica>) -> Vec<ServerId> {
+pub(super) fn servers_of<'a>(replicas: impl IntoIterator<Item = &'a pb::Replica>) -> Vec<ServerId> {
     replicas.into_iter().map(|replica| ServerId(replica.server)).collect()
 }
 
 impl Regions<'_> {
-    fn region(&self, server: ServerId) -> &str {
+    pub(super) fn region(&self, server: ServerId) -> &str {
         self.servers.get(&server).map_or("", |view| region_of(&view.labels))
     }
 
-    fn count_in(&self, region: &str, placed: &[ServerId]) -> usize {
+    pub(super) fn count_in(&self, region: &str, placed: &[ServerId]) -> usize {
         placed.iter().filter(|server| self.region(**server) == region).count()
     }
 
     /// Whether the policy lets `shards` shards of a chunk that can lose `spare` lie in this region. A server without a
     /// region may stand in any of them, so it helps no chunk to survive one.
-    fn allows(&self, region: &str, shards: usize, spare: usize) -> bool {
+    pub(super) fn allows(&self, region: &str, shards: usize, spare: usize) -> bool {
         if guard!(HUDDLE, self.policy.survive_region) {
             return !region.is_empty() && shards <= spare;
         }
@@ -54,7 +54,7 @@ impl Regions<'_> {
     }
 
     /// All servers, of which only those that pass `test` can be chosen.
-    fn candidates(&self, test: impl Fn(ServerId) -> bool) -> Vec<Candidate> {
+    pub(super) fn candidates(&self, test: impl Fn(ServerId) -> bool) -> Vec<Candidate> {
         let all = self.servers.iter().map(|(server, view)| view.candidate(*server));
         all.map(|one| Candidate { alive: one.alive && test(one.server), ..one }).collect()
     }
@@ -111,8 +111,20 @@ impl Regions<'_> {
         Ok(placed)
     }
 
-    /// [`plan`] with a target that fits the policy. A chunk that has all its shards moves one that is misplaced.
+    /// [`plan`] with a target that fits the policy. A chunk that has all its shards moves one that is misplaced, and
+    /// then gets its copies.
     pub fn plan(&self, chunk: &pb::Chunk, bad: &BTreeSet<ReplicaKey>, seed: u64) -> Repair {
+        if let Some(copy) = self.heir(chunk, bad) {
+            return Repair::Promote(copy);
+        }
+        match self.plan_set(chunk, bad, seed) {
+            Repair::Nothing => self.plan_copies(chunk, bad, seed).unwrap_or(Repair::Nothing),
+            Repair::Blocked => self.make_way(chunk, bad, seed).unwrap_or(Repair::Blocked),
+            step => step,
+        }
+    }
+
+    fn plan_set(&self, chunk: &pb::Chunk, bad: &BTreeSet<ReplicaKey>, seed: u64) -> Repair {
         let step = plan(chunk, self.servers, bad, seed);
         if self.servers.values().all(|view| region_of(&view.labels).is_empty()) {
             return step;
@@ -142,16 +154,9 @@ impl Regions<'_> {
         if chunk.state() == pb::ChunkState::Open {
             return Some(Repair::SealInTime);
         }
-        let sources = good_replicas(chunk, self.servers, bad)
-            .filter(|replica| self.servers[&ServerId(replica.server)].alive);
-        let sources = self.nearest(chunk, sources.copied().collect(), target);
+        let sources = self.nearest(chunk, sources(chunk, self.servers, bad)?, target);
         let old = Some(Generation(moved.r#gen));
-        (sources.len() >= data as usize).then_some(Repair::Rebuild {
-            shard: moved.shard,
-            old,
-            target,
-            sources,
-        })
+        Some(Repair::Rebuild { shard: moved.shard, old, target, sources })
     }
 
     /// A server for this shard that fits the policy. Without a home the shard stays in its region, or else joins the
@@ -183,7 +188,7 @@ impl Regions<'_> {
     }
 
     /// The sources in the target's region if they suffice, otherwise all.
-    fn nearest(
+    pub(super) fn nearest(
         &self,
         chunk: &pb::Chunk,
         sources: Vec<pb::Replica>,
@@ -191,7 +196,9 @@ impl Regions<'_> {
     ) -> Vec<pb::Replica> {
         let mut near = sources.clone();
         near.retain(|replica| self.region(ServerId(replica.server)) == self.region(target));
-        if near.len() >= chunk.layout.unwrap_or_default().data as usize { near } else { sources }
+        let suffice =
+            distinct(chunk, near.iter()) >= chunk.layout.unwrap_or_default().data as usize;
+        if suffice { near } else { sources }
     }
 
     /// How many shards of a chunk with this parity the active servers can take within the policy.

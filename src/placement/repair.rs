@@ -24,7 +24,7 @@ pub struct ServerView {
 
 impl ServerView {
     /// Whether replicas on this server count as good. A silent server's do, until a command declares the server dead.
-    fn counts(&self) -> bool {
+    pub fn counts(&self) -> bool {
         matches!(self.state, pb::ServerState::Active | pb::ServerState::Draining)
     }
 
@@ -71,6 +71,23 @@ pub enum Repair {
         /// Good replicas on servers that answer, for the target to read from.
         sources: Vec<pb::Replica>,
     },
+    /// Seal the chunk if its writer does not, because only a sealed chunk is copied to other regions.
+    SealToCopy,
+    /// As `Rebuild`, but the new replica is a copy in another region, and `old` is one too (rule R3).
+    Copy {
+        /// The data shard to copy.
+        shard: u32,
+        /// The copy that the new one replaces.
+        old: Option<Generation>,
+        /// The server that builds it.
+        target: ServerId,
+        /// Good replicas and copies on servers that answer.
+        sources: Vec<pb::Replica>,
+    },
+    /// Put this copy into the place of its shard's replica.
+    Promote(pb::Replica),
+    /// Delete this copy.
+    Discard(pb::Replica),
     /// Wait: too few servers with good shards answer, or no server can take a new shard.
     Blocked,
 }
@@ -84,13 +101,21 @@ pub fn health(
 ) -> Health {
     let layout = chunk.layout.unwrap_or_default();
     let width = layout.data + layout.parity;
-    let good: BTreeSet<u32> = good_replicas(chunk, servers, bad).map(|r| r.shard).collect();
+    let good = distinct(chunk, good_stored(chunk, servers, bad));
     let settled = settled_shards(chunk, servers, bad);
-    let count = |set: &BTreeSet<u32>| u32::try_from(set.len()).unwrap_or(u32::MAX);
+    let count = |shards: usize| u32::try_from(shards).unwrap_or(u32::MAX);
     Health {
-        spare: count(&good).cast_signed() - layout.data.cast_signed(),
-        missing: width.saturating_sub(count(&settled)),
+        spare: count(good).cast_signed() - layout.data.cast_signed(),
+        missing: width.saturating_sub(count(settled.len())),
     }
+}
+
+/// How many of these replicas help to read the chunk: all if it is stored as copies, otherwise one of each shard.
+pub fn distinct<'a>(chunk: &pb::Chunk, replicas: impl Iterator<Item = &'a pb::Replica>) -> usize {
+    if chunk.layout.is_some_and(|layout| layout.data == 1) {
+        return replicas.count();
+    }
+    replicas.map(|replica| replica.shard).collect::<BTreeSet<u32>>().len()
 }
 
 /// The next step for a chunk; `seed` breaks ties between targets.
@@ -109,14 +134,7 @@ pub fn plan(
         return Repair::Seal;
     }
     let layout = chunk.layout.unwrap_or_default();
-    let sources: Vec<pb::Replica> = good_replicas(chunk, servers, bad)
-        .filter(|r| servers[&ServerId(r.server)].alive)
-        .copied()
-        .collect();
-    let distinct: BTreeSet<u32> = sources.iter().map(|r| r.shard).collect();
-    if distinct.len() < layout.data as usize {
-        return Repair::Blocked;
-    }
+    let Some(sources) = sources(chunk, servers, bad) else { return Repair::Blocked };
     let candidates: Vec<Candidate> =
         servers.iter().map(|(server, view)| view.candidate(*server)).collect();
     let length = Layout::try_from(&layout).map_or(0, |l| l.shard_len(chunk.committed_len));
@@ -133,8 +151,20 @@ pub fn plan(
     Repair::Rebuild { shard, old, target, sources }
 }
 
-/// Servers that cannot take this shard, because a server holds at most one shard of a chunk: those with a replica of
-/// another shard, and those with a good replica of this one. A server whose replica of this shard is bad can take the
+/// Good replicas and copies on servers that answer; `None` if they do not suffice to read the chunk.
+pub(super) fn sources(
+    chunk: &pb::Chunk,
+    servers: &BTreeMap<ServerId, ServerView>,
+    bad: &BTreeSet<ReplicaKey>,
+) -> Option<Vec<pb::Replica>> {
+    let answers = |replica: &&pb::Replica| servers[&ServerId(replica.server)].alive;
+    let found: Vec<pb::Replica> =
+        good_stored(chunk, servers, bad).filter(answers).copied().collect();
+    (distinct(chunk, found.iter()) >= chunk.layout?.data as usize).then_some(found)
+}
+
+/// Servers that cannot take this shard, because a server holds at most one shard of a chunk: those with a copy or a
+/// replica of another shard, and those with a good replica of this one. A server whose replica of this shard is bad can take the
 /// new one, which replaces the bad one.
 pub(super) fn beside(
     chunk: &pb::Chunk,
@@ -144,7 +174,7 @@ pub(super) fn beside(
 ) -> Vec<ServerId> {
     let others = chunk.replicas.iter().filter(|r| r.shard != shard);
     let good = good_replicas(chunk, servers, bad);
-    others.chain(good).map(|r| ServerId(r.server)).collect()
+    others.chain(good).chain(&chunk.copies).map(|r| ServerId(r.server)).collect()
 }
 
 pub(super) fn good_replicas<'a>(
@@ -152,16 +182,31 @@ pub(super) fn good_replicas<'a>(
     servers: &'a BTreeMap<ServerId, ServerView>,
     bad: &'a BTreeSet<ReplicaKey>,
 ) -> impl Iterator<Item = &'a pb::Replica> {
-    chunk.replicas.iter().filter(move |r| {
-        servers.get(&ServerId(r.server)).is_some_and(|server| {
-            let lost = !server.counts() || bad.contains(&r.key());
-            !guard!(M30, lost)
-        })
+    chunk.replicas.iter().filter(move |replica| is_good(replica, servers, bad))
+}
+
+/// The good replicas and copies.
+pub(super) fn good_stored<'a>(
+    chunk: &'a pb::Chunk,
+    servers: &'a BTreeMap<ServerId, ServerView>,
+    bad: &'a BTreeSet<ReplicaKey>,
+) -> impl Iterator<Item = &'a pb::Replica> {
+    chunk.stored().filter(move |replica| is_good(replica, servers, bad))
+}
+
+pub(super) fn is_good(
+    replica: &pb::Replica,
+    servers: &BTreeMap<ServerId, ServerView>,
+    bad: &BTreeSet<ReplicaKey>,
+) -> bool {
+    servers.get(&ServerId(replica.server)).is_some_and(|server| {
+        let lost = !server.counts() || bad.contains(&replica.key());
+        !guard!(M30, lost)
     })
 }
 
 /// Shards with a good replica on an active server: they need neither be rebuilt nor moved.
-fn settled_shards(
+pub(super) fn settled_shards(
     chunk: &pb::Chunk,
     servers: &BTreeMap<ServerId, ServerView>,
     bad: &BTreeSet<ReplicaKey>,

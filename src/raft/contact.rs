@@ -37,6 +37,8 @@ struct State {
     heard: Option<Mono>,
     /// The process that sent the last append, and since when no other one has.
     caller: (u64, Mono),
+    /// The highest index that this master has named to a follower as committed.
+    announced: u64,
 }
 
 impl State {
@@ -124,9 +126,15 @@ impl Contact {
         self.state.lock().heard.map_or(Duration::MAX, |heard| seam::now().since(heard))
     }
 
-    /// The leader sends an append to `node` now.
-    pub fn note_sent(&self, vote: Vote, node: u64) {
+    /// The highest index that a follower may have applied by this master's word.
+    pub fn announced(&self) -> u64 {
+        self.state.lock().announced
+    }
+
+    /// The leader sends an append to `node` now, which names the index `committed`.
+    pub fn note_sent(&self, vote: Vote, node: u64, committed: u64) {
         let mut state = self.state.lock();
+        state.announced = state.announced.max(committed);
         if state.note_vote(vote) {
             state.followers.entry(node).or_default().sent = Some(seam::now());
         }

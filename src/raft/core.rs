@@ -3,6 +3,7 @@
 
 use super::ProposeError;
 use super::clocks::Clocks;
+use super::following::Following;
 use super::log::Log;
 use super::machine::{Machine, Shared};
 use super::members::Member;
@@ -21,7 +22,7 @@ use crate::{fault, mark};
 use openraft::error::Fatal;
 use openraft::{Raft, ServerState};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 
@@ -48,6 +49,10 @@ pub struct Core<M> {
     pub peers: Arc<Peers>,
     /// Wall clocks of the other masters.
     pub clocks: Arc<Clocks>,
+    /// What the leader has confirmed to this node.
+    pub following: Following,
+    /// How many regions may elect a leader before this node stands.
+    pub turn: AtomicU32,
     /// One permit for each entry that may be in flight.
     pub slots: Arc<Semaphore>,
     pub receiving: Mutex<Receiving>,

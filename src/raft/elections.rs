@@ -11,7 +11,11 @@ use crate::{guard, mark, pb, seam};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+/// Regions from this place in the order on stand at the same time, so that a group has a leader within two seconds.
+const LAST_TURN: u32 = 2;
 
 fn between(least: Duration, most: Duration) -> Duration {
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
@@ -22,6 +26,12 @@ fn between(least: Duration, most: Duration) -> Duration {
 /// leader one heartbeat later.
 fn patience(limits: &Limits) -> Duration {
     between(limits.election_min.max(limits.promise() * 3 / 2), limits.election_max)
+}
+
+/// How much longer this node waits than those of a region that is to lead: for each turn, as long as an election takes.
+fn deference<M: Machine>(core: &Core<M>) -> Duration {
+    let turn = core.turn.load(Ordering::Relaxed);
+    core.limits.promise() * turn.min(LAST_TURN)
 }
 
 /// Runs for the life of the node.
@@ -39,7 +49,7 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>) {
             stand_alone(&core).await;
             limits.heartbeat
         } else if let Some(left) =
-            waits.checked_sub(contact.silence()).filter(|left| !left.is_zero())
+            (waits + deference(&core)).checked_sub(contact.silence()).filter(|left| !left.is_zero())
         {
             left
         } else {
@@ -103,12 +113,14 @@ async fn ask<M: Machine>(core: &Core<M>, to: u64, master: &Master) -> (u64, bool
         from_incarnation: core.incarnation.bytes(),
         to,
         to_incarnation: master.incarnation.bytes(),
+        epoch: core.peers.epoch.own,
     };
     let deadline = core.limits.promise();
     let would = match core
         .pool
         .call::<calls::RaftPreVote>(&master.address, &request, Vec::new(), deadline)
         .await
+        .inspect_err(|error| core.peers.epoch.note(error))
     {
         Ok((reply, _)) => reply.granted,
         // An older version does not know the call. Only the election shows how that master votes.
@@ -119,7 +131,7 @@ async fn ask<M: Machine>(core: &Core<M>, to: u64, master: &Master) -> (u64, bool
 }
 
 impl<M: Machine> Core<M> {
-    fn last_log(&self) -> Option<LogId> {
+    pub fn last_log(&self) -> Option<LogId> {
         self.log.with_wal(|wal| wal.last()).map(id_from_wal)
     }
 

@@ -1,5 +1,5 @@
 //! Rule B3: a leader whose wall clock is far from the masters' median hands the leadership over to a master whose clock
-//! is near the median.
+//! is near the median. The order of the regions is another reason to hand over.
 //!
 //! A group without a leader is worse than a leader with a wrong clock. So the leader continues until it finds a
 //! suitable master. After the handover it may stand for election again, like any other master.
@@ -71,14 +71,23 @@ impl Rounds {
                  median as their time, and a master with a correct clock is asked to lead"
             );
         }
-        if !near.iter().any(|id| matched(core, *id, BEHIND_MAX).is_some()) {
+        let Some(_done) = attempt(core, &near).await else {
             mark!("raft: a wrong clock leads on");
             return;
-        }
-        hand_over(core, &near).await;
+        };
+        crate::maybe!(_done, "raft: a wrong clock hands over");
         // Also after a successful attempt: if many clocks disagree, the leadership must not change all the time.
         self.rest = REST_ROUNDS;
     }
+}
+
+/// Tries to make one of these followers the leader. Returns whether this node's term has ended; `None` if all of them
+/// lag too far behind to try.
+pub async fn attempt<M: Machine>(core: &Core<M>, near: &[u64]) -> Option<bool> {
+    near.iter().find_map(|id| matched(core, *id, BEHIND_MAX))?;
+    let term = core.term();
+    hand_over(core, near).await;
+    Some(core.term() != term)
 }
 
 /// The last entry that follower `node` is known to have; `None` if it lacks more than `behind_max` entries.
@@ -122,7 +131,6 @@ async fn hand_over<M: Machine>(core: &Core<M>, near: &[u64]) {
         }
         tokio::time::sleep(poll).await;
     }
-    mark!("raft: a wrong clock hands over");
 }
 
 /// Asks follower `node` to stand for election. The call names the present term, which the election ends. So a repeated
@@ -144,6 +152,7 @@ async fn ask_to_stand<M: Machine>(
         from_incarnation: core.incarnation.bytes(),
         to: node,
         to_incarnation: member.incarnation.bytes(),
+        epoch: core.peers.epoch.own,
     };
     let deadline = core.limits.election_min;
     let call =

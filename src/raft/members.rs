@@ -1,5 +1,6 @@
 //! Masters join and leave at run time. A new master gets a node id through the log, follows as a learner, and
-//! becomes a voter when it has caught up and, in a cluster with an identity, an administrator has said so.
+//! becomes a voter when it has caught up and, in a cluster with an identity, an administrator has said so. An
+//! **observer** stays a learner.
 //!
 //! **A damaged master** joins again as a new member: with a new id and an empty log, but at its old address. A single
 //! change of the membership later makes the new id a voter and removes the old one.
@@ -43,31 +44,40 @@ pub struct Member {
     pub voter: bool,
 }
 
-/// Asks the masters, one after another, to add this new one. Returns its node id and the cluster. Call this before
-/// [`super::RaftNode::start`]. After a failure call it again with the same incarnation, which gets the same id.
+/// What a new master learns when it joins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Joined {
+    pub node: NodeId,
+    pub cluster: Uuid,
+    /// The epoch of the group (rule R4).
+    pub epoch: u64,
+}
+
+/// Asks the masters, one after another, to add this new one. Call this before [`super::RaftNode::start`]. After a
+/// failure call it again with the same incarnation, which gets the same id.
 pub async fn join(
     pool: &Arc<Pool>,
     masters: &[String],
-    cluster: Option<Uuid>,
-    incarnation: Uuid,
-    address: &str,
+    request: &pb::JoinRequest,
     limits: &Limits,
-) -> Result<(NodeId, Uuid), String> {
-    let request = pb::JoinRequest {
-        cluster: cluster.map(|cluster| cluster.bytes()).unwrap_or_default(),
-        incarnation: incarnation.bytes(),
-        address: address.to_owned(),
-    };
+) -> Result<Joined, String> {
+    // An older leader would give an observer a vote.
+    let rules = if request.observer { namespace::RULES_COPIES } else { 0 };
     let mut last_error = "no master is known".to_owned();
     for master in masters {
         let mut target = master.clone();
         for _ in 0..CALLS_PER_MASTER {
             let deadline = CHANGE_DEADLINE;
-            let call = pool.call::<calls::Join>(&target, &request, Vec::new(), deadline);
+            let call =
+                pool.call_knowing::<calls::Join>(&target, rules, request, Vec::new(), deadline);
             match call.await {
                 Ok((reply, _)) => match Uuid::from_bytes(&reply.cluster) {
                     Some(cluster) if reply.errno == 0 && reply.node != 0 => {
-                        return Ok((NodeId(reply.node), cluster));
+                        return Ok(Joined {
+                            node: NodeId(reply.node),
+                            cluster,
+                            epoch: reply.epoch,
+                        });
                     }
                     _ => last_error = format!("{target}: {}", reply.error),
                 },
@@ -91,6 +101,7 @@ pub async fn add<M: Machine>(
     address: String,
     incarnation: Uuid,
     key: bytes::Bytes,
+    observer: bool,
 ) -> Result<NodeId, ProposeError> {
     // Only the first master's disk holds the settings of the new cluster. No other master may lead before they are
     // in the log.
@@ -98,11 +109,16 @@ pub async fn add<M: Machine>(
         mark!("raft: a master is to join a cluster that is being founded");
         return Err(ProposeError::Refused("the cluster is being founded: ask again".to_owned()));
     }
+    if observer && core.shared.rules() < namespace::RULES_COPIES {
+        let why = "not all masters know observers: upgrade them";
+        return Err(ProposeError::Refused(why.to_owned()));
+    }
     let command = pb::RegisterMasterCmd {
         incarnation: incarnation.bytes(),
         address: address.clone(),
         node: 0,
         key,
+        observer,
     };
     let kind = Some(pb::proposal::Kind::RegisterMaster(command));
     let (_, _, outcome) = core.propose(pb::Proposal { kind }).await?;
@@ -299,19 +315,15 @@ fn learner_to_promote<M: Machine>(core: &Core<M>) -> Option<NodeId> {
     ready.map(|member| member.node)
 }
 
-/// The learners that wait for `mooseng master add`. One that takes the place of a voter does not wait.
+/// Observers, and the learners that wait for `mooseng master add`. One that takes the place of a voter does not wait.
 fn waiting_learners<M: Machine>(core: &Core<M>, members: &[Member]) -> Vec<NodeId> {
+    let has_identity = crate::guard!(SELFMADE, core.pool.trust().stage() == Stage::Member);
     let waits = |member: &&Member| {
         let view = core.shared.lock().machine.db().view();
-        let is_added =
-            view.get::<Masters>(&member.node).is_ok_and(|row| row.is_some_and(|row| !row.waits));
-        !is_added && !members.iter().any(|old| old.voter && is_successor(member, old))
+        let Ok(row) = view.get::<Masters>(&member.node) else { return true };
+        let is_added = row.as_ref().is_some_and(|row| !row.waits)
+            || members.iter().any(|old| old.voter && is_successor(member, old));
+        row.is_some_and(|row| row.observer) || has_identity && !is_added
     };
-    let has_identity = crate::guard!(SELFMADE, core.pool.trust().stage() == Stage::Member);
-    members
-        .iter()
-        .filter(|member| has_identity && !member.voter)
-        .filter(waits)
-        .map(|member| member.node)
-        .collect()
+    members.iter().filter(|member| !member.voter).filter(waits).map(|member| member.node).collect()
 }

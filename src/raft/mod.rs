@@ -15,6 +15,8 @@ mod clocks;
 mod contact;
 mod core;
 mod elections;
+mod epoch;
+mod following;
 mod handover;
 mod log;
 mod machine;
@@ -34,7 +36,7 @@ mod work;
 
 pub use self::core::FatalHook;
 pub use machine::{Applied, Machine, Observe, Taken};
-pub use members::{Member, join};
+pub use members::{Joined, Member, join};
 pub use propose::Done;
 pub use space::RESERVE;
 
@@ -49,12 +51,10 @@ use crate::tables::{Db, TableError, View};
 use crate::wal::{self, Wal, WalError};
 use crate::wire::{Incoming, Outgoing, Peer, Pool, Refusal};
 use crate::{guard, mark};
-use clocks::Clocks;
 use log::Log;
 use machine::{Applier, Shared};
 use network::Peers;
 use openraft::{Config, SnapshotPolicy};
-use purge::Held;
 use space::Space;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,6 +81,10 @@ pub struct RaftConfig {
     pub disk: Arc<dyn Disk>,
     /// Whether to found a group with this node as its only member if the log is empty.
     pub bootstrap: bool,
+    /// The epoch of the group (rule R4).
+    pub epoch: u64,
+    /// Whether this node has begun that epoch, as the only member of the group.
+    pub began_epoch: bool,
     /// Called once when the node has failed.
     pub fatal: FatalHook,
     /// Called for every applied entry and installed snapshot, in the order of the log. Nothing is applied meanwhile.
@@ -193,11 +197,14 @@ impl<M: Machine> RaftNode<M> {
         check_present(&config)?;
         let work = DiskWork::default();
         let space = Space::new(config.disk.clone(), &config.limits, work.clone());
-        let wal = Wal::open(config.disk.clone(), &config.limits)?;
+        let mut wal = Wal::open(config.disk.clone(), &config.limits)?;
         let (db, checkpoint) = Db::open(config.disk.clone(), TABLES, &config.limits)?;
         seam::settle().await;
         check_not_rolled_back(&config, &wal, checkpoint.as_ref())?;
-        let (observe, held) = (config.observe.clone(), Held::default());
+        if config.began_epoch {
+            epoch::begin(&config, &mut wal)?;
+        }
+        let observe = config.observe.clone();
         let (shared, checkpointed) =
             Shared::new(machine(db), checkpoint.as_ref(), &config.limits, observe, work)
                 .map_err(StartError::Identity)?;
@@ -206,18 +213,7 @@ impl<M: Machine> RaftNode<M> {
             wal.last().map_or(LogIndex(0), |id| id.index),
         );
         let log = Log::new(wal, &config.limits, checkpointed);
-        let clocks = Arc::new(Clocks::new(config.limits.clock_off_max));
-        let peers = Arc::new(Peers {
-            contact: contact::Contact::new(at_start.0.0),
-            pool: pool.clone(),
-            limits: config.limits.clone(),
-            incarnation: config.incarnation,
-            log: log.clone(),
-            held: held.clone(),
-            clocks: clocks.clone(),
-            raft: Default::default(),
-            rules: shared.clone(),
-        });
+        let peers = Peers::new(&config, at_start.0, pool, log.clone(), shared.clone());
         let raft = openraft::Raft::new(
             config.node.0,
             Arc::new(openraft_config(&config)?),
@@ -241,10 +237,12 @@ impl<M: Machine> RaftNode<M> {
             raft,
             shared,
             log,
-            held,
-            pool,
+            held: peers.held.clone(),
+            pool: peers.pool.clone(),
+            clocks: peers.clocks.clone(),
             peers,
-            clocks,
+            following: Default::default(),
+            turn: 0.into(),
             slots: Arc::new(tokio::sync::Semaphore::new(propose::IN_FLIGHT_MAX as usize)),
             receiving: tokio::sync::Mutex::default(),
             changing: tokio::sync::Mutex::default(),
@@ -286,6 +284,50 @@ impl<M: Machine> RaftNode<M> {
     /// reads.
     pub async fn read_index(&self) -> Result<(Term, LogIndex), ProposeError> {
         self.core.read_index().await
+    }
+
+    /// Waits until this node has applied `at_least`, and everything that was committed `age_max` before this call (rule
+    /// L3). Returns the age of a [`RaftNode::view`] that is taken afterwards: at most `age_max`, and at most 1 s.
+    pub async fn follow(
+        &self,
+        at_least: LogIndex,
+        age_max: std::time::Duration,
+    ) -> Result<std::time::Duration, ProposeError> {
+        self.core.follow(at_least, age_max).await
+    }
+
+    /// The term and the age of a [`RaftNode::view`], if this node leads without a lease, has applied `at_least`, and a
+    /// majority has followed it within `age_max` (rule L3).
+    pub fn without_lease(
+        &self,
+        at_least: LogIndex,
+        age_max: std::time::Duration,
+    ) -> Option<(Term, std::time::Duration)> {
+        self.core.without_lease(at_least, age_max)
+    }
+
+    /// The epoch of the group (rule R4).
+    pub fn epoch(&self) -> u64 {
+        self.core.peers.epoch.own
+    }
+
+    /// Whether a master of a later epoch has refused this one.
+    pub fn is_superseded(&self) -> bool {
+        self.core.peers.epoch.has_ended()
+    }
+
+    /// Sets how many regions may elect a leader before this node stands. While its clock is wrong, all may.
+    /// `None` if the regions have no order.
+    pub fn set_turn(&self, turn: Option<u32>) {
+        let is_off = self.core.clocks.off_by().is_some();
+        let turn = turn.map_or(0, |turn| if is_off { u32::MAX } else { turn });
+        self.core.turn.store(turn, Ordering::Relaxed);
+    }
+
+    /// On the leader: asks this voter to lead, and returns whether the term has ended. `None` if the voter's clock is
+    /// wrong, or its log too short.
+    pub async fn hand_over(&self, to: NodeId) -> Option<bool> {
+        handover::attempt(&self.core, &self.core.clocks.near(&[to.0])).await
     }
 
     /// The term in which this node has a lease now, and answers reads without asking the others.
@@ -392,7 +434,7 @@ impl<M: Machine> RaftNode<M> {
         address: String,
         incarnation: Uuid,
     ) -> Result<NodeId, ProposeError> {
-        members::add(&self.core, address, incarnation, bytes::Bytes::new()).await
+        members::add(&self.core, address, incarnation, bytes::Bytes::new(), false).await
     }
 
     /// Removes a master from the group. Leader only.
@@ -400,7 +442,7 @@ impl<M: Machine> RaftNode<M> {
         members::remove(&self.core, node).await
     }
 
-    /// Answers the calls RaftVote, RaftAppend, RaftSnapshot, Join, Leader and StandForElection.
+    /// Answers the calls RaftVote, RaftAppend, RaftSnapshot, Committed, Join, Leader and StandForElection.
     pub async fn handle(&self, peer: Arc<Peer>, request: Incoming) -> Result<Outgoing, Refusal> {
         self.core.handle(&peer, request).await
     }
@@ -462,6 +504,7 @@ fn spawn_tasks<M: Machine>(
     vec![
         seam::spawn(propose::run(core.clone(), proposal_queue)),
         seam::spawn(reads::run(core.clone(), read_queue)),
+        seam::spawn(following::run(core.clone())),
         seam::spawn(elections::run(core.clone())),
         seam::spawn(self::core::watch(core.clone())),
         seam::spawn(self::core::maintain(core.clone(), space)),

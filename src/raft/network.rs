@@ -1,7 +1,9 @@
 //! openraft's network over [`crate::wire`], and the sending of snapshots.
 
+use super::RaftConfig;
 use super::clocks::Clocks;
 use super::contact::Contact;
+use super::epoch::Epoch;
 use super::log::Log;
 use super::machine::SnapshotBody;
 use super::purge::Held;
@@ -10,7 +12,7 @@ use super::types::{
     Entry, LogId, Master, Types, Vote, entry_bytes, id_from_pb, id_to_pb, members_to_pb,
     opt_id_from_pb, vote_from_pb, vote_to_pb,
 };
-use crate::ids::{NodeId, Uuid};
+use crate::ids::{NodeId, Term, Uuid};
 use crate::limits::Limits;
 use crate::pb;
 use crate::pb::raft_append_reply::Result as Appended;
@@ -42,6 +44,7 @@ type AppendError = RPCError<u64, Master, RaftError<u64>>;
 /// What all connections to other masters share.
 pub struct Peers {
     pub contact: Contact,
+    pub epoch: Epoch,
     pub pool: Arc<Pool>,
     pub limits: Arc<Limits>,
     pub incarnation: Uuid,
@@ -55,6 +58,28 @@ pub struct Peers {
 }
 
 impl Peers {
+    /// For a node that starts in this term.
+    pub fn new(
+        config: &RaftConfig,
+        term: Term,
+        pool: Arc<Pool>,
+        log: Log,
+        rules: Arc<dyn Rules>,
+    ) -> Arc<Peers> {
+        Arc::new(Peers {
+            contact: Contact::new(term.0),
+            epoch: Epoch::new(config.epoch),
+            pool,
+            limits: config.limits.clone(),
+            incarnation: config.incarnation,
+            log,
+            held: Held::default(),
+            clocks: Arc::new(Clocks::new(config.limits.clock_off_max)),
+            raft: OnceLock::new(),
+            rules,
+        })
+    }
+
     /// Waits until openraft's core has handled all earlier reports of the replication tasks, but for one heartbeat
     /// interval at most. Called before a replication task learns that its follower has a higher vote.
     ///
@@ -89,7 +114,7 @@ impl Peers {
         ttl: Duration,
     ) -> Result<pb::RaftAppendReply, CallError> {
         let (sent, vote) = (seam::now(), vote_from_pb(&request.vote).map_err(CallError::NotSent)?);
-        self.contact.note_sent(vote, target.0);
+        self.contact.note_sent(vote, target.0, request.commit.map_or(0, |commit| commit.index));
         let rules = rules.max(self.rules());
         let call = self.pool.call_knowing::<calls::RaftAppend>(
             &master.address,
@@ -98,7 +123,7 @@ impl Peers {
             payload,
             ttl,
         );
-        let answer = call.await;
+        let answer = call.await.inspect_err(|error| self.epoch.note(error));
         match (self.contact.note_failure(target.0, answer.is_err()), &answer) {
             (true, Err(error)) => tracing::warn!(%target, %error, "a master takes no log entries"),
             (true, Ok(_)) => tracing::info!(%target, "a master takes log entries again"),
@@ -133,6 +158,7 @@ impl Peers {
             to_incarnation: master.incarnation.bytes(),
             median_ms: self.clocks.median_ms(),
             process: self.contact.process,
+            epoch: self.epoch.own,
             ..Default::default()
         }
     }
@@ -335,6 +361,7 @@ impl Link {
             from_incarnation: self.peers.incarnation.bytes(),
             to: self.target.0,
             to_incarnation: self.master.incarnation.bytes(),
+            epoch: self.peers.epoch.own,
         };
         let mut after = Vec::new();
         loop {
@@ -462,6 +489,7 @@ impl RaftNetwork<Types> for Link {
             from_incarnation: self.peers.incarnation.bytes(),
             to: self.target.0,
             to_incarnation: self.master.incarnation.bytes(),
+            epoch: self.peers.epoch.own,
         };
         let (pool, ttl) = (&self.peers.pool, option.hard_ttl());
         let call = pool.call::<calls::RaftVote>(&self.master.address, &request, Vec::new(), ttl);

@@ -1,11 +1,12 @@
 //! The leader makes sure that it still leads before it answers a read: by its lease, or else by one round of empty
 //! appends for all reads that wait (rule L1). openraft's own confirmation fails beyond a round trip of 66 ms.
 //!
-//! It suffices that the master leads at one moment after the read has arrived. Every change that a client knew of
-//! before is then applied here, and so is part of any view that is taken later.
+//! It suffices that the master leads at one moment after the read has arrived, and has applied all that it has named to
+//! followers as committed. Every change that a client knew of before is then part of any view that is taken later.
 
 use super::ProposeError;
 use super::core::Core;
+use super::following::AGE_MAX;
 use super::machine::Machine;
 use super::types::{Members, Vote};
 use crate::ids::{LogIndex, Term};
@@ -13,13 +14,16 @@ use crate::{mark, maybe, seam};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::ServerState;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 /// Most rounds under way. Where the majority is far, a read need not wait for the end of an earlier round.
 const ROUNDS_MAX: usize = 4;
+/// The age of a leader's state is rounded up to such a part of what a query accepts.
+const AGE_STEPS: u32 = 10;
 
 /// A read that waits for a round, as the place where its answer goes.
-pub type Reader = oneshot::Sender<Result<(Term, LogIndex), ProposeError>>;
+pub type Reader = oneshot::Sender<Result<Term, ProposeError>>;
 
 impl<M: Machine> Core<M> {
     /// The vote and the members, while this node leads as far as it knows.
@@ -46,11 +50,47 @@ impl<M: Machine> Core<M> {
 
     /// Makes sure that this node leads after this call began. Returns the term, and the last entry applied.
     pub async fn read_index(&self) -> Result<(Term, LogIndex), ProposeError> {
-        if let Some(term) = self.lease()
-            && let Some(applied) = self.applied_in(term)
-        {
+        // A follower may apply an entry before the leader does, and show it to a client.
+        let announced = LogIndex(self.peers.contact.announced());
+        let term = match self.lease() {
+            Some(term) => term,
+            None => self.confirmed().await?,
+        };
+        let caught_up = || self.applied_in(term).filter(|applied| *applied >= announced);
+        if let Some(applied) = caught_up() {
             return Ok((term, applied));
         }
+        let mut metrics = self.raft.metrics();
+        let waited = async {
+            loop {
+                if let Some(applied) = caught_up() {
+                    return Ok((term, applied));
+                }
+                mark!("raft: a read waits for entries that are not applied yet");
+                if self.term() != term || metrics.changed().await.is_err() {
+                    return Err(self.not_leader());
+                }
+            }
+        };
+        let waited = tokio::time::timeout(self.limits.append_deadline, waited).await;
+        waited.unwrap_or(Err(ProposeError::Deadline))
+    }
+
+    /// The term and the age of the state of a leader whose majority is so far that it has no lease just now (rule L3).
+    /// `None` if it has one, or if [`Core::read_index`] is needed.
+    pub fn without_lease(&self, at_least: LogIndex, age_max: Duration) -> Option<(Term, Duration)> {
+        let (vote, members) =
+            self.leadership().filter(|_| self.limits.leader_lease && self.lease().is_none())?;
+        let (term, contact, now) = (Term(vote.leader_id.term), &self.peers.contact, seam::now());
+        self.applied_in(term)
+            .filter(|applied| *applied >= at_least.max(LogIndex(contact.announced())))?;
+        // As at a follower, the age has a margin for a slow clock.
+        let mut ages = (1..=AGE_STEPS).map(|step| age_max.min(AGE_MAX) * step / AGE_STEPS);
+        Some((term, ages.find(|age| contact.is_confirmed(vote, &members, now - *age * 4 / 5))?))
+    }
+
+    /// The term in which a majority has followed this node after this call began.
+    async fn confirmed(&self) -> Result<Term, ProposeError> {
         let (answer, done) = oneshot::channel();
         self.reads.try_send(answer).map_err(|_| ProposeError::Busy)?;
         match tokio::time::timeout(self.limits.append_deadline * 2, done).await {
@@ -77,30 +117,12 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>, mut queue: mpsc::Receiver<Reade
         maybe!(readers.len() > 1, "raft: reads confirmed together");
         let core = &core;
         rounds.push(async move {
-            let confirmed = confirm(core).await;
+            let round = tokio::time::timeout(core.limits.promise(), round(core)).await;
+            // A read changes nothing, so a failed confirmation means that nothing was done.
+            let confirmed = round.ok().flatten().ok_or_else(|| core.not_leader());
             readers.into_iter().for_each(|reader| _ = reader.send(confirmed.clone()));
         });
     }
-}
-
-async fn confirm<M: Machine>(core: &Core<M>) -> Result<(Term, LogIndex), ProposeError> {
-    let round = tokio::time::timeout(core.limits.promise(), round(core)).await;
-    // A read changes nothing, so a failed confirmation means that nothing was done.
-    let term = round.ok().flatten().ok_or_else(|| core.not_leader())?;
-    let mut metrics = core.raft.metrics();
-    let caught_up = async {
-        loop {
-            if let Some(applied) = core.applied_in(term) {
-                return Ok((term, applied));
-            }
-            mark!("raft: a read waits for entries from before the election or restart");
-            if core.term() != term || metrics.changed().await.is_err() {
-                return Err(core.not_leader());
-            }
-        }
-    };
-    let caught_up = tokio::time::timeout(core.limits.append_deadline, caught_up).await;
-    caught_up.unwrap_or(Err(ProposeError::Deadline))
 }
 
 /// Waits until a majority has answered appends that were sent from now on; `None` if this node does not lead.

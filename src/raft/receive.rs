@@ -16,7 +16,7 @@ use crate::pb;
 use crate::seam::Mutex;
 use crate::tables::{Install, TableError};
 use crate::wire::{Call, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
-use crate::{mark, seam};
+use crate::{guard, mark, seam};
 use bytes::Bytes;
 use openraft::error::{Fatal, Infallible, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
@@ -95,11 +95,24 @@ struct Envelope<'a> {
     from_incarnation: &'a [u8],
     to: u64,
     to_incarnation: &'a [u8],
+    epoch: u64,
+}
+
+/// The envelope of a request. All requests between masters have these fields.
+macro_rules! envelope {
+    ($request:ident) => {
+        Envelope {
+            from_incarnation: &$request.from_incarnation,
+            to: $request.to,
+            to_incarnation: &$request.to_incarnation,
+            epoch: $request.epoch,
+        }
+    };
 }
 
 impl<M: Machine> Core<M> {
     /// Answers a call of [`calls::RaftPreVote`], [`calls::RaftVote`], [`calls::RaftAppend`], [`calls::RaftSnapshot`],
-    /// [`calls::StandForElection`], [`calls::Join`] or [`calls::Leader`].
+    /// [`calls::StandForElection`], [`calls::Committed`], [`calls::Join`] or [`calls::Leader`].
     pub async fn handle(&self, peer: &Peer, request: Incoming) -> Result<Outgoing, Refusal> {
         match request.method {
             calls::RaftVote::METHOD | calls::RaftPreVote::METHOD => {
@@ -108,6 +121,7 @@ impl<M: Machine> Core<M> {
             calls::RaftAppend::METHOD => self.handle_append(peer, &request).await,
             calls::RaftSnapshot::METHOD => self.handle_snapshot(peer, &request).await,
             calls::StandForElection::METHOD => self.handle_stand(peer, &request).await,
+            calls::Committed::METHOD => self.handle_committed(peer, &request).await,
             calls::Join::METHOD => self.handle_join(peer, &request).await,
             calls::Leader::METHOD => Ok(Outgoing::new::<calls::Leader>(&self.leader_reply())),
             method => Err(Refusal::not_served(method)),
@@ -116,11 +130,13 @@ impl<M: Machine> Core<M> {
 
     /// Rule B4: a master is its id together with the incarnation of its data directory. Refuses a call that is meant
     /// for another master. Refuses a caller whose id joined the group with another incarnation, because that caller has
-    /// lost votes and entries that it acknowledged. Also refuses a caller that does not know the rules (V3).
+    /// lost votes and entries that it acknowledged. Also refuses a caller that does not know the rules (V3), or is
+    /// of another epoch (R4).
     fn check(&self, peer: &Peer, envelope: &Envelope<'_>) -> Result<(), Refusal> {
+        self.peers.epoch.check(envelope.epoch)?;
         rules::check(peer, self.shared.rules())?;
         let mine = envelope.to == self.node.0 && envelope.to_incarnation == self.incarnation.0;
-        if !mine {
+        if guard!(MERGER, !mine) {
             let why =
                 format!("the call is for master {}, this is master {}", envelope.to, self.node.0);
             return Err(Refusal::new(RefusalCode::WrongNode, why));
@@ -145,14 +161,7 @@ impl<M: Machine> Core<M> {
         } else {
             request.decode::<calls::RaftVote>()?
         };
-        self.check(
-            peer,
-            &Envelope {
-                from_incarnation: &request.from_incarnation,
-                to: request.to,
-                to_incarnation: &request.to_incarnation,
-            },
-        )?;
+        self.check(peer, &envelope!(request))?;
         let last_log_id = opt_id_from_pb(&request.last_log).map_err(bad)?;
         if is_pre_vote {
             let reply =
@@ -177,14 +186,7 @@ impl<M: Machine> Core<M> {
 
     async fn handle_append(&self, peer: &Peer, incoming: &Incoming) -> Result<Outgoing, Refusal> {
         let request = incoming.decode::<calls::RaftAppend>()?;
-        self.check(
-            peer,
-            &Envelope {
-                from_incarnation: &request.from_incarnation,
-                to: request.to,
-                to_incarnation: &request.to_incarnation,
-            },
-        )?;
+        self.check(peer, &envelope!(request))?;
         let prev_log_id = opt_id_from_pb(&request.prev).map_err(bad)?;
         let rpc = AppendEntriesRequest {
             vote: vote_from_pb(&request.vote).map_err(bad)?,
@@ -222,14 +224,7 @@ impl<M: Machine> Core<M> {
 
     async fn handle_snapshot(&self, peer: &Peer, incoming: &Incoming) -> Result<Outgoing, Refusal> {
         let request = incoming.decode::<calls::RaftSnapshot>()?;
-        self.check(
-            peer,
-            &Envelope {
-                from_incarnation: &request.from_incarnation,
-                to: request.to,
-                to_incarnation: &request.to_incarnation,
-            },
-        )?;
+        self.check(peer, &envelope!(request))?;
         let vote = vote_from_pb(&request.vote).map_err(bad)?;
         let reply = |vote: Vote, next_offset, installed| {
             let vote = Some(vote_to_pb(&vote));
@@ -316,14 +311,7 @@ impl<M: Machine> Core<M> {
     /// The leader asks this node to take over the leadership (rule B3).
     async fn handle_stand(&self, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
         let request = request.decode::<calls::StandForElection>()?;
-        self.check(
-            peer,
-            &Envelope {
-                from_incarnation: &request.from_incarnation,
-                to: request.to,
-                to_incarnation: &request.to_incarnation,
-            },
-        )?;
+        self.check(peer, &envelope!(request))?;
         let last = opt_id_from_pb(&request.last_log).map_err(bad)?.map(|id| id.index);
         self.check_candidacy(peer.identity.node, request.term, last)?;
         if !self.peers.contact.owes_only(request.process, self.limits.promise()) {
@@ -348,6 +336,16 @@ impl<M: Machine> Core<M> {
         Ok(())
     }
 
+    /// Tells a follower an index up to which everything is committed that was before the call (rule L3).
+    async fn handle_committed(&self, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
+        let request = request.decode::<calls::Committed>()?;
+        self.check(peer, &envelope!(request))?;
+        if guard!(HEARSAY, true) {
+            self.read_index().await.map_err(refusal)?;
+        }
+        Ok(Outgoing::new::<calls::Committed>(&pb::CommittedReply { index: self.applied().0 }))
+    }
+
     async fn handle_join(&self, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
         let request = request.decode::<calls::Join>()?;
         // A new master may not know the cluster's id yet. It learns the id from the answer.
@@ -357,13 +355,14 @@ impl<M: Machine> Core<M> {
         }
         let incarnation = Uuid::from_bytes(&request.incarnation)
             .ok_or_else(|| bad("an incarnation has 16 bytes".to_owned()))?;
-        let added =
-            members::add(self, request.address, incarnation, peer.key()).await.map_err(refusal)?;
+        let added = members::add(self, request.address, incarnation, peer.key(), request.observer);
+        let added = added.await.map_err(refusal)?;
         let reply = pb::JoinReply {
             errno: 0,
             node: added.0,
             error: String::new(),
             cluster: self.cluster.bytes(),
+            epoch: self.peers.epoch.own,
         };
         Ok(Outgoing::new::<calls::Join>(&reply))
     }
@@ -380,7 +379,9 @@ impl<M: Machine> Core<M> {
             address: address.unwrap_or_default(),
             term: self.term().0,
             masters: masters.collect(),
-            region: String::new(),
+            last_index: self.last_log().map_or(0, |id| id.index + 1),
+            epoch: self.peers.epoch.own,
+            ..Default::default()
         }
     }
 }

@@ -79,6 +79,8 @@ impl Home {
             limits: self.limits.clone(),
             disk,
             bootstrap,
+            epoch: 0,
+            began_epoch: false,
             fatal: Arc::new(|line| panic!("{line}")),
             observe: None,
         };
@@ -241,12 +243,16 @@ async fn join_group(first: &Running, home: &mut Home) -> Running {
     home.address = probe.local_addr().expect("an address").to_string();
     drop(probe);
     let masters = [first.address.clone()];
-    let (node, cluster) = join(
+    let request = pb::JoinRequest {
+        cluster: CLUSTER.bytes(),
+        incarnation: home.incarnation.bytes(),
+        address: home.address.clone(),
+        ..Default::default()
+    };
+    let Joined { node, cluster, .. } = join(
         &Pool::new(Identity { node: 0, ..home.identity() }, home.limits.clone()),
         &masters,
-        Some(CLUSTER),
-        home.incarnation,
-        &home.address,
+        &request,
         &home.limits,
     )
     .await
@@ -316,6 +322,7 @@ async fn masters_join_fail_over_and_leave() {
         Arc::new(Peer {
             identity: wiped.identity(),
             rules: crate::limits::RULES,
+            packs: false,
             address: String::new(),
             proof: None,
             is_own_user: false,
@@ -375,6 +382,7 @@ async fn a_complete_snapshot_is_installed_even_if_its_handler_is_dropped() {
         let peer = Arc::new(Peer {
             identity: homes[0].identity(),
             rules: crate::limits::RULES,
+            packs: false,
             address: String::new(),
             proof: None,
             is_own_user: false,
@@ -442,6 +450,7 @@ fn snapshot_request(from: &Running, to: &Running, id: &str, done: bool) -> Incom
         from_incarnation: from.node.core.incarnation.bytes(),
         to: to.node.core.node.0,
         to_incarnation: to.node.core.incarnation.bytes(),
+        epoch: 0,
     };
     Incoming {
         method: calls::RaftSnapshot::METHOD,
@@ -461,6 +470,7 @@ fn vote_request(from: &Home, to: &Running) -> Incoming {
         from_incarnation: from.incarnation.bytes(),
         to: to.node.core.node.0,
         to_incarnation: to.node.core.incarnation.bytes(),
+        epoch: 0,
     };
     Incoming {
         method: calls::RaftVote::METHOD,

@@ -42,6 +42,24 @@ impl Store {
         file.sync_data().map_err(|e| self.fence("punch", &e))
     }
 
+    /// The ranges of a replica that its CRC table marks as holes.
+    pub fn holes(&self, id: ReplicaId) -> Result<Vec<Hole>, StoreError> {
+        let replica = self.found(id)?;
+        let mut table = vec![0; (replica.progress().length / BLOCK) as usize * 4];
+        let read = self.file(&replica)?.read_exact_at(id.crc_at(0), &mut table);
+        read.map_err(|e| StoreError::Read(format!("replica {id}: {e}")))?;
+        let mut holes: Vec<Hole> = Vec::new();
+        for (block, crc) in (0..).zip(format::decode_crcs(&table)) {
+            let from = u64::from(block) * BLOCK;
+            match holes.last_mut() {
+                _ if crc != hole_crc(id.chunk, id.crc_shard(), block) => {}
+                Some(last) if last.end == from => last.end += BLOCK,
+                _ => holes.push(Hole { from, end: from + BLOCK }),
+            }
+        }
+        Ok(holes)
+    }
+
     /// Writes the CRC table entries that mark these blocks as holes.
     fn mark_hole(
         &self,

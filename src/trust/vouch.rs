@@ -28,6 +28,13 @@ pub fn by_half<'a>(known: &'a Roster, answers: &'a Answers) -> Option<&'a Roster
     if let [only] = &camps[..] { Some(only.newest) } else { None }
 }
 
+/// The roster of a later epoch that a master of `known` names, with that master's key (rule R4).
+pub fn by_survivor<'a>(known: &Roster, answers: &'a Answers) -> Option<(&'a Bytes, &'a Roster)> {
+    let is_later =
+        |(key, roster): &(&Bytes, &Roster)| known.has_key(key) && roster.epoch() > known.epoch();
+    answers.iter().filter(is_later).max_by_key(|(_, roster)| roster.version)
+}
+
 /// The voters that name one root.
 struct Camp<'a> {
     voices: usize,

@@ -54,7 +54,7 @@ calls! {
     1 OpenSession(OpenSessionRequest) -> OpenSessionReply;
     /// Client to leader: apply operations of a session, in order.
     2 SubmitBatch(Batch) -> BatchReply;
-    /// Client to leader: answer linearizable reads.
+    /// Client to leader: answer linearizable reads. To a follower: answer them from a state of known age.
     3 Query(QueryRequest) -> QueryReply;
     /// Client to leader: keep the session alive.
     4 Keepalive(KeepaliveRequest) -> KeepaliveReply;
@@ -88,6 +88,8 @@ calls! {
     40 Enrol(EnrolRequest) -> EnrolReply;
     /// Master to master: whether it would vote for the caller.
     41 RaftPreVote(RaftVoteRequest) -> RaftVoteReply;
+    /// Follower to leader: up to which index is the log committed?
+    42 Committed(CommittedRequest) -> CommittedReply;
     /// Chunkserver to leader: register this server with its disks.
     64 Register(RegisterRequest) -> RegisterReply;
     /// Chunkserver to leader: this server is alive; the state of its disks.
@@ -135,6 +137,15 @@ pub(super) fn is_bulk(method: u16) -> bool {
 /// CRC of its own.
 pub(super) fn payload_crc(method: u16) -> bool {
     row(method).is_none_or(|row| row.payload_crc)
+}
+
+/// Whether the payloads of the call may be compressed between regions: those of log, snapshots and copies.
+pub(super) fn may_be_packed(method: u16, is_request: bool) -> bool {
+    if is_request {
+        [RaftAppend::METHOD, RaftSnapshot::METHOD].contains(&method)
+    } else {
+        method == Read::METHOD
+    }
 }
 
 /// Every call's number and name, for tests and logs.

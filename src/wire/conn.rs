@@ -172,7 +172,10 @@ impl Conn {
             body: &request.head[frame::HEADER_BYTES..],
             payload: &request.payload,
         });
-        let out = OutFrame { id, head: request.head, payload: request.payload };
+        let mut out = OutFrame { id, head: request.head, payload: request.payload };
+        if self.peer.packs {
+            frame::pack(&mut out.head, &mut out.payload);
+        }
         match verdict {
             Verdict::Deliver => self.push(out),
             Verdict::Drop => {}

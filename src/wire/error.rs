@@ -70,6 +70,8 @@ codes! {
 Denied = 17 "not allowed";
 /// The caller has shown no credential or no valid ticket, or the process that was called does not know its key yet.
 Unproven = 18 "no valid credential or ticket";
+/// The calling master belongs to an epoch that has ended, because another master has gone on alone (rule R4).
+Superseded = 19 "the caller's epoch has ended";
 }
 
 /// The answer of a peer that refused a call.

@@ -33,6 +33,19 @@ const ALIGNED_BYTES: usize = 64 << 10;
 const READ_BYTES: usize = 32 << 10;
 /// Flag: the header's payload CRC is set.
 const FLAG_PAYLOAD_CRC: u8 = 1;
+/// Flag: the payload is compressed by zstd. Its CRC is that of the original bytes.
+const FLAG_PACKED: u8 = 2;
+/// Shorter payloads are not compressed, bytes.
+const PACKED_FROM_BYTES: usize = 256;
+/// zstd's fastest regular level. It compresses faster than links between regions carry.
+const PACK_LEVEL: i32 = 1;
+/// The original is at most so many times as long, so that a peer must send bytes to make the receiver take memory.
+const PACK_RATIO_MAX: usize = 12;
+/// Begins a frame that zstd skips (RFC 8878, 3.1.2).
+const ZSTD_PADDING: u32 = 0x184d_2a50;
+/// Offsets of the flags and of the payload's length in a header.
+const FLAGS_AT: usize = 7;
+const PAYLOAD_LEN_AT: usize = 28;
 
 /// What a frame is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +100,9 @@ pub enum FrameError {
     /// The payload is damaged, or has no CRC although the call needs one.
     #[error("frame payload checksum mismatch or missing")]
     PayloadCrc,
+    /// The compressed payload is malformed, or its original is longer than allowed.
+    #[error("frame payload cannot be decompressed")]
+    Packed,
 }
 
 /// A received frame.
@@ -151,8 +167,10 @@ impl Header {
         if raw.get_u32_le() != crc {
             return Err(FrameError::HeaderCrc);
         }
+        let packed = calls::may_be_packed(header.method, kind == Kind::Request as u8);
+        let known = FLAG_PAYLOAD_CRC | if packed { FLAG_PACKED } else { 0 };
         match Kind::from_wire(kind) {
-            Some(kind) if flags & !FLAG_PAYLOAD_CRC == 0 => Ok(Header { kind, ..header }),
+            Some(kind) if flags & !known == 0 => Ok(Header { kind, ..header }),
             _ => Err(FrameError::Kind(kind, flags)),
         }
     }
@@ -251,6 +269,43 @@ pub fn finish(mut buffer: BytesMut, head: Head, payload: &[Bytes]) -> Bytes {
     header[HEADER_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
     room.put_slice(&header);
     buffer.freeze()
+}
+
+/// Compresses the payload of a finished frame for a peer in another region, if its call allows that and an eighth of
+/// the bytes is saved. Otherwise changes nothing.
+pub fn pack(head: &mut Bytes, payload: &mut Vec<Bytes>) {
+    let len: usize = payload.iter().map(Bytes::len).sum();
+    let allows = |header: Header| calls::may_be_packed(header.method, header.kind == Kind::Request);
+    if len < PACKED_FROM_BYTES || !Header::parse(&head[..HEADER_BYTES]).is_ok_and(allows) {
+        return;
+    }
+    let packed = match &payload[..] {
+        [whole] => zstd::bulk::compress(whole, PACK_LEVEL),
+        parts => zstd::bulk::compress(&parts.concat(), PACK_LEVEL),
+    };
+    let Some(mut packed) = packed.ok().filter(|packed| packed.len() <= len - len / 8) else {
+        return;
+    };
+    if let Some(lacking) = len.div_ceil(PACK_RATIO_MAX).checked_sub(packed.len()) {
+        packed.extend([ZSTD_PADDING, lacking as u32].map(u32::to_le_bytes).as_flattened());
+        packed.resize(packed.len() + lacking, 0);
+    }
+    crate::mark!("payload compressed");
+    let mut changed = head.to_vec();
+    changed[FLAGS_AT] |= FLAG_PACKED;
+    changed[PAYLOAD_LEN_AT..][..4].copy_from_slice(&(packed.len() as u32).to_le_bytes());
+    let crc = crc32c(&changed[..HEADER_BYTES - 4]);
+    changed[HEADER_BYTES - 4..][..4].copy_from_slice(&crc.to_le_bytes());
+    (*head, *payload) = (changed.into(), vec![packed.into()]);
+}
+
+/// The original of a compressed payload, which must say how long that is.
+fn unpack(packed: &[u8], bytes_max: usize) -> Option<Bytes> {
+    let len = zstd::zstd_safe::get_frame_content_size(packed).ok()??;
+    let len = usize::try_from(len)
+        .ok()
+        .filter(|len| *len <= bytes_max.min(packed.len() * PACK_RATIO_MAX))?;
+    zstd::bulk::decompress(packed, len).ok().map(Bytes::from)
 }
 
 /// A frame without payload, for a body that is already encoded.
@@ -363,16 +418,20 @@ impl Decoder {
         if !fill(&mut self.buffer, &mut partial.payload, partial.header.payload_len) {
             return Ok(None);
         }
-        self.partial.take().map(Partial::finish).transpose()
+        self.partial.take().map(|partial| partial.finish(self.limits)).transpose()
     }
 }
 
 impl Partial {
-    fn finish(self) -> Result<Frame, FrameError> {
+    fn finish(self, limits: FrameLimits) -> Result<Frame, FrameError> {
         let Partial { header, body, payload, granted: _ } = self;
         if !body.is_empty() && crc32c(&body) != header.body_crc {
             return Err(FrameError::BodyCrc);
         }
+        let payload = match header.flags & FLAG_PACKED {
+            0 => payload.freeze(),
+            _ => unpack(&payload, limits.payload).ok_or(FrameError::Packed)?,
+        };
         let with_crc = header.flags & FLAG_PAYLOAD_CRC != 0;
         if with_crc && crc32c(&payload) != header.payload_crc {
             return Err(FrameError::PayloadCrc);
@@ -384,7 +443,7 @@ impl Partial {
             deadline_ms: header.deadline_ms,
             id: header.id,
             body: body.freeze(),
-            payload: payload.freeze(),
+            payload,
         })
     }
 }

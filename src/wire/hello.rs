@@ -137,6 +137,8 @@ pub struct Greeter<'a> {
     pub me: Identity,
     /// The highest apply rules that this program knows. Only masters send them.
     pub rules: u32,
+    /// This process's region, if it compresses payloads for other regions; otherwise empty.
+    pub region: &'a str,
     /// The peer's address.
     pub remote: &'a str,
 }
@@ -178,7 +180,12 @@ impl Greeter<'_> {
     fn own_hello(&self, expect: &Expect) -> pb::Hello {
         let (export, chain) =
             (self.trust.credential().export.clone(), transport::chain(self.trust));
-        pb::Hello { export, chain, ..hello(&self.me, self.rules, expect) }
+        pb::Hello {
+            export,
+            chain,
+            region: self.region.to_owned(),
+            ..hello(&self.me, self.rules, expect)
+        }
     }
 
     fn peer(&self, own: &pb::Hello, Introduced { identity, hello }: Introduced) -> Peer {
@@ -188,6 +195,7 @@ impl Greeter<'_> {
             address: self.remote.to_owned(),
             proof: transport::proof(self.link, &own.chain, &hello.chain),
             is_own_user: self.link.is_own_user,
+            packs: !own.region.is_empty() && !hello.region.is_empty() && own.region != hello.region,
             export: hello.export,
         }
     }

@@ -86,6 +86,8 @@ pub struct Peer {
     pub is_own_user: bool,
     /// The open export that a mount without a signed key uses.
     pub export: String,
+    /// The peer is in another region, and both ends compress payloads.
+    pub packs: bool,
 }
 
 impl Peer {

@@ -15,7 +15,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -35,6 +35,7 @@ type Dialled = Result<Arc<Conn>, Arc<str>>;
 pub struct Pool {
     limits: Arc<Limits>,
     trust: Arc<Trust>,
+    region: OnceLock<String>,
     next_id: AtomicU64,
     state: Mutex<State>,
 }
@@ -95,7 +96,13 @@ impl Pool {
         let state = State { identity, generation: 0, epoch: trust.epoch(), peers: BTreeMap::new() };
         // Each process begins at another random id, so that a log of calls is unambiguous.
         let first = seam::rng::random_u64() >> 1 & !0xffff_ffff | 1;
-        Arc::new(Pool { limits, trust, next_id: AtomicU64::new(first), state: Mutex::new(state) })
+        Arc::new(Pool {
+            limits,
+            trust,
+            region: OnceLock::new(),
+            next_id: AtomicU64::new(first),
+            state: Mutex::new(state),
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -111,6 +118,19 @@ impl Pool {
     /// What this process believes about its cluster.
     pub fn trust(&self) -> &Arc<Trust> {
         &self.trust
+    }
+
+    /// Sets the region of a master or chunkserver, once. Payloads to and from other regions are then compressed on new
+    /// connections, unless the limits forbid that.
+    pub fn set_region(&self, region: &str) {
+        if self.limits.compression {
+            let _ = self.region.set(region.to_owned());
+        }
+    }
+
+    /// The region that this process names in its hellos; empty if it compresses nothing.
+    pub fn region(&self) -> &str {
+        self.region.get().map_or("", String::as_str)
     }
 
     /// How this process introduces itself.
@@ -334,6 +354,7 @@ impl Pool {
             pool: Arc::downgrade(self),
             trust: self.trust.clone(),
             limits: self.limits.clone(),
+            region: self.region().to_owned(),
             address: address.to_owned(),
             bulk,
             identity,
@@ -399,6 +420,7 @@ struct Dial {
     pool: Weak<Pool>,
     trust: Arc<Trust>,
     limits: Arc<Limits>,
+    region: String,
     address: String,
     bulk: bool,
     identity: Identity,
@@ -491,6 +513,7 @@ impl Dial {
             decoder: &mut decoder,
             me: self.identity,
             rules: self.limits.rules_known,
+            region: &self.region,
             remote: &self.address,
         };
         let peer = greeter.dial(self.expect).await.map_err(|error| {

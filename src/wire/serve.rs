@@ -487,7 +487,11 @@ impl Serving {
         if self.calls.is_empty() && crate::fault!("wire: connection closed after a reply") {
             self.silent_until = Some(Box::pin(tokio::time::sleep(Duration::ZERO)));
         }
-        self.send(verdict, OutFrame { id, head, payload })
+        let mut out = OutFrame { id, head, payload };
+        if self.peer.packs {
+            frame::pack(&mut out.head, &mut out.payload);
+        }
+        self.send(verdict, out)
     }
 
     fn send(&mut self, verdict: Verdict, frame: OutFrame) -> Result<(), String> {

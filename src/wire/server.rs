@@ -37,6 +37,13 @@ pub trait Handler: Send + Sync + 'static {
         Arc::default()
     }
 
+    /// The region that the server names in its hello ([`Pool::region`]).
+    ///
+    /// [`Pool::region`]: super::Pool::region
+    fn region(&self) -> &str {
+        ""
+    }
+
     /// Whether the server accepts a peer. Called in the handshake, after cluster and version were found to agree.
     fn admit(&self, _peer: &Identity) -> Result<(), Refusal> {
         Ok(())
@@ -181,6 +188,7 @@ async fn serve(
             decoder: &mut decoder,
             me,
             rules: shared.limits.rules_known,
+            region: shared.handler.region(),
             remote: &address,
         };
         let peer = greeter.accept(|peer| shared.handler.admit(peer)).await?;

@@ -28,6 +28,8 @@ pub(super) const TOOL: Identity =
 pub(super) struct Login {
     /// The masters' own addresses.
     pub masters: Vec<String>,
+    /// `[cluster] survivor`
+    pub survivor: String,
     keeper: Option<Keeper>,
     /// The user has named the credential, so the program uses no other and never talks in clear.
     is_named: bool,
@@ -44,8 +46,11 @@ impl Login {
     }
 
     fn take(&mut self, place: Place) -> Result<(), String> {
-        self.keeper =
-            Some(self.keeper(Admission { credential: Some(place), ..Admission::default() })?);
+        self.keeper = Some(self.keeper(Admission {
+            credential: Some(place),
+            survivor: self.survivor.clone(),
+            ..Admission::default()
+        })?);
         Ok(())
     }
 
@@ -76,7 +81,8 @@ impl Login {
         if self.masters.is_empty() {
             return Err(Fail::new(why));
         }
-        let mut keeper = self.keeper(credentials::admission("mooseng")).map_err(Fail::new)?;
+        let mut keeper =
+            self.keeper(credentials::admission("mooseng", &self.survivor)).map_err(Fail::new)?;
         keeper.enter(CONNECT).await.map_err(Fail::new)?;
         (self.keeper, self.is_named) = (Some(keeper), true);
         Ok(())

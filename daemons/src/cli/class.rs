@@ -24,6 +24,9 @@ pub(super) enum ClassCommand {
         /// With `region`, no region gets more shards than may be lost [default: server]
         #[arg(long, value_name = "LOSS", value_parser = ["server", "region"])]
         survive: Option<String>,
+        /// Regions that get a copy of the data within about a minute; fsync does not wait for it
+        #[arg(long, value_name = "REGION", value_delimiter = ',')]
+        copy: Vec<String>,
     },
     /// Show all storage classes
     List,
@@ -43,11 +46,11 @@ pub(super) enum ClassCommand {
 
 pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fail> {
     match command {
-        ClassCommand::Create { name, layout, home, survive } => {
-            let is_given = home.is_some() || survive.is_some();
+        ClassCommand::Create { name, layout, home, survive, copy } => {
+            let is_given = home.is_some() || survive.is_some() || !copy.is_empty();
             let (home, survive_region) =
                 (home.unwrap_or_default(), survive.is_some_and(|loss| loss == "region"));
-            let policy = is_given.then_some(pb::Policy { home, survive_region });
+            let policy = is_given.then_some(pb::Policy { home, survive_region, copies: copy });
             let masters = common.connect()?;
             let id = create(&masters, &name, parse(&layout)?, policy).await?;
             if common.json {
@@ -156,8 +159,8 @@ async fn create(
     };
     let id = masters.call(ask).await?.id;
     // A master of an older version ignores the field.
-    let has_policy = |class: &pb::StorageClass| class.name == name && class.policy.is_some();
-    if policy.unwrap_or_default() != pb::Policy::default()
+    let has_policy = |class: &pb::StorageClass| class.name == name && class.policy == policy;
+    if policy.clone().unwrap_or_default() != pb::Policy::default()
         && !classes(masters).await?.classes.iter().any(has_policy)
     {
         return Err(Fail::new(format!(
@@ -184,14 +187,16 @@ fn class_json(class: &pb::StorageClass, default: bool) -> Value {
         "default": default,
         "home": policy.home,
         "survive_region": policy.survive_region,
+        "copies": policy.copies,
     })
 }
 
 /// The flags that gave the class its policy, each after a space.
 fn policy_text(class: &pb::StorageClass) -> String {
-    let pb::Policy { home, survive_region } = class.policy.clone().unwrap_or_default();
+    let pb::Policy { home, survive_region, copies } = class.policy.clone().unwrap_or_default();
     let home = if home.is_empty() { home } else { format!(" --home {home}") };
-    home + if survive_region { " --survive region" } else { "" }
+    let copies: String = copies.iter().map(|region| format!(" --copy {region}")).collect();
+    home + if survive_region { " --survive region" } else { "" } + &copies
 }
 
 fn layout_text(layout: Option<&pb::Layout>) -> String {

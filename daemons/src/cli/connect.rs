@@ -76,6 +76,12 @@ impl Masters {
         })
     }
 
+    /// Follows the master with this short key if it has gone on alone.
+    pub(crate) fn with_survivor(mut self, key: &str) -> Masters {
+        key.trim().clone_into(&mut self.login.get_mut().survivor);
+        self
+    }
+
     /// Calls with this credential and no other.
     pub(crate) fn with_credential(mut self, place: Place) -> Result<Masters, Fail> {
         self.login.get_mut().name(place)?;

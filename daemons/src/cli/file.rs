@@ -60,10 +60,11 @@ fn extent_row(info: &pb::FileInfoReply, extent: &pb::Extent) -> Vec<String> {
         let layout = chunk.layout.unwrap_or_default();
         row.push(format!("{}+{}", layout.data, layout.parity));
         row.push(chunk_state(chunk).to_owned());
-        // `?` marks a server that is not alive.
-        let servers = chunk.replicas.iter().map(|replica| {
+        // `?` marks a server that is not alive, `+` a copy in another region.
+        let servers = chunk.stored().map(|replica| {
             let alive = known.iter().any(|s| s.server == replica.server && s.alive);
-            format!("s{}{}", replica.server, if alive { "" } else { "?" })
+            let copy = if chunk.copies.contains(replica) { "+" } else { "" };
+            format!("{copy}s{}{}", replica.server, if alive { "" } else { "?" })
         });
         row.push(servers.collect::<Vec<_>>().join(" "));
     }
@@ -132,6 +133,7 @@ fn chunk_json(info: &pb::ChunkInfo) -> Value {
         "committed_len": chunk.committed_len,
         "epoch": chunk.epoch,
         "replicas": chunk.replicas.iter().map(replica).collect::<Value>(),
+        "copies": chunk.copies.iter().map(replica).collect::<Value>(),
     })
 }
 

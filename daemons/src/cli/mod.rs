@@ -70,15 +70,15 @@ impl Common {
             credentials::load(path)
                 .is_ok_and(|(_, found)| found.role() == mooseng::pb::NodeRole::Tool)
         };
-        let Some(path) = self.credential.clone().or(self.load()?.cluster.credential.filter(is_own))
-        else {
-            return Masters::new(&services, &masters);
+        let cluster = self.load()?.cluster;
+        let Some(path) = self.credential.clone().or(cluster.credential.filter(is_own)) else {
+            return Ok(Masters::new(&services, &masters)?.with_survivor(&cluster.survivor));
         };
         let (place, credential) = credentials::load(&path)?;
         if masters.is_empty() {
             masters = credential.roster().addresses();
         }
-        Masters::new(&services, &masters)?.with_credential(place)
+        Masters::new(&services, &masters)?.with_survivor(&cluster.survivor).with_credential(place)
     }
 }
 

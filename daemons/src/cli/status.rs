@@ -32,6 +32,9 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
     if status.below_policy > 0 {
         say!("{} chunks are not in the regions that their class asks for", status.below_policy);
     }
+    for region in status.regions.iter().filter(|region| region.behind_bytes > 0) {
+        say!("the copies in {} are behind by {}", region.name, behind(region));
+    }
     if !status.warning.is_empty() {
         say!("warning: {}", status.warning);
     }
@@ -48,6 +51,11 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
     Ok(())
 }
 
+/// How far the copies in a region are behind.
+pub(super) fn behind(region: &pb::RegionStatus) -> String {
+    format!("{}, {} s", out::size(region.behind_bytes), region.behind_ms.div_ceil(1000))
+}
+
 /// The status of the cluster, from any of its masters.
 pub(super) async fn fetch(common: &Common) -> Result<pb::StatusReply, Fail> {
     let ask = |mut client: super::connect::Client| async move {
@@ -62,6 +70,8 @@ pub(super) fn masters_table(status: &pb::StatusReply) {
             "leader"
         } else if master.voter {
             "voter"
+        } else if master.observer {
+            "observer"
         } else {
             "learner"
         };
@@ -120,6 +130,8 @@ pub(super) fn masters_json(status: &pb::StatusReply) -> Value {
             "node": m.node,
             "address": m.address,
             "voter": m.voter,
+            "observer": m.observer,
+            "last_index": m.last_index,
             "region": m.region,
             "round_trip_us": m.round_trip_us,
             "leader": m.leader,
@@ -154,6 +166,10 @@ pub(super) fn servers_json(status: &pb::StatusReply) -> Value {
 }
 
 fn as_json(status: &pb::StatusReply) -> Value {
+    let behind = |region: &pb::RegionStatus| {
+        let seconds = region.behind_ms.div_ceil(1000);
+        (region.name.clone(), json!({ "bytes": region.behind_bytes, "seconds": seconds }))
+    };
     json!({
         "cluster": status.cluster,
         "leader": status.leader,
@@ -164,6 +180,9 @@ fn as_json(status: &pb::StatusReply) -> Value {
         "chunks": status.chunks,
         "under_replicated": status.under_replicated,
         "below_policy": status.below_policy,
+        "copies_behind": status.regions.iter().map(behind).collect::<serde_json::Map<_, _>>(),
+        "region_order": status.region_order,
+        "epoch": status.epoch,
         "unreadable": status.unreadable,
         "deleting": status.deleting,
         "inodes": status.inodes,

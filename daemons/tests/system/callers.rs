@@ -106,7 +106,7 @@ impl Trial {
         Ok(self
             .call::<calls::Query>(
                 who,
-                &pb::QueryRequest { session: 0, queries: vec![query.into()] },
+                &pb::QueryRequest { session: 0, queries: vec![query.into()], ..Default::default() },
             )?
             .results
             .remove(0))
@@ -135,7 +135,8 @@ impl Trial {
     }
 
     fn open(&self, who: &str, client_nonce: u64) -> u64 {
-        let request = pb::OpenSessionRequest { client_nonce, host: who.to_owned(), leases: true };
+        let request =
+            pb::OpenSessionRequest { client_nonce, host: who.to_owned(), leases: true, epoch: 0 };
         self.call::<calls::OpenSession>(who, &request).unwrap().session
     }
 
@@ -208,7 +209,10 @@ fn calls_of_mounts(trial: &mut Trial, session: u64, inode: u64) {
     trial.none_but::<calls::SubmitBatch>(owner, truncation(session, inode));
     trial.none_but::<calls::SubmitBatch>(&[], truncation(session + 1, inode));
     trial.only::<calls::Query>(&MOUNTS, Default::default());
-    trial.only::<calls::Query>(owner, pb::QueryRequest { session, queries: Vec::new() });
+    trial.only::<calls::Query>(
+        owner,
+        pb::QueryRequest { session, queries: Vec::new(), ..Default::default() },
+    );
     trial.only::<calls::Keepalive>(owner, pb::KeepaliveRequest { session });
     trial.none_but::<calls::CloseSession>(owner, pb::CloseSessionRequest { session });
     trial.only::<calls::OpenChunk>(owner, pb::OpenChunkRequest { session, ..Default::default() });
@@ -251,6 +255,7 @@ fn calls_of_daemons(trial: &mut Trial) {
     trial.only::<calls::RaftAppend>(master, Default::default());
     trial.only::<calls::RaftSnapshot>(master, Default::default());
     trial.only::<calls::StandForElection>(master, Default::default());
+    trial.only::<calls::Committed>(master, Default::default());
     trial.only::<calls::Join>(master, Default::default());
     trial.none_but::<calls::Join>(
         master,

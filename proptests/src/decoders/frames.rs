@@ -5,8 +5,9 @@ use super::{messages, split, with_first};
 use bytes::{BufMut, Bytes};
 use mooseng::checksum::crc32c;
 use mooseng::wire::frame::{
-    Decoder, FrameLimits, HEADER_BYTES, Head, Kind, MAGIC, body_buffer, encode, finish,
+    Decoder, FrameLimits, HEADER_BYTES, Head, Kind, MAGIC, body_buffer, encode, finish, pack,
 };
+use mooseng::wire::{Call, calls};
 use prost::Message;
 
 /// The first byte of an input chooses one of these.
@@ -104,5 +105,15 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         with_first(true, 2, &bare.concat()),
         with_first(true, 1, &stream),
         with_first(false, 2, &stream),
+        with_first(true, 1, &packed()),
     ]
+}
+
+/// A frame with a compressed payload.
+fn packed() -> Vec<u8> {
+    let head = Head { method: calls::RaftAppend::METHOD, ..Head::bare(Kind::Request, 1) };
+    let mut payload = vec![Bytes::from(b"entry ".repeat(500))];
+    let mut head = finish(body_buffer(0), head, &payload);
+    pack(&mut head, &mut payload);
+    [head, payload.concat().into()].concat()
 }

@@ -75,6 +75,7 @@ impl Machine {
             epoch,
             old_gen: old.map_or(0, |old| old.r#gen),
             replica: Some(pb::Replica { r#gen, shard, server }),
+            copy: false,
         });
         let drop_replica = |epoch| {
             Proposal::DropReplica(pb::DropReplicaCmd { chunk: id.get(), epoch, r#gen, shard })

@@ -1,5 +1,6 @@
 //! A whole cluster: masters, chunkservers and mounts, started as the daemons start them.
 
+use super::survivors::Survivors;
 use super::{CLUSTER, MASTER_PORT, chunkserver_ip, client_ip, master_addresses, master_ip};
 use crate::disk::{DISK_BYTES, SimDisk};
 use crate::failure::{stuck, violation};
@@ -64,6 +65,8 @@ pub struct Cluster {
     founded: Arc<AtomicBool>,
     /// Oracles that see every entry that the masters apply.
     pub appliers: Appliers,
+    /// Masters that go on alone, and those that join them.
+    pub survivors: Survivors,
 }
 
 impl Default for Cluster {
@@ -86,6 +89,7 @@ impl Cluster {
             versions,
             founded,
             appliers,
+            survivors: Survivors::default(),
         }
     }
 
@@ -185,19 +189,24 @@ impl Cluster {
                 master::format(&disk, CLUSTER, layout, &limits).map_err(|e| text(&e))?;
             }
         }
-        let (name, appliers) = (context.name.clone(), self.appliers.clone());
+        let (name, appliers, survivors) =
+            (context.name.clone(), self.appliers.clone(), self.survivors.clone());
         let aborts = context.aborts();
         let config = MasterConfig {
             listen: format!("{}:{MASTER_PORT}", context.ip),
             region: pb::region_of(&options.labels(&context.name)).to_owned(),
+            observer: options.is_observer(&context.name),
             advertise: None,
             admission: context.admission(),
             cluster: Some(CLUSTER),
             join: master_addresses(options.masters),
             limits,
             fatal: Arc::new(move |why: &str| aborts(why.to_owned())),
-            observe: Some(Arc::new(move |applied| appliers.applied(&name, applied))),
+            observe: Some(Arc::new(move |applied| {
+                survivors.appliers(&name).unwrap_or(&appliers).applied(&name, applied)
+            })),
         };
+        self.survivors.obey(&context.name, &config, &disk).await;
         let master = Master::start(config, disk).await.map_err(|e| text(&e))?;
         let raft = master.raft().clone();
         let running = Running { raft: raft.clone(), admin: master.admin() };
@@ -287,7 +296,7 @@ impl Cluster {
             tokio::time::sleep(Duration::from_millis(100)).await;
             let Some(leader) = self.leader(world) else { continue };
             let known = leader.view().range::<Servers>(&ServerId(0), None).count();
-            let grown = is_settled(&leader) && voters(&leader) == world.names(Role::Master).len();
+            let grown = is_settled(&leader) && self.is_complete(world, &leader);
             if grown && known == servers && self.is_announced(world, &leader).await {
                 self.founded.store(true, Ordering::Relaxed);
                 trace::line("-", &format!("{} masters, {known} chunkservers", voters(&leader)));
@@ -299,6 +308,16 @@ impl Cluster {
             );
         }
         stuck("O7", format!("the cluster has not formed after 90 s: {found}"));
+    }
+
+    /// Whether every machine's master is a member, and votes unless it is an observer. One that has gone on alone votes.
+    fn is_complete(&self, world: &World, leader: &RaftNode) -> bool {
+        let names = world.names(Role::Master);
+        let observes = |name: &&String| {
+            world.options.is_observer(name) && self.survivors.appliers(name).is_none()
+        };
+        voters(leader) == names.len() - names.iter().filter(observes).count()
+            && leader.members().len() >= names.len()
     }
 
     /// Begins to drain a chunkserver.
@@ -389,18 +408,21 @@ impl Cluster {
         world: &World,
         home: &str,
         survive_region: bool,
+        copies: &[&str],
     ) -> Result<(), String> {
+        let copies = copies.iter().map(|region| (*region).to_owned()).collect();
         let request = pb::CreateClassRequest {
             name: namespace::DEFAULT_CLASS.to_owned(),
             layout: Some(pb::Layout { data: world.options.data, parity: world.options.parity }),
-            policy: Some(pb::Policy { home: home.to_owned(), survive_region }),
+            policy: Some(pb::Policy { home: home.to_owned(), survive_region, copies }),
         };
         self.administer(world, Call::CreateClass(request)).await
     }
 
     /// Whether `mooseng master add` has returned for the last master, so that the chunkservers know all voters.
     async fn is_announced(&self, world: &World, leader: &RaftNode) -> bool {
-        let address = leader.members().pop().map(|member| member.address).unwrap_or_default();
+        let last = leader.members().into_iter().rfind(|member| member.voter);
+        let address = last.map(|member| member.address).unwrap_or_default();
         world.newcomers.identified.get().is_none()
             || self
                 .administer(world, Call::AddMaster(pb::AddMasterRequest { address }))
@@ -419,7 +441,8 @@ impl Cluster {
         leaders.max_by_key(|(one, _)| one.raft.term()).map(|(one, name)| (name, one.admin))
     }
 
-    async fn administer(&self, world: &World, call: Call) -> Result<(), String> {
+    /// Has the leader carry out an administrator's call. If it refuses, the error is its reason.
+    pub async fn administer(&self, world: &World, call: Call) -> Result<(), String> {
         let name = self.leader_name(world).ok_or("no master leads")?;
         let admin = self.running(&name).ok_or("no master leads")?.admin;
         let asked = world.run_on(&name, async move { admin.change(call).await.map(drop) });
@@ -482,7 +505,8 @@ impl Cluster {
         let all = applied.len() == names.len();
         let same = all && applied.iter().all(|index| *index == applied[0]);
         let settled = is_settled(&leader);
-        let whole = degraded == 0 && active == servers && voters == names.len() && settled;
+        let whole =
+            degraded == 0 && active == servers && self.is_complete(world, &leader) && settled;
         let unreported = self.unreported(world);
         (!same || !whole || unreported > 0).then(|| {
             format!(

@@ -4,7 +4,9 @@ pub mod administrator;
 pub mod full;
 pub mod old_mount;
 pub mod raft_only;
+pub mod regional;
 pub mod rows;
+pub mod survivors;
 
 use mooseng::ids::Uuid;
 use std::net::Ipv4Addr;

@@ -72,8 +72,12 @@ impl OldMount {
         let masters = Masters { pool, addresses };
         loop {
             let client_nonce = seam::rng::random_u64() | 1;
-            let request =
-                pb::OpenSessionRequest { client_nonce, host: host.to_owned(), leases: false };
+            let request = pb::OpenSessionRequest {
+                client_nonce,
+                host: host.to_owned(),
+                leases: false,
+                epoch: 0,
+            };
             let reply = masters.call::<OpenSession>(&request).await;
             if reply.errno == 0 {
                 let (session, next_inode) = (reply.session, reply.first_inode);
@@ -127,7 +131,7 @@ impl OldMount {
         let query = pb::LookupQuery { parent: ROOT.get(), name: name.to_owned().into() };
         let queries = vec![pb::Query { query: Some(Question::Lookup(query)), by_root: false }];
         // Mounts of this version send no session id with a query.
-        let request = pb::QueryRequest { session: 0, queries };
+        let request = pb::QueryRequest { session: 0, queries, ..Default::default() };
         let result = self.masters.call::<Query>(&request).await.results.into_iter().next();
         let result = result.ok_or(Errno::EIO)?;
         Errno::check(result.errno)?;

@@ -120,6 +120,8 @@ impl Masters {
                 limits: config.limits.clone(),
                 disk: disk.clone(),
                 bootstrap: founds_cluster,
+                epoch: 0,
+                began_epoch: false,
                 fatal: Arc::new(move |why: &str| aborts(why.to_owned())),
                 observe: Some(Arc::new(move |applied| appliers.applied(&name, applied))),
             },
@@ -210,11 +212,15 @@ async fn join(
     seam::settle().await;
     let pool = Pool::new(me, config.limits.clone());
     let masters = master_addresses(config.count);
-    let cluster = Some(CLUSTER);
+    let request = pb::JoinRequest {
+        cluster: CLUSTER.bytes(),
+        incarnation: incarnation.bytes(),
+        address: address.to_owned(),
+        ..Default::default()
+    };
     loop {
-        let asked = raft::join(&pool, &masters, cluster, incarnation, address, &config.limits);
-        match asked.await {
-            Ok((node, _)) => return Ok(node.get()),
+        match raft::join(&pool, &masters, &request, &config.limits).await {
+            Ok(joined) => return Ok(joined.node.get()),
             Err(error) => tracing::debug!("cannot join the masters yet: {error}"),
         }
         tokio::time::sleep(config.limits.retry_pause_max).await;

@@ -5,6 +5,7 @@
 //!   every block before that length matches its CRC.
 //! - Shards of sealed chunks end at the committed length and are marked as sealed.
 //! - Copies are equal up to the committed length; parity shards are the encoding of the data shards.
+//! - Each copy in another region is equal to its twin.
 //! - Extents refer only to committed ranges.
 //! - No repair has left an unfinished replica behind.
 //! - Servers have holes only where the masters have committed them. According to the masters' tables every server has
@@ -214,6 +215,18 @@ fn check_chunk(chunk: &pb::Chunk, holes: &[Hole], disks: &Disks) -> Result<(), B
         return Err(Broken::Lost(what));
     }
     agree(chunk, &shards, k, m)?;
+    for copy in &chunk.copies {
+        let (at, server) = (copy.shard as usize, copy.server);
+        let what = format!("the copy of shard {at} of chunk {id} on server {server}");
+        let found = disks.get(&server).ok_or("its server is not active".to_owned());
+        let found = found.and_then(|disks| shard(disks, chunk, copy, (len, &holes)));
+        let found = found.map_err(|why| Broken::Degraded(format!("{what}: {why}")))?;
+        let upto = if k == 1 { chunk.committed_len as usize } else { len };
+        if shards[at].as_ref().is_some_and(|twin| twin[..upto] != found.bytes[..upto]) {
+            return Err(Broken::Lost(format!("{what} differs from its twin")));
+        }
+        stats::count("O6 copies checked");
+    }
     if good < k + m || !bad.is_empty() {
         return Err(Broken::Degraded(what));
     }

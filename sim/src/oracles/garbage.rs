@@ -63,7 +63,7 @@ fn replicas(view: &impl Read, disks: &Disks) -> Result<(), String> {
     for row in view.range::<Deleting>(&ChunkId(0), None) {
         let (id, _) = row.expect("tables");
         let chunk = view.get::<Chunks>(&id).expect("tables").unwrap_or_default();
-        if let Some(replica) = chunk.replicas.iter().find(|r| disks.contains_key(&r.server)) {
+        if let Some(replica) = chunk.stored().find(|r| disks.contains_key(&r.server)) {
             return Err(format!(
                 "deleted chunk {id} still has a replica on server {}",
                 replica.server
@@ -88,7 +88,7 @@ fn strays(view: &impl Read, disks: &Disks) -> Result<(), String> {
     let mut known: BTreeMap<u64, BTreeSet<String>> = BTreeMap::new();
     for row in view.range::<Chunks>(&ChunkId(0), None) {
         let (_, chunk) = row.expect("tables");
-        for replica in &chunk.replicas {
+        for replica in chunk.stored() {
             known.entry(replica.server).or_default().insert(path(&chunk, replica));
         }
     }

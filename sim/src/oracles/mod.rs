@@ -4,6 +4,7 @@
 //! | oracle | property | file |
 //! |---|---|---|
 //! | O1 | the namespace is linearizable | `namespace`, `linear` |
+//! | | no answer is older than it says | `ages` |
 //! | O2, O3 | reads return written bytes; synced data is never lost | `ledger` |
 //! | O4 | one state hash per applied index, on all masters and after restarts | `state_hash` |
 //! | O5 | the invariants of Raft | `raft` |
@@ -47,6 +48,7 @@
 //! | | a seal is sent again | `told_late` |
 //! | | a replica turns out to be shorter than its sealed length | `sealed_short` |
 
+pub mod ages;
 pub mod chunks;
 pub mod early;
 pub mod errors;

@@ -219,6 +219,7 @@ impl Group {
         let config = MasterConfig {
             listen: address(number),
             region: String::new(),
+            observer: false,
             advertise: None,
             cluster: Some(CLUSTER),
             join: (1..=masters).filter(|other| *other != number).map(address).collect(),

@@ -4,16 +4,16 @@
 //! warns of the longest distance only. Not checked: the content of files (`region_chaos`).
 
 use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{calm, create};
+use super::files::{FILE_BYTES, READ_ONLY, calm, create, make};
 use crate::cluster::administrator::Administrator;
 use crate::failure::{stuck, violation};
 use crate::harness::{Scenario, Share};
 use crate::world::Role;
 use crate::world::newcomers::Identified;
-use crate::world::regions::{Distances, region_of};
+use crate::world::regions::{Distances, REGIONS, region_of};
 use crate::{stats, trace};
 use mooseng::client::{Client, Handle};
-use mooseng::ids::ROOT;
+use mooseng::ids::{InodeId, ROOT};
 use mooseng::limits::Limits;
 use mooseng::pb;
 use mooseng::seam::Mutex;
@@ -55,13 +55,14 @@ async fn run(seed: u64) {
     let day = calm.frames(|net| net.regions = Some(Distances::of([trip; 3]))).prepare();
     Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
     day.form().await;
-    day.cluster.set_policy(&day.world, "", true).await.expect("there are three regions");
+    day.cluster.set_policy(&day.world, "", true, &[]).await.expect("there are three regions");
     let home = region_of(&day.leader().await) as u32 + 1;
     for (number, hops) in [(home, 0), (home + 1, 1)] {
         day.program(number, move |machine| measures(machine, trip, hops))
             .ends(PATIENCE, "the calls do not end")
             .await;
     }
+    looks(&day).await;
     commits(&day, trip).await;
     warns(&day, trip).await;
     stays(&day).await;
@@ -116,7 +117,7 @@ async fn measures(machine: Machine, trip: u64, hops: u64) {
     let stats = times(100, async || calm(client.getattr_now(ROOT).await)).await;
     let rounds = u64::from(is_too_far(trip));
     judge(
-        &format!("stat {place}"),
+        &format!("a query to the leader {place}"),
         stats,
         99,
         (hops + rounds) * trip + NEAR_MS * (1 + hops + rounds),
@@ -131,6 +132,57 @@ async fn measures(machine: Machine, trip: u64, hops: u64) {
     let (_, handle) = create(&client, place).await;
     let syncs = times(100, || synced_write(&client, handle)).await;
     judge(&format!("write + fsync that survives a region {place}"), syncs, 99, trip * 500 / 80);
+}
+
+/// In each region a mount looks at a file that has a copy there. Nothing comes from its caches.
+async fn looks(day: &Day) {
+    let makes = async |machine: Machine| {
+        let client = machine.mount().await;
+        make(&client, "near").await;
+        calm(client.shutdown().await);
+    };
+    let (world, cluster) = (&day.world, &day.cluster);
+    cluster
+        .set_policy(world, REGIONS[0], false, &REGIONS[1..])
+        .await
+        .expect("the regions have servers");
+    day.program(100, makes).ends(PATIENCE, "the file is not made").await;
+    while cluster
+        .status(world)
+        .await
+        .expect("a master leads")
+        .regions
+        .iter()
+        .any(|region| region.behind_bytes > 0)
+    {
+        sleep(Duration::from_secs(1)).await;
+    }
+    for number in 103..106 {
+        day.program(number, looks_from).ends(PATIENCE, "the calls do not end").await;
+    }
+    cluster.set_policy(world, "", true, &[]).await.expect("there are three regions");
+}
+
+async fn looks_from(machine: Machine) {
+    let region = REGIONS[region_of(&machine.context.name)];
+    let client = &waiting_mount(machine).await;
+    let file = InodeId(calm(client.lookup(ROOT, b"near").await).inode);
+    let handle = calm(client.open(file, READ_ONLY).await);
+    for (nth, what) in ["stat", "lookup", "readdir", "read"].into_iter().enumerate() {
+        let call = async || {
+            client.drop_caches();
+            match nth {
+                0 => _ = calm(client.getattr(file).await),
+                1 => _ = calm(client.lookup(ROOT, b"near").await),
+                2 => _ = calm(client.readdir(ROOT, 0, 100).await),
+                _ => _ = calm(client.read(handle, 0, FILE_BYTES).await),
+            }
+        };
+        // The first call may have to connect, and to wait until the follower has asked the leader.
+        call().await;
+        judge(&format!("{what} in {region}"), times(100, call).await, 99, NEAR_MS);
+    }
+    calm(client.shutdown().await);
 }
 
 async fn synced_write(client: &Arc<Client>, handle: Handle) {
@@ -159,10 +211,7 @@ async fn commits(day: &Day, trip: u64) {
 }
 
 async fn warns(day: &Day, trip: u64) {
-    let (name, admin) = day.cluster.admin(&day.world).expect("a master leads");
-    let status = async move { admin.report().await };
-    let status = day.world.run_on(&name, status).await.expect("the leader runs");
-    let warning = status.expect("the leader answers").warning;
+    let warning = day.cluster.status(&day.world).await.expect("the leader answers").warning;
     if warning.contains("election_max_ms") != is_too_far(trip) {
         violation("O7", format!("at {trip} ms the warning is {warning:?}"));
     }

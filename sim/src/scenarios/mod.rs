@@ -1,6 +1,7 @@
 //! The scenarios: each simulates one situation, and has a file of its own. Many begin with a calm day (`calm_day`), and
 //! use the calls of `files`. `mutants` lists the planted bugs.
 
+mod alone;
 mod another_disk;
 mod append_turns;
 mod asked_in_vain;
@@ -55,6 +56,7 @@ mod moved_away;
 mod mutants;
 mod namespace_chaos;
 mod namespace_model;
+mod nearest_master;
 mod next_session;
 mod no_majority;
 mod no_room;
@@ -67,6 +69,8 @@ mod quiet_mount;
 mod raft_chaos;
 mod region_burns;
 mod region_chaos;
+mod region_copies;
+mod region_order;
 mod removed_elsewhere;
 mod removed_master;
 mod replaced_under_open;
@@ -191,6 +195,12 @@ pub static ALL: &[Scenario] = &[
     leader_lease::SCENARIO,
     region_chaos::SCENARIO,
     region_burns::SCENARIO,
+    region_chaos::NAMES,
+    region_copies::SCENARIO,
+    region_copies::SLOW,
+    region_order::SCENARIO,
+    nearest_master::SCENARIO,
+    alone::SCENARIO,
 ];
 
 /// Every planted bug.

@@ -574,6 +574,67 @@ pub const ALL: &[Planted] = &[
         hunted_in: &[("region_burns", 6)],
     },
     Planted {
+        bug: "AGELESS",
+        about: "a follower takes its state for as new as an index that it has not applied",
+        hunted_in: &[("region_names", 60)],
+    },
+    Planted {
+        bug: "AMNESIA",
+        about: "a follower answers from an older state than the mount has seen",
+        hunted_in: &[("nearest_master", 4)],
+    },
+    Planted {
+        bug: "HEARSAY",
+        about: "a deposed leader confirms an index, and its follower trusts it",
+        hunted_in: &[("nearest_master", 4)],
+    },
+    Planted {
+        bug: "YOUTH",
+        about: "the time to live of an answer ignores its age",
+        hunted_in: &[("nearest_master", 4)],
+    },
+    Planted {
+        bug: "NOTYET",
+        about: "a follower's word shows that a name is absent",
+        hunted_in: &[("nearest_master", 4)],
+    },
+    Planted {
+        bug: "UNLISTED",
+        about: "a follower's listing shows that a name is absent",
+        hunted_in: &[("nearest_master", 4)],
+    },
+    Planted {
+        bug: "UNTOLD",
+        about: "the leader takes itself for the only master that tells names",
+        hunted_in: &[("nearest_master", 4)],
+    },
+    Planted {
+        bug: "UNSHOWN",
+        about: "status leaves open chunks out of what is behind",
+        hunted_in: &[("region_copies", 8)],
+    },
+    Planted {
+        bug: "LATECOPY",
+        about: "a copy that is made later counts for a synced write that must survive a region",
+        hunted_in: &[("region_copies", 24)],
+    },
+    Planted {
+        bug: "MERGER",
+        about: "masters of two epochs take entries from each other",
+        hunted_in: &[("alone", 8)],
+    },
+    Planted { bug: "SAMEIDS", about: "a new epoch gives ids again", hunted_in: &[("alone", 8)] },
+    Planted {
+        bug: "NOSTALGIA",
+        about: "a mount keeps bytes of the other history",
+        hunted_in: &[("alone", 8)],
+    },
+    Planted {
+        bug: "PRETENDER",
+        about: "a process follows any single master that claims a new epoch",
+        hunted_in: &[("alone", 8)],
+    },
+    Planted {
         bug: "ANYONE",
         about: "the masters answer a key that they do not know",
         hunted_in: &[("rights", 20)],

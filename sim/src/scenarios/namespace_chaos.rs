@@ -162,12 +162,18 @@ async fn members(seed: u64) {
 }
 
 async fn work(drawn: Options) {
+    work_with(drawn, |_, _| {}).await;
+}
+
+/// The whole run, with the faults that `more` adds.
+pub(super) async fn work_with(drawn: Options, more: impl FnOnce(&Arc<World>, &Cluster)) {
     let seed = drawn.seed;
     let chunkservers = 1 + (seed % 2) as u32;
     let clients = 1 + drawn.clients % 3;
     let world = World::new(Options { parity: 0, chunkservers, clients, ..drawn });
     let cluster = Cluster::default();
     let (oracle, log) = Namespace::watch(&world, &cluster);
+    more(&world, &cluster);
     cluster.add(&world);
     cluster.form(&world).await;
     let (known, over) = (Known::default(), Arc::new(AtomicBool::new(false)));

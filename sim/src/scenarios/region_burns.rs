@@ -10,6 +10,7 @@ use super::files::{READ_ONLY, make_long, open, read_long};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
+use crate::world::World;
 use crate::world::frames::Watcher;
 use crate::world::regions::{Distances, REGIONS, region_of};
 use crate::{stats, trace};
@@ -23,6 +24,7 @@ use mooseng::seam::Mutex;
 use mooseng::tables::Read;
 use mooseng::wire::hook::FrameInfo;
 use mooseng::wire::{Call, calls};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -36,19 +38,24 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
-const FAR_READS: &str = "reads from another region";
+pub(super) const FAR_READS: &str = "reads from another region";
+pub(super) const FAR_BYTES: &str = "bytes read from another region";
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// The names of the files that were synced.
-type Synced = Arc<Mutex<Vec<String>>>;
+/// When each file was synced, nanoseconds.
+pub(super) type Synced = Arc<Mutex<BTreeMap<String, u64>>>;
 
-struct FarReads;
+/// Counts [`FAR_READS`] and [`FAR_BYTES`].
+pub(super) struct FarReads;
 
 impl Watcher for FarReads {
     fn sent(&self, node: &str, frame: &FrameInfo<'_>) {
-        if frame.method == calls::Read::METHOD && frame.is_request {
-            let number = frame.remote.split(['.', ':']).nth(3).unwrap_or_default();
-            stats::add(FAR_READS, (region_of(node) != region_of(&format!("s{number}"))).into());
+        let number = frame.remote.split(['.', ':']).nth(3).unwrap_or_default();
+        if frame.method == calls::Read::METHOD
+            && region_of(node) != region_of(&format!("s{number}"))
+        {
+            stats::add(FAR_READS, frame.is_request.into());
+            stats::add(FAR_BYTES, frame.payload.iter().map(|part| part.len() as u64).sum());
         }
     }
 }
@@ -75,7 +82,7 @@ async fn run(seed: u64) {
     for first in [1, 4] {
         home = rng.index(REGIONS.len());
         let home = if has_home { REGIONS[home] } else { "" };
-        day.cluster.set_policy(&day.world, home, survives).await.expect("the policy fits");
+        day.cluster.set_policy(&day.world, home, survives, &[]).await.expect("the policy fits");
         write(&day, first, 1, &synced).await;
         within("ms until chunks have moved", CONVERGED, trace::now_ns(), || {
             is_placed(&day, home, survives)
@@ -98,19 +105,19 @@ async fn run(seed: u64) {
         write(&day, 7, 6, &synced),
     )
     .await;
-    burns(&day, burnt, survives, &synced).await;
+    burns(&day, burnt, survives, &synced, async |_| {}).await;
 }
 
 /// With k+m a file has one stripe, and a tail that is stored as copies.
-fn file_bytes(machine: &Machine) -> usize {
-    match machine.world().options.data as usize {
+pub(super) fn file_bytes(world: &World) -> usize {
+    match world.options.data as usize {
         1 => 20_000,
         data => data * CELL_BYTES + 5_000,
     }
 }
 
 /// Three mounts from this number on, one in each region, make so many files each.
-async fn write(day: &Day, first: u32, files: u32, synced: &Synced) {
+pub(super) async fn write(day: &Day, first: u32, files: u32, synced: &Synced) {
     let writers = (first..first + 3).map(|number| {
         let synced = synced.clone();
         let writes = move |machine: Machine| {
@@ -118,8 +125,8 @@ async fn write(day: &Day, first: u32, files: u32, synced: &Synced) {
             async move {
                 let client = machine.mount().await;
                 for name in (0..files).map(|nth| format!("c{number}-{nth}")) {
-                    make_long(&client, &name, file_bytes(&machine)).await;
-                    synced.lock().push(name);
+                    make_long(&client, &name, file_bytes(&machine.world())).await;
+                    synced.lock().insert(name, trace::now_ns());
                 }
                 let _ = client.shutdown().await;
             }
@@ -130,11 +137,11 @@ async fn write(day: &Day, first: u32, files: u32, synced: &Synced) {
 }
 
 /// A new mount reads the files `whole`, and gets EIO from those that are `lost`.
-async fn read(day: &Day, number: u32, whole: Vec<String>, lost: Vec<String>) {
+pub(super) async fn read(day: &Day, number: u32, whole: Vec<String>, lost: Vec<String>) {
     let reads = move |machine: Machine| {
         let (whole, lost) = (whole.clone(), lost.clone());
         async move {
-            let (client, bytes) = (&machine.mount().await, file_bytes(&machine));
+            let (client, bytes) = (&machine.mount().await, file_bytes(&machine.world()));
             for name in &whole {
                 read_long(client, name, bytes).await;
             }
@@ -199,25 +206,26 @@ async fn falls_silent(day: &Day, region: usize) {
     }
 }
 
-async fn burns(day: &Day, region: usize, survives: bool, synced: &Synced) {
+/// A region loses power and is given up. `vet` gets the files that are listed as unreadable.
+pub(super) async fn burns(
+    day: &Day,
+    region: usize,
+    survives: bool,
+    synced: &Synced,
+    vet: impl AsyncFnOnce(&[String]),
+) {
     let (world, next) = (&day.world, (region + 1) % REGIONS.len());
     let (mut there, _) = world.region(region);
     there.iter().for_each(|name| world.power_loss(name));
     sleep(Duration::from_secs(8)).await;
-    let (leader, admin) = day.cluster.admin(world).expect("another master leads");
-    let request = pb::LoseRegionRequest {
-        region: REGIONS[region].to_owned(),
-        home: REGIONS[next].to_owned(),
-    };
-    let reply = world.run_on(&leader, async move { admin.give_up(request).await }).await;
-    let paths = reply.expect("the leader runs").expect("the region is silent").unreadable;
-    let lost: Vec<String> =
-        paths.iter().map(|path| String::from_utf8_lossy(&path[1..]).into_owned()).collect();
+    let lost = day.cluster.lose_region(world, REGIONS[region], REGIONS[next]).await;
+    let lost = lost.expect("the region is silent");
+    vet(&lost).await;
     if survives && !lost.is_empty() {
         violation("O3", format!("{lost:?} are lost with one region, which their class survives"));
     }
     let (again, whole): (Vec<_>, _) =
-        synced.lock().iter().cloned().partition(|name| lost.contains(name));
+        synced.lock().keys().cloned().partition(|name| lost.contains(name));
     read(day, 13 + next as u32, whole, lost).await;
     if !again.is_empty() {
         there.retain(|name| !name.starts_with('c'));

@@ -1,16 +1,19 @@
-//! [`super::cluster_chaos`] in three regions, which are also cut off as a whole, in one direction or in both.
-//! The class of all files keeps getting another home or policy.
+//! [`super::cluster_chaos`] and [`super::namespace_chaos`] in three regions, which are also cut off as a whole, in one
+//! direction or in both. Masters lag, mounts move, and the regions get another order. The class of all files keeps
+//! getting another home, other copies or another policy.
 //!
-//! Checked: all that `cluster_chaos` checks. Not checked: how long calls take (`far_masters`).
+//! Checked: all that these scenarios check, and the age of every answer (O1). Not checked: how long calls take
+//! (`far_masters`).
 
-use super::cluster_chaos;
+use super::{cluster_chaos, namespace_chaos};
 use crate::cluster::full::Cluster;
 use crate::harness::Scenario;
+use crate::oracles::ages::{AGED, Ages};
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
 use crate::stats;
-use crate::world::regions::{Distances, REGIONS};
-use crate::world::{Role, World};
+use crate::world::regions::REGIONS;
+use crate::world::{Options, Role, World};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -20,20 +23,75 @@ pub const SCENARIO: Scenario = Scenario {
     about: "a cluster in three regions stores files through faults and cuts between the regions",
     seeds: 12,
     limit: Duration::from_secs(900),
-    must_count: &[stats::FSYNCS, "blocks checked", "fault: region cut off", "policies changed"],
-    run: |seed| Box::pin(run(seed)),
+    must_count: &[
+        stats::FSYNCS,
+        "blocks checked",
+        "fault: region cut off",
+        "policies changed",
+        "O6 copies checked",
+        AGED,
+    ],
+    run: |seed| Box::pin(files(seed)),
 };
 
-async fn run(seed: u64) {
-    let (mut options, mut rng) = (cluster_chaos::options(seed), Rng::new(seed).fork("regions"));
-    options.masters = options.masters.max(3);
-    options.chaos_ms *= 2;
-    options.net.regions = Some(Distances::of([(); 3].map(|()| *rng.pick(&[10, 30, 30, 80]))));
+pub const NAMES: Scenario = Scenario {
+    name: "region_names",
+    about: "clients in three regions race in one small namespace, and ask their nearest masters",
+    must_count: &["O1 reads checked", "fault: a master lags", "mounts moved", AGED],
+    run: |seed| Box::pin(names(seed)),
+    ..SCENARIO
+};
+
+async fn files(seed: u64) {
+    let options = cluster_chaos::options(seed).in_regions(&mut Rng::new(seed).fork("regions"));
     cluster_chaos::work_with(options, |world, cluster| {
-        tokio::spawn(cut(world.clone(), rng));
+        Ages::watch(world, cluster);
+        disturb(world, cluster);
         tokio::spawn(move_home(world.clone(), cluster.clone()));
     })
     .await;
+}
+
+async fn names(seed: u64) {
+    let drawn = Options::draw(seed).with_points().with_deadline();
+    namespace_chaos::work_with(drawn.in_regions(&mut Rng::new(seed).fork("regions")), disturb)
+        .await;
+}
+
+fn disturb(world: &Arc<World>, cluster: &Cluster) {
+    tokio::spawn(cut(world.clone(), world.rng("cuts")));
+    tokio::spawn(shift(world.clone(), cluster.clone()));
+}
+
+/// Makes a master lag, moves a mount, or gives the regions another order.
+async fn shift(world: Arc<World>, cluster: Cluster) {
+    let mut rng = world.rng("shifts");
+    loop {
+        sleep(Duration::from_millis(rng.range(500, 4_000))).await;
+        let (masters, clients) = (world.names(Role::Master), world.names(Role::Client));
+        let region = rng.index(REGIONS.len());
+        match rng.below(3) {
+            _ if world.frames.is_quiet() => return,
+            _ if clients.is_empty() => {}
+            0 if plan::strikes(FaultClass::Partition) => {
+                let slow = if world.options.is_observer("m3") {
+                    "m3"
+                } else {
+                    rng.pick::<String>(&masters)
+                };
+                stats::count("fault: a master lags");
+                let late_ms = rng.range(50, 700);
+                masters.iter().for_each(|other| world.slow_link(other, slow, late_ms));
+                sleep(Duration::from_millis(rng.range(500, 3_000))).await;
+                masters.iter().for_each(|other| world.slow_link(other, slow, 0));
+            }
+            1 => {
+                stats::count("mounts moved");
+                world.carry_to(rng.pick::<String>(&clients), region);
+            }
+            _ => _ = cluster.order_regions(&world, &REGIONS[region..]).await,
+        }
+    }
 }
 
 async fn cut(world: Arc<World>, mut rng: Rng) {
@@ -61,7 +119,9 @@ async fn move_home(world: Arc<World>, cluster: Cluster) {
     let mut rng = world.rng("policies");
     while !world.frames.is_quiet() {
         let home = REGIONS.get(rng.index(REGIONS.len() + 1)).unwrap_or(&"");
-        if cluster.set_policy(&world, home, rng.chance(1, 2)).await.is_ok() {
+        let mut copies = REGIONS.to_vec();
+        copies.retain(|region| region != home && rng.chance(1, 2));
+        if cluster.set_policy(&world, home, rng.chance(1, 2), &copies).await.is_ok() {
             stats::count("policies changed");
         }
         sleep(Duration::from_millis(rng.range(1_000, 6_000))).await;

@@ -310,7 +310,7 @@ impl Client {
 
     async fn open(&mut self) {
         let (client_nonce, host) = (seam::rng::random_u64(), "sim".into());
-        let request = pb::OpenSessionRequest { client_nonce, host, leases: true };
+        let request = pb::OpenSessionRequest { client_nonce, host, leases: true, epoch: 0 };
         self.session = self.call::<OpenSession>(&request).await;
     }
 

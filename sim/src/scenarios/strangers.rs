@@ -78,6 +78,7 @@ async fn strangers(machine: Machine) {
     let master = MasterConfig {
         listen: format!("{ip}:2"),
         region: String::new(),
+        observer: false,
         advertise: None,
         cluster: Some(OTHER),
         join: masters,

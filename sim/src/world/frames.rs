@@ -32,7 +32,7 @@ pub trait Watcher: Send + Sync + 'static {
 pub struct Frames {
     rng: Mutex<Rng>,
     options: NetOptions,
-    links: super::regions::Links,
+    pub(super) links: super::regions::Links,
     quiet: AtomicBool,
     watchers: RwLock<Vec<Box<dyn Watcher>>>,
     /// Links (sending machine, receiving address) on which every frame vanishes.

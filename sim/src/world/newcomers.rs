@@ -22,6 +22,8 @@ pub struct Newcomers {
     pub identified: Arc<OnceLock<Identified>>,
     /// The last code that a process of each machine has printed.
     pub codes: Arc<Mutex<BTreeMap<String, String>>>,
+    /// The setting `survivor` of all processes that start from now on.
+    pub survivor: Arc<Mutex<String>>,
     /// Where the mounts of each machine keep their credentials. No fault strikes these disks.
     shelves: Arc<Mutex<BTreeMap<String, Shelf>>>,
 }
@@ -36,6 +38,7 @@ impl Newcomers {
         let (codes, machine) = (self.codes.clone(), machine.to_owned());
         let announce =
             Arc::new(move |code: &str| _ = codes.lock().insert(machine.clone(), code.to_owned()));
-        Some(Admission { announce, shelf, ..Admission::default() })
+        let survivor = self.survivor.lock().clone();
+        Some(Admission { announce, shelf, survivor, ..Admission::default() })
     }
 }

@@ -200,10 +200,10 @@ async fn seal(
 }
 
 async fn stat(pool: &Arc<Pool>, address: &str, id: ReplicaId, verify: bool) -> pb::ReplicaState {
-    let request = pb::StatRequest { replicas: vec![id.to_pb()], verify };
+    let request = pb::StatRequest { replicas: vec![id.to_pb()], verify, holes: false };
     let (reply, _) =
         call::<calls::Stat>(pool, address, request, Bytes::new()).await.expect("answered");
-    reply.states[0]
+    reply.states[0].clone()
 }
 
 /// The shards of a chunk with these bytes, padded to whole stripes.

@@ -21,6 +21,7 @@ async fn rebuild(
         sealed_len,
         sources: sources.iter().map(source).collect(),
         term: 5,
+        slice_bytes: 0,
     };
     call::<calls::Rebuild>(pool, address, request, Bytes::new()).await.map(|(reply, _)| reply)
 }

@@ -47,6 +47,9 @@ impl Session {
             let until = seam::now() + self.limits.operation_deadline;
             match open_session(&self.masters, &self.host, until).await {
                 Ok((opened, nonce, asked)) => {
+                    if opened.epoch > self.masters.epoch() {
+                        self.meta.forget_history();
+                    }
                     self.masters.opened(&opened);
                     self.state().begin(&opened, nonce);
                     self.opened.notify_waiters();
@@ -108,7 +111,8 @@ pub(super) async fn open_session(
         // The masters recognise a repeated request by this number. They refuse 0.
         let client_nonce = seam::rng::random_u64() | 1;
         let host = host.to_owned();
-        let request = pb::OpenSessionRequest { client_nonce, host, leases: true };
+        let request =
+            pb::OpenSessionRequest { client_nonce, host, leases: true, epoch: masters.epoch() };
         let reply = masters.call::<calls::OpenSession>(&request, until).await?;
         if reply.errno == 0 {
             return Ok((reply, client_nonce, asked));

@@ -151,6 +151,7 @@ impl Cluster {
         let config = MasterConfig {
             listen: self.addresses.get(i).cloned().unwrap_or_else(|| "127.0.0.1:0".into()),
             region: String::new(),
+            observer: false,
             advertise: None,
             cluster: None,
             join: if i == 0 { Vec::new() } else { self.addresses.clone() },

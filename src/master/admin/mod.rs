@@ -15,11 +15,13 @@ mod removal;
 mod status;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
+mod unreadable;
 
 #[cfg(not(feature = "sim"))]
 pub use grpc::AdminServer;
 
 pub(super) use admission::enrol;
+pub(super) use status::each_row;
 
 use super::Shared;
 use super::rpc::must_lead;
@@ -181,12 +183,9 @@ impl Admin {
         }
     }
 
-    /// Has the leader give a region up.
-    pub async fn give_up(
-        &self,
-        request: pb::LoseRegionRequest,
-    ) -> Result<pb::LoseRegionReply, Status> {
-        match self.call(Call::LoseRegion(request)).await? {
+    /// Has the leader carry out a call that lists unreadable files.
+    pub async fn losses(&self, call: Call) -> Result<pb::LoseRegionReply, Status> {
+        match self.call(call).await? {
             Answer::Lost(reply) => Ok(reply),
             other => Err(unexpected(&other)),
         }
@@ -233,18 +232,16 @@ impl pb::admin_server::Admin for Admin {
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusReply>, Status> {
         let admin = self.of(&request);
-        let own = |why: &str| {
-            admin.caller.vet_alone(&self.shared, why)?;
-            Ok(Response::new(status::own(&self.shared, why)?))
-        };
         let asked = admin.call(Call::Status(request.into_inner()));
-        match tokio::time::timeout(STATUS_DEADLINE, asked).await {
-            Ok(Ok(Answer::Status(status))) => Ok(Response::new(status)),
-            Ok(Ok(other)) => Err(unexpected(&other)),
-            Ok(Err(failure)) if failure.code == Code::Unauthenticated => Err(failure.into()),
-            Ok(Err(failure)) => own(&failure.message),
-            Err(_) => own("the leader is silent"),
-        }
+        let why = match tokio::time::timeout(STATUS_DEADLINE, asked).await {
+            Ok(Ok(Answer::Status(status))) => return Ok(Response::new(status)),
+            Ok(Ok(other)) => return Err(unexpected(&other)),
+            Ok(Err(failure)) if failure.code == Code::Unauthenticated => return Err(failure.into()),
+            Ok(Err(failure)) => failure.message,
+            Err(_) => "the leader is silent".to_owned(),
+        };
+        admin.caller.vet_alone(&self.shared, &why)?;
+        Ok(Response::new(status::own(&self.shared, &why).await?))
     }
 
     async fn health(
@@ -329,7 +326,31 @@ impl pb::admin_server::Admin for Admin {
         &self,
         request: Request<pb::LoseRegionRequest>,
     ) -> Result<Response<pb::LoseRegionReply>, Status> {
-        self.of(&request).give_up(request.into_inner()).await.map(Response::new)
+        self.of(&request).losses(Call::LoseRegion(request.into_inner())).await.map(Response::new)
+    }
+
+    async fn list_unreadable(
+        &self,
+        request: Request<pb::EmptyRow>,
+    ) -> Result<Response<pb::LoseRegionReply>, Status> {
+        self.of(&request)
+            .losses(Call::ListUnreadable(request.into_inner()))
+            .await
+            .map(Response::new)
+    }
+
+    async fn order_regions(
+        &self,
+        request: Request<pb::RegionOrder>,
+    ) -> Result<Response<pb::AdminReply>, Status> {
+        self.of(&request).change(Call::OrderRegions(request.into_inner())).await
+    }
+
+    async fn limit_region(
+        &self,
+        request: Request<pb::RegionLimit>,
+    ) -> Result<Response<pb::AdminReply>, Status> {
+        self.of(&request).change(Call::LimitRegion(request.into_inner())).await
     }
 
     async fn set_class(

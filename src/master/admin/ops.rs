@@ -2,8 +2,8 @@
 
 use super::super::Shared;
 use super::super::authority::{self, Change};
-use super::super::{recall, rpc, servers, sessions, space};
-use super::{Failure, access, admission, regions, removal, status};
+use super::super::{queries, recall, servers, sessions, space};
+use super::{Failure, access, admission, regions, removal, status, unreadable};
 use crate::erasure::Layout;
 use crate::errno::Errno;
 use crate::ids::{ChunkId, NodeId, ROOT, ServerId, SessionId};
@@ -44,6 +44,9 @@ pub(super) async fn carry_out(shared: &Arc<Shared>, call: Call) -> Result<Answer
         Call::FileInfo(request) => Answer::File(file_info(shared, &request).await?),
         Call::SetClass(request) => done(set_class(shared, request).await?),
         Call::LoseRegion(request) => Answer::Lost(Box::pin(regions::lose(shared, request)).await?),
+        Call::ListUnreadable(_) => Answer::Lost(Box::pin(unreadable::list(shared)).await?),
+        Call::OrderRegions(request) => done(regions::order(shared, request).await?),
+        Call::LimitRegion(request) => done(regions::limit(shared, request).await?),
         Call::Access(request) => {
             Answer::Access(Box::pin(access::carry_out(shared, request)).await?)
         }
@@ -69,12 +72,18 @@ async fn add_master(shared: &Shared, address: &str) -> Result<u64, Failure> {
     let give_up = seam::now() + ADMISSION_DEADLINE;
     loop {
         let found = shared.raft.members().into_iter().find(|member| member.address == address);
-        if let Some(member) = &found
-            && authority::gate(shared, &shared.raft.view())?.is_some()
-        {
-            let row = shared.raft.view().get::<Masters>(&member.node);
-            if row.map_err(|error| Failure::broken(shared, &error))?.is_some_and(|row| row.waits) {
-                authority::commit(shared, pb::access_cmd::Kind::Promote(member.node.get())).await?;
+        let row = found.as_ref().map(|member| shared.raft.view().get::<Masters>(&member.node));
+        let row = row.transpose().map_err(|error| Failure::broken(shared, &error))?.flatten();
+        if row.as_ref().is_some_and(|row| row.observer) {
+            let text = format!(
+                "the master at {address} is an observer: to give it a vote, start it in an empty \
+                 directory without --observer"
+            );
+            return Err(Failure::new(Code::FailedPrecondition, text));
+        }
+        if found.is_some() && authority::gate(shared, &shared.raft.view())?.is_some() {
+            if let Some(row) = row.filter(|row| row.waits) {
+                authority::commit(shared, pb::access_cmd::Kind::Promote(row.node)).await?;
             }
             authority::change_roster(shared, Change::Members).await?;
         }
@@ -179,7 +188,7 @@ pub(super) async fn each_chunk_on(
 ) -> Result<(), TableError> {
     status::each_row::<Chunks>(view, ChunkId(0), |id, chunk| {
         let stays = chunk.state() != pb::ChunkState::Deleting;
-        if stays && chunk.replicas.iter().any(|replica| replica.server == server.get()) {
+        if stays && chunk.stored().any(|replica| replica.server == server.get()) {
             visit(chunk);
         }
         ChunkId(id.get() + 1)
@@ -318,7 +327,7 @@ async fn file_info(
             namespace::query(&view, &query).map_err(|error| Failure::broken(shared, &error))?;
         let failed = |errno| Failure::errno(&String::from_utf8_lossy(path), errno);
         Errno::check(result.errno).map_err(failed)?;
-        rpc::mark_alive(shared, &mut result);
+        queries::mark_alive(shared, &mut result);
         let Some(pb::query_result::Result::Extents(part)) = result.result else { break };
         for mut extent in part.extents {
             from = extent.file_off + extent.len;

@@ -1,23 +1,19 @@
 //! The administrator's calls about regions.
 
-use super::super::{Shared, servers};
+use super::super::{Shared, order, servers};
 use super::ops::{linearizable_view, propose};
-use super::status::each_row;
-use super::{Failure, access};
-use crate::ids::{ChunkId, InodeId, ROOT, ServerId};
-use crate::namespace::RULES_REGIONS;
-use crate::namespace::tables::{Chunks, Classes, Dentries, Inodes, Refs};
-use crate::pb::{self, region_of};
-use crate::placement::{self, Regions, ServerView};
-use crate::tables::{Read, TableError, View};
-use crate::wire::calls;
-use bytes::Bytes;
+use super::{Failure, access, status, unreadable};
+use crate::ids::{NodeId, ServerId};
+use crate::namespace::tables::{Classes, RegionSettings};
+use crate::namespace::{RULES_COPIES, RULES_REGIONS};
+use crate::pb::{self, region_of, regions_cmd::Kind};
+use crate::placement::{Regions, ServerView};
+use crate::tables::{Read, View};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 
-/// Most files that a reply names, and most bytes of their paths.
-const FILES_MAX: usize = 100_000;
-const PATHS_BYTES_MAX: usize = 3 << 20;
+/// Lowest limit of a region, bytes per second. Below it the shortest slices would hold their chunks for minutes.
+const RATE_MIN: u64 = 10_000;
 
 type Servers = BTreeMap<ServerId, ServerView>;
 
@@ -44,17 +40,17 @@ pub(super) fn vet_policy(
     layout: pb::Layout,
     policy: &pb::Policy,
 ) -> Result<(), Failure> {
-    if shared.raft.rules() < RULES_REGIONS {
-        return Err(not_now("not all masters run this version: upgrade them".to_owned()));
-    }
+    vet_rules(shared, if policy.copies.is_empty() { RULES_REGIONS } else { RULES_COPIES })?;
     let servers = &servers::views(shared).map_err(|error| Failure::broken(shared, &error))?;
     if !policy.home.is_empty() {
         vet_region(servers, &policy.home)?;
     }
+    vet_copies(servers, layout, policy)?;
     let (pb::Layout { data, parity }, home) = (layout, &policy.home);
     let (fit, width) = (Regions { policy, servers }.capacity(parity), data + parity);
     match policy.survive_region {
-        _ if fit >= width as usize || *policy == pb::Policy::default() => Ok(()),
+        _ if fit >= width as usize => Ok(()),
+        false if home.is_empty() => Ok(()),
         true => Err(not_now(format!(
             "{data}+{parity} survives a region only with at most {parity} shards in each, and \
              the regions take {fit} of its {width}: add a region or chunkservers, or choose more \
@@ -66,18 +62,47 @@ pub(super) fn vet_policy(
     }
 }
 
-/// Asks the masters for their regions, if this one has any.
+/// Refuses regions for copies that are named twice, are the home, or have too few active servers.
+fn vet_copies(servers: &Servers, layout: pb::Layout, policy: &pb::Policy) -> Result<(), Failure> {
+    for (nth, region) in policy.copies.iter().enumerate() {
+        vet_region(servers, region)?;
+        if *region == policy.home || policy.copies[..nth].contains(region) {
+            let text = format!(
+                "region {region} is named twice: copy to other regions than the home, once each"
+            );
+            return Err(Failure::new(Code::InvalidArgument, text));
+        }
+        let there = pb::Policy { home: region.clone(), ..Default::default() };
+        let (has, pb::Layout { data, parity }) =
+            (Regions { policy: &there, servers }.capacity(0), layout);
+        if has < data as usize {
+            return Err(not_now(format!(
+                "a copy of {data}+{parity} needs {data} chunkservers, region {region} has {has}: add some, or choose a narrower class"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn vet_rules(shared: &Shared, needed: u32) -> Result<(), Failure> {
+    if shared.raft.rules() < needed {
+        return Err(not_now("not all masters run this version: upgrade them".to_owned()));
+    }
+    Ok(())
+}
+
+/// Asks the masters for their regions and logs, if this one has a region.
 pub(super) async fn locate(shared: &Shared, masters: &mut [pb::MasterStatus]) {
-    let ask = masters.iter_mut().filter(|_| !shared.region.is_empty()).map(|master| async move {
-        let call = shared.pool.call::<calls::Leader>(
-            &master.address,
-            &pb::LeaderRequest {},
-            Vec::new(),
-            shared.limits.election_max,
-        );
-        master.region = call.await.map(|(reply, _)| reply.region).unwrap_or_default();
-    });
-    futures_util::future::join_all(ask.collect::<Vec<_>>()).await;
+    if shared.region.is_empty() {
+        return;
+    }
+    let mut answers =
+        order::survey(&shared.pool, &shared.raft.members(), shared.limits.election_max).await;
+    for master in masters {
+        if let Some(answer) = answers.remove(&NodeId(master.node)) {
+            (master.region, master.last_index) = (answer.region, answer.last_index);
+        }
+    }
 }
 
 /// Declares the servers of a silent region dead, gives its classes another home, and names the files that cannot be
@@ -93,12 +118,14 @@ pub(super) async fn lose(
     if !request.home.is_empty() {
         vet_region(&there, &request.home)?;
     }
-    there.retain(|_, view| {
-        region_of(&view.labels) == region
-            && matches!(view.state, pb::ServerState::Active | pb::ServerState::Draining)
-    });
-    if let Some(server) = there.keys().find(|server| shared.soft().alive(**server, &shared.limits))
-    {
+    there.retain(|_, view| region_of(&view.labels) == region && view.counts());
+    let heard = || there.keys().find(|server| shared.soft().alive(**server, &shared.limits));
+    // A new leader takes every server for alive until it has been silent for a while.
+    let is_new = || shared.soft().age() < shared.limits.server_suspect * 2;
+    while heard().is_some() && is_new() {
+        tokio::time::sleep(shared.limits.heartbeat).await;
+    }
+    if let Some(server) = heard() {
         return Err(not_now(format!(
             "chunkserver {server} of region {region} is not silent: drain it instead, or stop it first"
         )));
@@ -108,7 +135,7 @@ pub(super) async fn lose(
     }
     let bury = |server| servers::set_state(shared, server, pb::ServerState::Dead);
     futures_util::future::try_join_all(there.into_keys().map(bury)).await?;
-    unreadable(shared).await.map_err(broken)
+    unreadable::list(shared).await
 }
 
 /// The commands that move the classes of a lost region.
@@ -127,80 +154,60 @@ fn new_homes(
                 old.home
             )));
         }
-        commands.push(pb::PutClassCmd {
-            name,
-            layout,
-            policy: Some(pb::Policy { home: request.home.clone(), ..old }),
-        });
+        let mut policy = pb::Policy { home: request.home.clone(), ..old };
+        policy.copies.retain(|region| *region != request.home);
+        commands.push(pb::PutClassCmd { name, layout, policy: Some(policy) });
     }
     Ok(commands)
 }
 
-/// The files with bytes in chunks that have too few good shards.
-async fn unreadable(shared: &Shared) -> Result<pb::LoseRegionReply, TableError> {
-    let (view, servers, bad) =
-        (shared.raft.view(), servers::views(shared)?, shared.soft().bad.clone());
-    let (mut chunks, mut files, none) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
-    each_row::<Chunks>(&view, ChunkId(0), |id, chunk| {
-        let health = placement::health(&chunk, &servers, bad.get(&chunk.id).unwrap_or(&none));
-        chunks.extend((health.spare < 0).then_some(id));
-        ChunkId(chunk.id + 1)
-    })
-    .await?;
-    for chunk in chunks {
-        let first = |chunk| (chunk, 0, InodeId(0), 0);
-        for row in view.range::<Refs>(&first(chunk), Some(&first(ChunkId(chunk.get() + 1)))) {
-            files.insert(row?.0.2);
+/// Sets which regions lead if they can (rule R5). An empty order lets any master lead.
+pub(super) async fn order(shared: &Shared, request: pb::RegionOrder) -> Result<u64, Failure> {
+    let view = linearizable_view(shared).await?;
+    let mut masters =
+        status::masters(shared, &view).map_err(|error| Failure::broken(shared, &error))?;
+    locate(shared, &mut masters).await;
+    for (nth, region) in request.regions.iter().enumerate() {
+        let name = region.escape_debug();
+        if region.is_empty()
+            || !masters.iter().any(|master| master.voter && master.region == *region)
+        {
+            let text = format!(
+                "no master with a vote has the label region={name}: see `mooseng region list`"
+            );
+            return Err(Failure::new(Code::NotFound, text));
         }
-        if files.len() >= FILES_MAX {
-            break;
+        if request.regions[..nth].contains(region) {
+            let text = format!("region {name} is named twice: name each region once");
+            return Err(Failure::new(Code::InvalidArgument, text));
         }
-        tokio::task::yield_now().await;
     }
-    let mut reply = paths(&view, &files).await?;
-    reply.complete &= files.len() < FILES_MAX;
-    Ok(reply)
+    change(shared, Kind::Order(request)).await
 }
 
-/// One path of each of these files that has a name.
-async fn paths(view: &View, files: &BTreeSet<InodeId>) -> Result<pb::LoseRegionReply, TableError> {
-    let (named, mut dirs) = (names(view, files).await?, BTreeSet::new());
-    for mut dir in named.values().map(|(parent, _)| *parent) {
-        while dir != ROOT && dirs.insert(dir) {
-            dir = InodeId(view.get::<Inodes>(&dir)?.unwrap_or_default().parent);
-        }
+/// Limits the rate of rebuilds into a region.
+pub(super) async fn limit(shared: &Shared, request: pb::RegionLimit) -> Result<u64, Failure> {
+    if request.bytes_per_second > 0 || !has_limit(shared, &request.region)? {
+        let servers = servers::views(shared).map_err(|error| Failure::broken(shared, &error))?;
+        vet_region(&servers, &request.region)?;
     }
-    let (dirs, mut bytes) = (names(view, &dirs).await?, 0);
-    let path = |entry| {
-        let upwards = std::iter::successors(Some(entry), |(parent, _): &&(InodeId, Vec<u8>)| {
-            dirs.get(parent)
-        });
-        Bytes::from(upwards.fold(Vec::new(), |below, (_, name)| [b"/", &name[..], &below].concat()))
-    };
-    let fits = |path: &Bytes| {
-        bytes += path.len();
-        bytes <= PATHS_BYTES_MAX
-    };
-    let mut unreadable: Vec<Bytes> = named.values().map(path).take_while(fits).collect();
-    unreadable.sort();
-    Ok(pb::LoseRegionReply { complete: unreadable.len() == named.len(), unreadable })
+    if (1..RATE_MIN).contains(&request.bytes_per_second) {
+        let text = format!(
+            "a limit is at least {RATE_MIN} bytes per second: name a higher one, or 0 for none"
+        );
+        return Err(Failure::new(Code::InvalidArgument, text));
+    }
+    change(shared, Kind::Limit(request)).await
 }
 
-/// A directory and a name of each of these inodes. No table leads from an inode to its names, so this reads all names.
-async fn names(
-    view: &View,
-    inodes: &BTreeSet<InodeId>,
-) -> Result<BTreeMap<InodeId, (InodeId, Vec<u8>)>, TableError> {
-    let mut found = BTreeMap::new();
-    if !inodes.is_empty() {
-        each_row::<Dentries>(view, (ROOT, Vec::new()), |mut key, row| {
-            if inodes.contains(&InodeId(row.inode)) {
-                found.insert(InodeId(row.inode), key.clone());
-            }
-            key.1.push(0);
-            key
-        })
-        .await?;
-    }
-    Ok(found)
+fn has_limit(shared: &Shared, region: &str) -> Result<bool, Failure> {
+    let settings = shared.raft.view().get::<RegionSettings>(&0);
+    let settings = settings.map_err(|error| Failure::broken(shared, &error))?;
+    Ok(settings.is_some_and(|settings| settings.limits.contains_key(region)))
+}
+
+async fn change(shared: &Shared, kind: Kind) -> Result<u64, Failure> {
+    vet_rules(shared, RULES_COPIES)?;
+    propose(shared, pb::proposal::Kind::Regions(pb::RegionsCmd { kind: Some(kind) })).await?;
+    Ok(0)
 }

@@ -1,12 +1,13 @@
 //! The status of the cluster: masters, chunkservers, and the redundancy of chunks.
 
+use super::super::policies::{Lag, Policies};
 use super::super::{Shared, servers};
 use super::Failure;
 use super::ops::linearizable_view;
 use crate::ids::{ChunkId, ReplicaKey, ServerId, SessionId};
-use crate::namespace::tables::{Chunks, Counters, Deleting, Sessions};
+use crate::namespace::tables::{Chunks, Counters, Deleting, Masters, RegionSettings, Sessions};
 use crate::pb;
-use crate::placement::ServerView;
+use crate::placement::{self, ServerView};
 use crate::tables::{Read, Table, TableError, View};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,10 +24,14 @@ pub(super) async fn of_cluster(shared: &Shared) -> Result<pb::StatusReply, Failu
     let views = servers::views(shared).map_err(broken)?;
     let bad = shared.soft().bad.clone();
     let none = BTreeSet::new();
-    let policies = super::super::regions::Policies::read(&view).map_err(broken)?;
+    let policies = Policies::read(&view).map_err(broken)?;
+    let mut lag = Lag::new(&policies);
     each_row::<Chunks>(&view, ChunkId(0), |id, chunk| {
-        status.below_policy += u64::from(policies.of(chunk.class, &views).is_below_policy(&chunk));
-        count_chunk(&mut status, &chunk, &views, bad.get(&id.get()).unwrap_or(&none));
+        let (regions, bad) =
+            (policies.of(chunk.class, &views), bad.get(&id.get()).unwrap_or(&none));
+        status.below_policy += u64::from(regions.is_below_policy(&chunk));
+        lag.add(shared, &chunk, regions.behind(&chunk, bad));
+        count_chunk(&mut status, &chunk, &views, bad);
         ChunkId(id.get() + 1)
     })
     .await
@@ -44,7 +49,14 @@ pub(super) async fn of_cluster(shared: &Shared) -> Result<pb::StatusReply, Failu
     .await
     .map_err(broken)?;
     super::regions::locate(shared, &mut status.masters).await;
-    status.warning = too_far(shared, &status.masters).unwrap_or_default();
+    for (region, limit) in
+        view.get::<RegionSettings>(&0).map_err(broken)?.unwrap_or_default().limits
+    {
+        lag.of(&region).bytes_per_second = limit;
+    }
+    status.regions = lag.0.into_values().collect();
+    let warning = too_late(shared, &status.regions).or_else(|| too_far(shared, &status.masters));
+    status.warning = warning.unwrap_or_default();
     if shared.raft.space_is_low() {
         status.warning = format!(
             "the disk of master {} is nearly full: new files and writes fail with ENOSPC until \
@@ -53,6 +65,18 @@ pub(super) async fn of_cluster(shared: &Shared) -> Result<pb::StatusReply, Failu
         );
     }
     Ok(status)
+}
+
+/// A warning if copies are behind by twice as much as they should be.
+fn too_late(shared: &Shared, regions: &[pb::RegionStatus]) -> Option<String> {
+    let latest = regions.iter().max_by_key(|region| region.behind_ms)?;
+    (u128::from(latest.behind_ms) > (shared.limits.copy_seal * 4).as_millis()).then(|| {
+        format!(
+            "the copies in {} are {} s behind: check its link, limit and chunkservers in `mooseng region list`",
+            latest.name,
+            latest.behind_ms / 1000
+        )
+    })
 }
 
 /// A warning if a voter is so far that a lease from its answers would end before the next one comes.
@@ -71,7 +95,7 @@ fn too_far(shared: &Shared, masters: &[pb::MasterStatus]) -> Option<String> {
 
 /// Calls `visit` with every row from `from` on, and lets other tasks run in between. `visit` returns the smallest key
 /// after its row, from which reading goes on.
-pub(super) async fn each_row<T: Table>(
+pub(in crate::master) async fn each_row<T: Table>(
     view: &View,
     mut from: T::Key,
     mut visit: impl FnMut(T::Key, T::Row) -> T::Key,
@@ -93,7 +117,7 @@ pub(super) async fn each_row<T: Table>(
 }
 
 /// What this master knows by itself. It is the answer if the leader does not answer, for the reason `why`.
-pub(super) fn own(shared: &Shared, why: &str) -> Result<pb::StatusReply, Failure> {
+pub(super) async fn own(shared: &Shared, why: &str) -> Result<pb::StatusReply, Failure> {
     let broken = |error: TableError| Failure::broken(shared, &error);
     let mut status = local(shared, &shared.raft.view()).map_err(broken)?;
     super::access::describe(shared, &shared.raft.view(), &mut status)?;
@@ -104,6 +128,7 @@ pub(super) fn own(shared: &Shared, why: &str) -> Result<pb::StatusReply, Failure
         (server.alive, server.starting, server.disks, server.replicas) =
             (false, false, Vec::new(), 0);
     }
+    super::regions::locate(shared, &mut status.masters).await;
     status.warning = format!("{why}; this is what master {} knows", shared.raft.node());
     Ok(status)
 }
@@ -113,29 +138,39 @@ fn local(shared: &Shared, view: &View) -> Result<pb::StatusReply, TableError> {
     let leader = shared.raft.leader().map_or(0, |(node, _)| node.get());
     let counters = view.get::<Counters>(&0)?.unwrap_or_default();
     let metrics = shared.raft.metrics();
-    let masters = shared.raft.members().into_iter().map(|member| pb::MasterStatus {
-        node: member.node.get(),
-        address: member.address,
-        voter: member.voter,
-        leader: member.node.get() == leader,
-        region: String::new(),
-        round_trip_us: shared
-            .raft
-            .round_trip(member.node)
-            .map_or(0, |time| time.as_micros() as u64),
-    });
     Ok(pb::StatusReply {
         cluster: shared.cluster.to_string(),
         leader,
         term: shared.raft.term().get(),
         applied_index: shared.raft.applied().get(),
-        masters: masters.collect(),
+        masters: masters(shared, view)?,
+        region_order: view.get::<RegionSettings>(&0)?.unwrap_or_default().order,
+        epoch: shared.raft.epoch(),
         inodes: counters.inodes,
         bytes: counters.bytes,
         log_fsyncs: metrics.fsyncs,
         log_operations: metrics.operations,
         ..Default::default()
     })
+}
+
+/// The members of the group, as this master knows them.
+pub(super) fn masters(shared: &Shared, view: &View) -> Result<Vec<pb::MasterStatus>, TableError> {
+    let (raft, leader) = (&shared.raft, shared.raft.leader().map(|(node, _)| node));
+    let all = raft.members().into_iter().map(|member| {
+        let row = view.get::<Masters>(&member.node)?.unwrap_or_default();
+        Ok(pb::MasterStatus {
+            node: member.node.get(),
+            address: member.address,
+            voter: member.voter,
+            leader: Some(member.node) == leader,
+            region: row.region,
+            observer: row.observer,
+            last_index: 0,
+            round_trip_us: raft.round_trip(member.node).map_or(0, |time| time.as_micros() as u64),
+        })
+    });
+    all.collect()
 }
 
 fn server_list(shared: &Shared) -> Result<Vec<pb::ServerStatus>, TableError> {
@@ -171,19 +206,15 @@ fn count_chunk(
     }
     status.chunks += 1;
     let layout = chunk.layout.unwrap_or_default();
-    let answers = |server: &ServerView| {
-        let counts = matches!(server.state, pb::ServerState::Active | pb::ServerState::Draining);
-        server.alive && counts
-    };
-    let good = chunk.replicas.iter().filter(|replica| {
+    let is_good = |replica: &&pb::Replica| {
         let server = servers.get(&ServerId(replica.server));
-        server.is_some_and(answers) && !bad.contains(&replica.key())
-    });
-    let shards: BTreeSet<u32> = good.map(|replica| replica.shard).collect();
-    let shards = u32::try_from(shards.len()).unwrap_or(u32::MAX);
-    if shards < layout.data {
+        server.is_some_and(|server| server.alive && server.counts())
+            && !bad.contains(&replica.key())
+    };
+    if placement::distinct(chunk, chunk.stored().filter(is_good)) < layout.data as usize {
         status.unreadable += 1;
-    } else if shards < layout.data + layout.parity {
+    } else if chunk.replicas.iter().filter(is_good).count() < (layout.data + layout.parity) as usize
+    {
         status.under_replicated += 1;
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn check(read: &impl Read) -> Verdict {
     same("server by uuid", &stored, &by_uuid)?;
     for (id, chunk) in &chunks {
         replicas(*id, chunk)?;
-        for replica in &chunk.replicas {
+        for replica in chunk.stored() {
             let known = servers.contains_key(&ServerId(replica.server));
             hold!(known, "{id} has a replica on the unknown server {}", replica.server);
         }
@@ -96,7 +96,7 @@ fn indexes(read: &impl Read, chunks: &BTreeMap<ChunkId, Chunk>) -> Verdict {
     let refs = all::<Refs>(read)?;
     let referenced: Index<ChunkId> = refs.keys().map(|key| (key.0, EmptyRow {})).collect();
     for (id, chunk) in chunks {
-        by_server.extend(chunk.replicas.iter().map(|r| ((ServerId(r.server), *id), EmptyRow {})));
+        by_server.extend(chunk.stored().map(|r| ((ServerId(r.server), *id), EmptyRow {})));
         if is_degraded(chunk) {
             degraded.insert(*id, EmptyRow {});
         }
@@ -123,8 +123,15 @@ fn replicas(id: ChunkId, chunk: &Chunk) -> Verdict {
         let others = &chunk.replicas[..i];
         let shard_twice = others.iter().any(|r| r.shard == replica.shard);
         hold!(!shard_twice, "{id} has shard {} twice", replica.shard);
-        let server_twice = others.iter().any(|r| r.server == replica.server);
+    }
+    for (i, replica) in chunk.stored().enumerate() {
+        let server_twice = chunk.stored().take(i).any(|r| r.server == replica.server);
         hold!(!server_twice, "{id} has two replicas on server {}", replica.server);
+    }
+    for copy in &chunk.copies {
+        hold!(chunk.state() == ChunkState::Sealed, "{id} has a copy but is {:?}", chunk.state());
+        let is_data = copy.shard < chunk.layout.unwrap_or_default().data;
+        hold!(is_data, "{id} has a copy of the parity shard {}", copy.shard);
     }
     hold!(!chunk.replicas.is_empty(), "{id} has no replicas");
     Ok(())
@@ -134,7 +141,7 @@ fn replicas(id: ChunkId, chunk: &Chunk) -> Verdict {
 fn outside_sets(read: &impl Read, chunks: &BTreeMap<ChunkId, Chunk>) -> Verdict {
     let pending = all::<PendingReplicas>(read)?;
     let member = |id: &ChunkId, replica: &Replica| {
-        chunks.get(id).is_some_and(|c| c.replicas.contains(replica))
+        chunks.get(id).is_some_and(|c| c.stored().any(|r| r == replica))
     };
     for ((id, generation), row) in &pending {
         let state = chunks.get(id).map_or(ChunkState::Unspecified, Chunk::state);

@@ -48,6 +48,7 @@ impl Rig {
             epoch: chunk.epoch,
             old_gen,
             replica: Some(replica),
+            copy: false,
         };
         chunk_of(self.ask(Kind::ReplaceReplica(cmd)))
     }

@@ -1,7 +1,7 @@
 //! Tests with bytes that a peer should not have sent.
 
 use super::*;
-use crate::wire::frame::{FrameError, HEADER_BYTES, body_buffer, finish};
+use crate::wire::frame::{self, FrameError, HEADER_BYTES, body_buffer, finish};
 use bytes::BufMut;
 
 /// A frame whose header is valid but claims these lengths, although no bytes follow it.
@@ -61,6 +61,31 @@ fn any_cut_of_the_stream_gives_the_same_frames() {
             );
         }
     }
+}
+
+#[test]
+fn a_compressed_payload_arrives_as_it_was_and_cannot_claim_much_memory() {
+    let sent = |method, original: &[u8]| {
+        let mut payload: Vec<Bytes> = original.chunks(5_000).map(Bytes::copy_from_slice).collect();
+        let mut head =
+            finish(body_buffer(0), Head { method, ..Head::bare(Kind::Request, 1) }, &payload);
+        frame::pack(&mut head, &mut payload);
+        [&head[..], &payload.concat()].concat()
+    };
+    let received = |bytes: &[u8]| decode_all(&mut Decoder::new(FrameLimits::REQUESTS), bytes, 999);
+    let text: Vec<u8> = (0..9_000).flat_map(|n| format!("entry {n};").into_bytes()).collect();
+    for original in [text, vec![0; 1 << 20]] {
+        let bytes = sent(calls::RaftAppend::METHOD, &original);
+        assert!((original.len() / 12..original.len() / 2).contains(&bytes.len()));
+        assert!(received(&bytes).unwrap()[0].payload == original);
+        assert_eq!(sent(calls::Append::METHOD, &original).len(), HEADER_BYTES + original.len());
+    }
+    let mut short = sent(calls::RaftAppend::METHOD, &[0; 1 << 20])[..HEADER_BYTES].to_vec();
+    let bomb = zstd::bulk::compress(&[0; 1 << 20], 1).unwrap();
+    short[28..32].copy_from_slice(&(bomb.len() as u32).to_le_bytes());
+    let crc = crate::checksum::crc32c(&short[..HEADER_BYTES - 4]);
+    short[HEADER_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
+    assert!(matches!(received(&[short, bomb].concat()), Err(FrameError::Packed)));
 }
 
 #[test]

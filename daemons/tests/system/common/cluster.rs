@@ -147,13 +147,15 @@ impl Cluster {
         all.collect::<Vec<_>>().join(",")
     }
 
-    fn command(&self, name: &str) -> Command {
+    /// A program with the environment of the daemons.
+    pub fn command(&self, name: &str) -> Command {
         let mut command = Command::new(program(name));
         command.envs(self.options.env.iter().map(|(k, v)| (k, v)));
         command
     }
 
-    pub fn start_master(&mut self, index: usize) {
+    /// The command that starts a master.
+    pub fn master_command(&self, index: usize) -> Command {
         let mut command = self.command("mooseng-master");
         command.arg("--data").arg(self.master_dir(index));
         command.arg("--listen").arg(self.master_address(index));
@@ -161,7 +163,11 @@ impl Cluster {
         if index > 0 {
             command.arg("--join").arg(self.masters_flag());
         }
-        let name = format!("master{index}");
+        command
+    }
+
+    pub fn start_master(&mut self, index: usize) {
+        let (name, mut command) = (format!("master{index}"), self.master_command(index));
         let log = self.temp.path().join(format!("{name}.log"));
         self.masters[index] = Some(Daemon::start(&name, &mut command, &log));
     }

@@ -16,13 +16,14 @@ mod holders;
 mod replay;
 
 use super::Applies;
+use super::ages::Ages;
 use super::linear::{self, Call, Effect, Fate, History};
 use super::log::Log;
 use crate::cluster::full::Cluster;
 use crate::failure::violation;
-use crate::stats;
 use crate::world::World;
 use crate::world::frames::Watcher;
+use crate::{stats, trace};
 use mooseng::errno::Errno;
 use mooseng::pb::proposal::Kind as Proposal;
 use mooseng::pb::{self, outcome};
@@ -60,6 +61,8 @@ struct Logged {
 struct State {
     /// Counts the events seen so far; orders them in time.
     moment: u64,
+    /// The time of each moment from 1 on, nanoseconds.
+    times: Vec<u64>,
     /// By the client's machine and the id of the request.
     asked: BTreeMap<(String, u64), Asked>,
     changes: BTreeMap<Key, Call<Act, Answer>>,
@@ -76,6 +79,7 @@ impl Namespace {
     /// O13), which are added too. Call before the cluster is added to the world.
     pub fn watch(world: &Arc<World>, cluster: &Cluster) -> (Namespace, Log) {
         let (oracle, log) = (Namespace::default(), Log::watch(world, cluster));
+        Ages::watch(world, cluster);
         world.frames.watch(oracle.clone());
         cluster.appliers.add(Arc::new(oracle.clone()));
         (oracle, log)
@@ -109,7 +113,7 @@ impl Applies for Namespace {
             Taken::Snapshot => return,
         };
         let mut state = self.state();
-        state.moment += 1;
+        state.tick();
         let logged = Logged { command, outcomes, moment: state.moment };
         state.log.entry(applied.index.0).or_insert(logged);
     }
@@ -135,8 +139,19 @@ impl Watcher for Namespace {
 }
 
 impl State {
-    fn request_sent(&mut self, id: (String, u64), frame: &FrameInfo<'_>) {
+    fn tick(&mut self) {
         self.moment += 1;
+        self.times.push(trace::now_ns());
+    }
+
+    /// An answer with an age counts as if its query had been sent so much earlier.
+    fn before(&self, moment: u64, age_ms: u32) -> u64 {
+        let then = self.times[moment as usize - 1].saturating_sub(u64::from(age_ms) * 1_000_000);
+        if age_ms == 0 { moment } else { self.times.partition_point(|at| *at < then) as u64 + 1 }
+    }
+
+    fn request_sent(&mut self, id: (String, u64), frame: &FrameInfo<'_>) {
+        self.tick();
         let moment = self.moment;
         if frame.method == Query::METHOD {
             let Ok(request) = pb::QueryRequest::decode(frame.body) else { return };
@@ -156,15 +171,16 @@ impl State {
     }
 
     fn reply_received(&mut self, id: &(String, u64), body: &[u8]) {
-        self.moment += 1;
+        self.tick();
         match self.asked.remove(id) {
             Some(Asked::Batch(batch)) => {
                 if let Ok(reply) = pb::BatchReply::decode(body) {
                     self.batch_reply_received(&batch, &reply);
                 }
             }
-            Some(Asked::Queries(invoked, pb::QueryRequest { session, queries })) => {
+            Some(Asked::Queries(invoked, pb::QueryRequest { session, queries, .. })) => {
                 let Ok(reply) = pb::QueryReply::decode(body) else { return };
+                let invoked = self.before(invoked, reply.age_ms);
                 if reply.results.len() != queries.len() {
                     let results = reply.results.len();
                     violation("O1", format!("a reply holds {results} results for {queries:?}"));

@@ -160,8 +160,9 @@ impl Intruder {
             _ => false,
         };
         let (since, queries) = (trace::now_ns(), vec![pb::Query { query: Some(query), by_root }]);
-        let Some(mut reply) =
-            self.call::<calls::Query>(&pb::QueryRequest { session: 0, queries }).await
+        let Some(mut reply) = self
+            .call::<calls::Query>(&pb::QueryRequest { session: 0, queries, ..Default::default() })
+            .await
         else {
             return;
         };
@@ -268,6 +269,7 @@ impl Intruder {
             client_nonce: self.rng.u64() | 1,
             host: "intruder".into(),
             leases: true,
+            epoch: 0,
         };
         let opened =
             self.call::<calls::OpenSession>(&request).await.filter(|reply| reply.errno == 0)?;

@@ -1,0 +1,83 @@
+//! The regions have an order. The first one goes, comes back unsteadily, then with a wrong clock, and at last whole.
+//!
+//! Checked (O7): which region leads at each step; a writer gets no error; bad orders are refused.
+
+use super::calm_day::{CalmDay, Day, Machine};
+use super::files::make;
+use crate::failure::violation;
+use crate::harness::Scenario;
+use crate::oracles::liveness::{CONVERGED, within};
+use crate::world::regions::{Distances, REGIONS, region_of};
+use crate::{stats, trace};
+use std::time::Duration;
+use tokio::time::sleep;
+
+pub const SCENARIO: Scenario = Scenario {
+    name: "region_order",
+    about: "the first region of the order leads, if it is whole and steady",
+    seeds: 4,
+    limit: Duration::from_secs(900),
+    must_count: &[RETURNS],
+    run: |seed| Box::pin(run(seed)),
+};
+
+const RETURNS: &str = "leaderships that went back";
+
+async fn run(seed: u64) {
+    let calm = CalmDay::new(seed).masters(3).chunkservers(6).deadline_s(20).clocks_off_ms(50);
+    let day = calm.frames(|net| net.regions = Some(Distances::of([30, 80, 30]))).begin().await;
+    let (world, cluster, mut rng) = (&day.world, &day.cluster, day.world.rng("order"));
+    let first = rng.index(REGIONS.len());
+    let second = (first + 1 + rng.index(2)) % REGIONS.len();
+    for bad in [&["eu", "mars"], &["eu", "eu"]] {
+        cluster.order_regions(world, bad).await.expect_err("the order is refused");
+    }
+    cluster.order_regions(world, &[REGIONS[first], REGIONS[second]]).await.expect("an order");
+    day.program(second as u32 + 1, writes);
+    leads_soon(&day, first).await;
+    // The followers learn their turns with their next survey.
+    sleep(Duration::from_secs(3)).await;
+    let ((there, others), quiet) = (world.region(first), world.limits().server_dead);
+    for _ in 0..3 {
+        world.cut(&there, &others);
+        sleep(Duration::from_secs(4)).await;
+        leads(&day, second, "the first is cut off");
+        world.join(&there, &others);
+        sleep(quiet / 2).await;
+        leads(&day, second, "the first is not steady");
+    }
+    let master = format!("m{}", first + 1);
+    world.step_clock(&master, 3_600_000);
+    sleep(quiet * 3).await;
+    leads(&day, second, "the first has a wrong clock");
+    world.step_clock(&master, -3_600_000);
+    leads_soon(&day, first).await;
+    stats::count(RETURNS);
+}
+
+async fn writes(machine: Machine) {
+    let client = machine.mount().await;
+    for nth in 0.. {
+        make(&client, &format!("f{}", nth % 5)).await;
+        sleep(Duration::from_millis(700)).await;
+    }
+}
+
+fn leading(day: &Day) -> Option<usize> {
+    day.cluster.admin(&day.world).map(|(name, _)| region_of(&name))
+}
+
+fn leads(day: &Day, region: usize, because: &str) {
+    let found = leading(day).map(|region| REGIONS[region]);
+    if found != Some(REGIONS[region]) {
+        violation("O7", format!("{found:?} leads; {} should, because {because}", REGIONS[region]));
+    }
+}
+
+async fn leads_soon(day: &Day, region: usize) {
+    let look = || match leading(day) {
+        Some(found) if found == region => Ok(()),
+        found => Err(format!("region {found:?} leads, not {region}")),
+    };
+    within("ms until the first region led", CONVERGED, trace::now_ns(), look).await;
+}

@@ -1,0 +1,174 @@
+//! Lists the files that have lost bytes.
+
+use super::super::{Shared, repair, servers};
+use super::Failure;
+use super::ops::linearizable_view;
+use super::status::{self, each_row};
+use crate::ids::{ChunkId, InodeId, ROOT, ServerId};
+use crate::namespace;
+use crate::namespace::tables::{Chunks, Dentries, Inodes, Refs};
+use crate::pb::{self, Hole};
+use crate::placement;
+use crate::seam::{self, Mono};
+use crate::tables::{Read, TableError, View};
+use crate::wire::calls;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Most files that a reply names, and most bytes of their paths.
+const FILES_MAX: usize = 100_000;
+const PATHS_BYTES_MAX: usize = 3 << 20;
+/// How long the leader waits for what the chunkservers have to say. After that the list counts as incomplete.
+const PATIENCE: Duration = Duration::from_secs(15);
+/// Replicas whose holes one call asks for.
+const REPLICAS_AT_ONCE: usize = 64;
+
+/// Ranges of chunks that cannot be read.
+type Lost = Vec<(ChunkId, Hole)>;
+
+/// The files with bytes in chunks that have too few good shards, or in ranges that masters of an earlier epoch have
+/// freed (rule R4).
+pub(super) async fn list(shared: &Shared) -> Result<pb::LoseRegionReply, Failure> {
+    let until = seam::now() + PATIENCE;
+    linearizable_view(shared).await?;
+    // A new leader learns from the full reports which replicas are missing.
+    let is_informed =
+        || status::unreported(shared).iter().all(|id| !shared.soft().alive(*id, &shared.limits));
+    while !is_informed() && seam::now() < until {
+        tokio::time::sleep(shared.limits.heartbeat).await;
+    }
+    let (view, was_informed) = (shared.raft.view(), is_informed());
+    let listed = async {
+        let (lost, is_all) = lost_ranges(shared, &view, until).await?;
+        let files = files_in(&view, lost).await?;
+        let mut reply = paths(&view, &files).await?;
+        reply.complete &= was_informed && is_all && files.len() < FILES_MAX;
+        Ok(reply)
+    };
+    listed.await.map_err(|error| Failure::broken(shared, &error))
+}
+
+/// The lost ranges, and whether every server that was asked has answered.
+async fn lost_ranges(
+    shared: &Shared,
+    view: &View,
+    until: Mono,
+) -> Result<(Lost, bool), TableError> {
+    let (servers, bad, none) =
+        (servers::views(shared)?, shared.soft().bad.clone(), BTreeSet::new());
+    let (mut lost, first_own) = (Lost::new(), namespace::first_id(shared.raft.epoch()));
+    let mut older: BTreeMap<ServerId, Vec<pb::ReplicaId>> = BTreeMap::new();
+    each_row::<Chunks>(view, ChunkId(0), |id, chunk| {
+        if placement::health(&chunk, &servers, bad.get(&chunk.id).unwrap_or(&none)).spare < 0 {
+            lost.push((id, Hole { from: 0, end: u64::MAX }));
+        } else if chunk.id < first_own {
+            for replica in chunk.stored() {
+                older
+                    .entry(ServerId(replica.server))
+                    .or_default()
+                    .push(repair::replica_id(&chunk, replica));
+            }
+        }
+        ChunkId(chunk.id + 1)
+    })
+    .await?;
+    older.retain(|server, _| servers.get(server).is_some_and(|view| view.alive));
+    let asked = older.iter().map(|(server, replicas)| holes_on(shared, *server, replicas, until));
+    let (found, answered): (Vec<Lost>, Vec<bool>) =
+        join_all(asked.collect::<Vec<_>>()).await.into_iter().unzip();
+    lost.extend(found.concat());
+    Ok((lost, !answered.contains(&false)))
+}
+
+/// The holes that a server has in these replicas, and whether it has answered for all of them.
+async fn holes_on(
+    shared: &Shared,
+    server: ServerId,
+    replicas: &[pb::ReplicaId],
+    until: Mono,
+) -> (Lost, bool) {
+    let mut lost = Lost::new();
+    let Some(address) = repair::address(shared, server) else { return (lost, true) };
+    for some in replicas.chunks(REPLICAS_AT_ONCE) {
+        let request = pb::StatRequest { replicas: some.to_vec(), verify: false, holes: true };
+        let call = shared.pool.call::<calls::Stat>(
+            &address,
+            &request,
+            Vec::new(),
+            seam::now().until(until),
+        );
+        let Ok((reply, _)) = call.await else { return (lost, false) };
+        for (id, state) in some.iter().zip(reply.states) {
+            // A hole takes the same range of each shard.
+            let times = u64::from(id.data_shards);
+            let logical = |hole: Hole| Hole {
+                from: hole.from.saturating_mul(times),
+                end: hole.end.saturating_mul(times),
+            };
+            lost.extend(state.holes.into_iter().map(|hole| (ChunkId(id.chunk), logical(hole))));
+        }
+    }
+    (lost, true)
+}
+
+/// The files that refer to these ranges.
+async fn files_in(view: &View, lost: Lost) -> Result<BTreeSet<InodeId>, TableError> {
+    let mut files = BTreeSet::new();
+    for (chunk, range) in lost {
+        let (from, to) = ((chunk, 0, InodeId(0), 0), (chunk, range.end, InodeId(0), 0));
+        for row in view.range::<Refs>(&from, Some(&to)) {
+            let ((_, at, inode, _), row) = row?;
+            files.extend((at + row.len > range.from).then_some(inode));
+        }
+        if files.len() >= FILES_MAX {
+            break;
+        }
+        tokio::task::yield_now().await;
+    }
+    Ok(files)
+}
+
+/// One path of each of these files that has a name.
+async fn paths(view: &View, files: &BTreeSet<InodeId>) -> Result<pb::LoseRegionReply, TableError> {
+    let (named, mut dirs) = (names(view, files).await?, BTreeSet::new());
+    for mut dir in named.values().map(|(parent, _)| *parent) {
+        while dir != ROOT && dirs.insert(dir) {
+            dir = InodeId(view.get::<Inodes>(&dir)?.unwrap_or_default().parent);
+        }
+    }
+    let (dirs, mut bytes) = (names(view, &dirs).await?, 0);
+    let path = |entry| {
+        let upwards = std::iter::successors(Some(entry), |(parent, _): &&(InodeId, Vec<u8>)| {
+            dirs.get(parent)
+        });
+        Bytes::from(upwards.fold(Vec::new(), |below, (_, name)| [b"/", &name[..], &below].concat()))
+    };
+    let fits = |path: &Bytes| {
+        bytes += path.len();
+        bytes <= PATHS_BYTES_MAX
+    };
+    let mut unreadable: Vec<Bytes> = named.values().map(path).take_while(fits).collect();
+    unreadable.sort();
+    Ok(pb::LoseRegionReply { complete: unreadable.len() == named.len(), unreadable })
+}
+
+/// A directory and a name of each of these inodes. No table leads from an inode to its names, so this reads all names.
+async fn names(
+    view: &View,
+    inodes: &BTreeSet<InodeId>,
+) -> Result<BTreeMap<InodeId, (InodeId, Vec<u8>)>, TableError> {
+    let mut found = BTreeMap::new();
+    if !inodes.is_empty() {
+        each_row::<Dentries>(view, (ROOT, Vec::new()), |mut key, row| {
+            if inodes.contains(&InodeId(row.inode)) {
+                found.insert(InodeId(row.inode), key.clone());
+            }
+            key.1.push(0);
+            key
+        })
+        .await?;
+    }
+    Ok(found)
+}

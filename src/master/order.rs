@@ -1,0 +1,176 @@
+//! The order of the regions decides which master leads (rule R5). Masters with a region ask each other once a second:
+//! the leader learns their regions from that, and which of them hear all others.
+
+use super::{Shared, servers};
+use crate::ids::{NodeId, Term};
+use crate::limits::Limits;
+use crate::namespace::RULES_COPIES;
+use crate::namespace::tables::{Masters, RegionSettings};
+use crate::pb::{self, region_of};
+use crate::raft::Member;
+use crate::seam::{self, Mono, Mutex};
+use crate::tables::{Read, TableError};
+use crate::wire::{Pool, calls};
+use futures_util::future::join_all;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Pause between two surveys of the masters.
+const SURVEY_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a failed attempt to hand over doubles at most so often.
+const DOUBLINGS_MAX: u32 = 6;
+
+/// Since when each other master has answered this one in every survey.
+#[derive(Default)]
+pub(super) struct Steady(Mutex<BTreeMap<NodeId, Mono>>);
+
+impl Steady {
+    /// Those that have done so for `server_dead`.
+    pub(super) fn masters(&self, limits: &Limits) -> Vec<u64> {
+        let (now, all) = (seam::now(), self.0.lock());
+        let steady = all.iter().filter(|(_, since)| now.since(**since) >= limits.server_dead);
+        steady.map(|(node, _)| node.get()).collect()
+    }
+
+    fn note<'a>(&self, answered: impl Iterator<Item = &'a NodeId>) {
+        let mut all = self.0.lock();
+        *all = answered
+            .map(|node| (*node, all.get(node).copied().unwrap_or_else(seam::now)))
+            .collect();
+    }
+}
+
+/// What these masters say about themselves. Those that do not answer within `deadline` are left out.
+pub(super) async fn survey(
+    pool: &Arc<Pool>,
+    members: &[Member],
+    deadline: Duration,
+) -> BTreeMap<NodeId, pb::LeaderReply> {
+    let ask = members.iter().map(|member| async move {
+        let call = pool.call::<calls::Leader>(
+            &member.address,
+            &pb::LeaderRequest {},
+            Vec::new(),
+            deadline,
+        );
+        Some((member.node, call.await.ok()?.0))
+    });
+    join_all(ask.collect::<Vec<_>>()).await.into_iter().flatten().collect()
+}
+
+/// What a leader has seen in its term.
+#[derive(Default)]
+struct Watching {
+    term: Term,
+    /// Since when all chunkservers of each region have been alive.
+    whole_since: BTreeMap<String, Mono>,
+    failures: u32,
+    next_attempt: Mono,
+}
+
+/// Runs for as long as a master with a region does.
+pub(super) async fn run(shared: &Shared) {
+    let mut watching = Watching::default();
+    while !shared.region.is_empty() {
+        if let Err(error) = step(shared, &mut watching).await {
+            shared.broken(&error);
+        }
+        tokio::time::sleep(SURVEY_PAUSE).await;
+    }
+}
+
+async fn step(shared: &Shared, watching: &mut Watching) -> Result<(), TableError> {
+    let (raft, mut others) = (&shared.raft, shared.raft.members());
+    others.retain(|member| member.node != raft.node());
+    let answers = survey(&shared.pool, &others, shared.limits.connect_deadline).await;
+    shared.steady.note(answers.keys());
+    if answers.values().any(|answer| answer.epoch > raft.epoch()) {
+        super::alone::give_way(shared).await;
+    }
+    let order = raft.view().get::<RegionSettings>(&0)?.unwrap_or_default().order;
+    let rank = |region: &str| order.iter().position(|named| named == region).unwrap_or(order.len());
+    let voters = others.iter().filter(|other| other.voter).map(|other| other.node);
+    let voters: Vec<_> = voters.filter_map(|node| Some((node, answers.get(&node)?))).collect();
+    // An election begins because the leader is gone, so that master's turn need not be waited for.
+    if let Some((leader, _)) = raft.leader() {
+        let others = voters.iter().filter(|(node, _)| *node != leader);
+        let earlier = order.iter().take(rank(&shared.region));
+        let turn =
+            earlier.filter(|region| others.clone().any(|(_, answer)| answer.region == **region));
+        raft.set_turn((!order.is_empty()).then_some(turn.count() as u32));
+    }
+    if !raft.is_leader_ready() || raft.rules() < RULES_COPIES {
+        return Ok(());
+    }
+    let regions = answers.iter().map(|(node, answer)| (*node, &answer.region));
+    for (node, region) in regions.chain([(raft.node(), &shared.region)]).collect::<Vec<_>>() {
+        note_region(shared, node, region).await?;
+    }
+    let whole = watching.whole_regions(shared, &order)?;
+    // A master is fit to lead if it has long heard every voter that this one hears.
+    let heard: Vec<NodeId> = voters.iter().map(|(node, _)| *node).chain([raft.node()]).collect();
+    let fit = voters.iter().filter(|(node, answer)| {
+        let hears = |other: &NodeId| other == node || answer.steady.contains(&other.get());
+        whole.contains(&answer.region) && heard.iter().all(hears)
+    });
+    let mut fit: Vec<_> = fit.map(|(node, answer)| (rank(&answer.region), *node)).collect();
+    fit.retain(|(place, _)| *place < rank(&shared.region));
+    fit.sort_unstable();
+    watching.hand_over(shared, fit).await;
+    Ok(())
+}
+
+impl Watching {
+    /// Asks the first of these masters to lead whose clock is right, unless an attempt has just failed.
+    async fn hand_over(&mut self, shared: &Shared, ranked: Vec<(usize, NodeId)>) {
+        if seam::now() < self.next_attempt {
+            return;
+        }
+        for (_, node) in ranked {
+            let Some(done) = shared.raft.hand_over(node).await else { continue };
+            tracing::info!(%node, done, "a region that comes earlier in the order is asked to lead");
+            let pause = shared.limits.server_dead / 4 * (1 << self.failures.min(DOUBLINGS_MAX));
+            (self.next_attempt, self.failures) = (seam::now() + pause, self.failures + 1);
+            return;
+        }
+    }
+
+    /// Those of the regions in which this leader has missed no chunkserver for `server_dead`.
+    fn whole_regions(
+        &mut self,
+        shared: &Shared,
+        regions: &[String],
+    ) -> Result<Vec<String>, TableError> {
+        let (term, now) = (shared.raft.term(), seam::now());
+        if self.term != term {
+            *self = Watching { term, ..Watching::default() };
+        }
+        for (server, view) in servers::views(shared)? {
+            let since = self.whole_since.entry(region_of(&view.labels).to_owned()).or_insert(now);
+            if view.counts() && !shared.soft().alive(server, &shared.limits) {
+                *since = now;
+            }
+        }
+        let mut whole = regions.to_vec();
+        whole.retain(|region| {
+            now.since(*self.whole_since.entry(region.clone()).or_insert(now))
+                >= shared.limits.server_dead
+        });
+        Ok(whole)
+    }
+}
+
+/// Commits the region of a master, so that it is known when the master is gone.
+async fn note_region(shared: &Shared, node: NodeId, region: &str) -> Result<(), TableError> {
+    if shared.raft.view().get::<Masters>(&node)?.is_some_and(|row| row.region != region) {
+        let master = pb::MasterRegion { node: node.get(), region: region.to_owned() };
+        let command = pb::RegionsCmd { kind: Some(pb::regions_cmd::Kind::Master(master)) };
+        // After an error the next survey tries again.
+        let _ = shared
+            .raft
+            .propose(pb::Proposal { kind: Some(pb::proposal::Kind::Regions(command)) })
+            .await;
+    }
+    Ok(())
+}

@@ -1,0 +1,193 @@
+//! The policies of the classes, and the leader's search for chunks that are not as their policy wants them (rules R1
+//! and R3).
+//!
+//! A new chunk is due from its opening on. All others are found by an *audit*, which reads the rows of all chunks. The
+//! leader audits when classes or servers have changed, and while chunks are left unsettled.
+
+use super::admin::each_row;
+use super::{Shared, servers};
+use crate::ids::{ChunkId, ServerId};
+use crate::namespace::tables::{Chunks, Classes};
+use crate::pb::{self, Policy};
+use crate::placement::{Regions, Repair, ServerView};
+use crate::seam;
+use crate::tables::{Read, TableError, View};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Most chunks that are due. A later audit finds the others.
+const DUE_MAX: usize = 16 << 10;
+/// Due chunks that one round of repair looks at.
+const DUE_IN_ROUND: usize = 128;
+/// Shortest pause between two audits.
+const AUDIT_PAUSE: Duration = Duration::from_secs(1);
+/// The pause is this many times as long as the audit, which so takes 5 % of the leader's time at most.
+const PAUSE_FACTOR: u32 = 20;
+
+type Servers = BTreeMap<ServerId, ServerView>;
+
+/// The policies of all classes.
+#[derive(Default, PartialEq)]
+pub(super) struct Policies {
+    by_class: BTreeMap<u32, Policy>,
+    none: Policy,
+}
+
+impl Policies {
+    pub(super) fn read(view: &View) -> Result<Policies, TableError> {
+        let mut all = Policies::default();
+        for row in view.range::<Classes>(&0, None) {
+            let (_, class) = row?;
+            all.by_class.extend(class.policy.map(|policy| (class.id, policy)));
+        }
+        Ok(all)
+    }
+
+    pub(super) fn of<'a>(&'a self, class: u32, servers: &'a Servers) -> Regions<'a> {
+        Regions { policy: self.by_class.get(&class).unwrap_or(&self.none), servers }
+    }
+}
+
+/// How far the copies in each region are behind.
+#[derive(Clone, Default)]
+pub(crate) struct Lag(pub(super) BTreeMap<String, pb::RegionStatus>);
+
+impl Lag {
+    /// No region of these policies is behind yet.
+    pub(super) fn new(policies: &Policies) -> Lag {
+        let mut lag = Lag::default();
+        policies
+            .by_class
+            .values()
+            .flat_map(|policy| &policy.copies)
+            .for_each(|name| _ = lag.of(name));
+        lag
+    }
+
+    pub(super) fn of(&mut self, name: &str) -> &mut pb::RegionStatus {
+        let new = || pb::RegionStatus { name: name.to_owned(), ..Default::default() };
+        self.0.entry(name.to_owned()).or_insert_with(new)
+    }
+
+    /// Counts a chunk that these regions lack.
+    pub(super) fn add<'a>(
+        &mut self,
+        shared: &Shared,
+        chunk: &pb::Chunk,
+        regions: impl Iterator<Item = &'a str>,
+    ) {
+        for region in regions {
+            let age = match chunk.opened_ns {
+                // The chunk is older than the rules that record the time, and so than this leader's term.
+                0 => shared.soft().age(),
+                opened => Duration::from_nanos(shared.raft.clock_ns().saturating_sub(opened)),
+            };
+            let status = self.of(region);
+            status.behind_bytes += chunk.committed_len;
+            status.behind_ms = status.behind_ms.max(age.as_millis() as u64);
+        }
+    }
+}
+
+/// The chunks that repair compares with their policies.
+#[derive(Default)]
+pub(crate) struct Due {
+    chunks: BTreeSet<u64>,
+    /// Where the next round goes on.
+    next: u64,
+    /// Whether all other chunks were settled at the last audit, and no chunk has become unsettled since.
+    is_all: bool,
+    /// As of the last audit.
+    pub(super) lag: Lag,
+}
+
+impl Due {
+    pub(super) fn add(&mut self, chunk: u64) {
+        if self.chunks.len() < DUE_MAX {
+            self.chunks.insert(chunk);
+        } else {
+            self.is_all = false;
+        }
+    }
+
+    /// Repair has nothing to do for this chunk now. If it is unsettled, an audit brings it back when that changes.
+    pub(super) fn remove(&mut self, chunk: u64, is_unsettled: bool) {
+        self.chunks.remove(&chunk);
+        self.is_all &= !is_unsettled;
+    }
+
+    /// The chunks for one round.
+    pub(super) fn some(&mut self) -> Vec<u64> {
+        let found: Vec<u64> = self.chunks.range(self.next..).take(DUE_IN_ROUND).copied().collect();
+        self.next = found.last().filter(|_| found.len() == DUE_IN_ROUND).map_or(0, |id| id + 1);
+        found
+    }
+}
+
+/// Runs for as long as the master does.
+pub(super) async fn run(shared: &Shared) {
+    let (mut pause, mut audited) = (AUDIT_PAUSE, None);
+    loop {
+        tokio::time::sleep(pause).await;
+        let began = seam::now();
+        if !shared.raft.is_leader_ready() {
+            shared.soft().due = Due::default();
+        } else if let Err(error) = audit_if_needed(shared, &mut audited).await {
+            shared.broken(&error);
+        }
+        pause = AUDIT_PAUSE.max(seam::now().since(began) * PAUSE_FACTOR);
+    }
+}
+
+/// What the last audit assumed: the policies, and the state and the labels of each server.
+type Assumed = (Policies, Vec<(pb::ServerState, Vec<String>)>);
+
+async fn audit_if_needed(shared: &Shared, audited: &mut Option<Assumed>) -> Result<(), TableError> {
+    let (view, servers) = (shared.raft.view(), servers::views(shared)?);
+    let states = servers.values().map(|server| (server.state, server.labels.clone())).collect();
+    let present = (Policies::read(&view)?, states);
+    let is_due = {
+        let due = &mut shared.soft().due;
+        let lags = due.lag.0.values().any(|region| region.behind_bytes > 0);
+        !std::mem::replace(&mut due.is_all, true) || !due.chunks.is_empty() || lags
+    };
+    // Copies may be left of a policy that was taken away, but only where servers have regions.
+    let has_regions = servers.values().any(|server| !pb::region_of(&server.labels).is_empty());
+    if has_regions && (is_due || audited.as_ref() != Some(&present)) {
+        audit(shared, &view, &present.0, &servers).await?;
+    }
+    *audited = Some(present);
+    Ok(())
+}
+
+async fn audit(
+    shared: &Shared,
+    view: &View,
+    policies: &Policies,
+    servers: &Servers,
+) -> Result<(), TableError> {
+    let (mut lag, bad, none) = (Lag::new(policies), shared.soft().bad.clone(), BTreeSet::new());
+    each_row::<Chunks>(view, ChunkId(0), |_, chunk| {
+        let (regions, bad) =
+            (policies.of(chunk.class, servers), bad.get(&chunk.id).unwrap_or(&none));
+        lag.add(shared, &chunk, regions.behind(&chunk, bad));
+        if is_watched(&regions, &chunk) {
+            shared.soft().due.add(chunk.id);
+        } else if regions.is_unsettled(&chunk, bad) {
+            // Chunks that must wait would leave no room for the others.
+            match regions.plan(&chunk, bad, 0) {
+                Repair::Nothing | Repair::Blocked => shared.soft().due.remove(chunk.id, true),
+                _ => shared.soft().due.add(chunk.id),
+            }
+        }
+        ChunkId(chunk.id + 1)
+    })
+    .await?;
+    shared.soft().due.lag = lag;
+    Ok(())
+}
+
+/// Whether the chunk stays due although nothing is to be done, because its writer may commit bytes that need copies.
+pub(super) fn is_watched(regions: &Regions<'_>, chunk: &pb::Chunk) -> bool {
+    chunk.state() == pb::ChunkState::Open && !regions.policy.copies.is_empty()
+}

@@ -1,0 +1,125 @@
+//! Answers the queries of mounts: the leader from the present state, a follower from one of known age (rule L3).
+
+use super::rpc::{Answer, refusal};
+use super::{Shared, authority, gate, recall, statfs, told};
+use crate::ids::{LogIndex, ServerId, SessionId, Term};
+use crate::namespace;
+use crate::pb;
+use crate::trust::ticket::Right;
+use crate::wire::{Outgoing, Peer, Refusal, RefusalCode, calls};
+use prost::Message;
+use std::time::Duration;
+
+/// Most queries in one call.
+const QUERIES_MAX: usize = 1024;
+
+/// Answers queries from one view.
+pub(super) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryRequest) -> Answer {
+    if request.queries.len() > QUERIES_MAX {
+        return Err(Refusal::new(
+            RefusalCode::BadRequest,
+            format!("{} queries in one call, at most {QUERIES_MAX}", request.queries.len()),
+        ));
+    }
+    let at_least = request.at_least.unwrap_or_default();
+    super::alone::vet_epoch(shared, at_least.epoch)?;
+    // Only the leader knows how much space the chunkservers have.
+    let needs_leader = || request.queries.iter().any(statfs::asks);
+    // An index of an earlier epoch means nothing in this one.
+    let index = LogIndex(if at_least.epoch == shared.raft.epoch() { at_least.index } else { 0 });
+    let age_max =
+        request.age_ms.filter(|_| !needs_leader()).map(|ms| Duration::from_millis(ms.into()));
+    if let Some(age_max) = age_max.filter(|_| !shared.raft.is_leader()) {
+        let age = shared.raft.follow(index, age_max).await.map_err(refusal)?;
+        let pass = gate::mount(shared, peer, request.session).await?;
+        let (reply, _) = answer(shared, &pass, SessionId(request.session), &request.queries)?;
+        let reply = pb::QueryReply { time_ns: 0, ..reply };
+        return Ok(dated(reply, shared.raft.term(), age));
+    }
+    let (term, age) = match age_max.and_then(|most| shared.raft.without_lease(index, most)) {
+        Some(aged) => aged,
+        None => (shared.raft.read_index().await.map_err(refusal)?.0, Duration::ZERO),
+    };
+    if needs_leader() {
+        statfs::await_heartbeats(shared).await?;
+    }
+    // The caller is judged last, so that the answer holds nothing from after its rights have changed.
+    let pass = gate::mount(shared, peer, request.session).await?;
+    let session = SessionId(request.session);
+    let (reply, held) = loop {
+        let (reply, held) = answer(shared, &pass, session, &request.queries)?;
+        if told::tell(shared, session, &reply.results) {
+            break (reply, held);
+        }
+        crate::mark!("query answered anew, because of a new lease");
+    };
+    recall::begin(shared, session, &held)?;
+    Ok(dated(reply, term, age))
+}
+
+fn dated(reply: pb::QueryReply, term: Term, age: Duration) -> Outgoing {
+    let age_ms = age.as_nanos().div_ceil(1_000_000) as u32;
+    Outgoing::new::<calls::Query>(&pb::QueryReply { term: term.get(), age_ms, ..reply })
+}
+
+/// The answer to queries from the current state, without the term, and the held inodes that the session needs.
+fn answer(
+    shared: &Shared,
+    pass: &gate::Pass,
+    session: SessionId,
+    queries: &[pb::Query],
+) -> Result<(pb::QueryReply, Vec<u64>), Refusal> {
+    let (index, view) = shared.raft.view_at();
+    let mut results = Vec::with_capacity(queries.len());
+    let (mut bytes, mut held) = (0, Vec::new());
+    for query in queries {
+        // The reply must fit into a frame, and one caller must not keep the others waiting. The caller sends the
+        // remaining queries again.
+        if bytes >= shared.limits.query_reply_bytes {
+            crate::mark!("not all queries of a call answered");
+            break;
+        }
+        let mut result = namespace::rights::query_within(&pass.grant, session, &view, query)
+            .map_err(|error| shared.broken(&error))?;
+        if result.held != 0 {
+            held.push(result.held);
+            held.extend(&result.also_held);
+        }
+        mark_alive(shared, &mut result);
+        if let chunks @ [_, ..] = chunks_in(&mut result)
+            && let Some(key) = authority::ticket_key(shared, &view)?
+        {
+            authority::add_tickets(&key, &pass.key, chunks, Right::Read);
+        }
+        statfs::fill(shared, &view, &mut result)?;
+        bytes += result.encoded_len();
+        results.push(result);
+    }
+    // After the clock was set back, commands keep the time from before (rule B3), and so must the clients.
+    let latest = namespace::time_ns(&view).map_err(|error| shared.broken(&error))?;
+    let time_ns = latest.max(shared.raft.clock_ns());
+    Ok((pb::QueryReply { index: index.get(), results, time_ns, ..Default::default() }, held))
+}
+
+/// Marks the servers that are alive, so that the client reads from those first. A follower gets no heartbeats, and
+/// knows only which servers were declared dead.
+pub(super) fn mark_alive(shared: &Shared, result: &mut pb::QueryResult) {
+    let chunks @ [_, ..] = chunks_in(result) else { return };
+    if !shared.raft.is_leader() {
+        return;
+    }
+    let soft = shared.soft();
+    for info in chunks {
+        for server in &mut info.servers {
+            server.alive = soft.alive(ServerId(server.server), &shared.limits);
+        }
+    }
+}
+
+fn chunks_in(result: &mut pb::QueryResult) -> &mut [pb::ChunkInfo] {
+    match &mut result.result {
+        Some(pb::query_result::Result::Extents(extents)) => &mut extents.chunks,
+        Some(pb::query_result::Result::Chunks(chunks)) => &mut chunks.chunks,
+        _ => &mut [],
+    }
+}

@@ -1,0 +1,132 @@
+//! Rebuilds between regions. The leader has them made slice by slice, so that it can limit their rate, and so that a
+//! slow link or a failure loses one slice only (rule R3).
+
+use super::repair::{self, Claim, Job};
+use super::{Shared, servers};
+use crate::ids::{ChunkId, ServerId};
+use crate::limits::BLOCK_BYTES;
+use crate::namespace::tables::{Chunks, RegionSettings};
+use crate::pb::{self, region_of};
+use crate::placement::{self, ServerView};
+use crate::seam::{self, Mono};
+use crate::tables::Read;
+use crate::wire::{CallError, RefusalCode};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Shortest, first and longest slice, bytes.
+const SLICE_MIN: u64 = 4 * BLOCK_BYTES as u64;
+const SLICE_FIRST: u64 = 64 << 10;
+const SLICE_MAX: u64 = 16 << 20;
+/// Slices grow while they take less than half of this time, and shrink if they take longer.
+const SLICE_TIME: Duration = Duration::from_secs(2);
+/// Slices in a row that bring no progress, after which a rebuild gives its turn to other chunks.
+const FAILURES_MAX: u32 = 3;
+
+/// What the leader knows about the way into one region.
+#[derive(Default)]
+pub(crate) struct Link {
+    /// Copies under way.
+    pub(super) copies: usize,
+    /// Length of the next slice; 0 before the first.
+    slice: u64,
+    /// When the region's limit allows the next slice.
+    free_at: Mono,
+}
+
+impl Link {
+    /// Takes the next turn for at most `left` bytes, each of which crosses `times` times. Returns the length of the
+    /// slice, and when it may begin.
+    fn reserve(&mut self, (left, times): (u64, u64), bytes_per_second: Option<u64>) -> (u64, Mono) {
+        if self.slice == 0 {
+            self.slice = SLICE_FIRST;
+        }
+        let Some(rate) = bytes_per_second else { return (self.slice, Mono(0)) };
+        let slice = (self.slice.min(rate / times / 2) / SLICE_MIN).max(1) * SLICE_MIN;
+        let begin = self.free_at.max(seam::now());
+        self.free_at = begin + Duration::from_micros(slice.min(left) * times * 1_000_000 / rate);
+        (slice, begin)
+    }
+
+    /// A slice of this length has taken this time, or has failed.
+    fn adapt(&mut self, slice: u64, took: Option<Duration>) {
+        self.slice = match took {
+            Some(took) if took < SLICE_TIME / 2 => self.slice.max(slice * 2).min(SLICE_MAX),
+            Some(took) if took < SLICE_TIME => return,
+            _ => self.slice.min(slice / 2).max(SLICE_MIN),
+        };
+    }
+}
+
+type Servers = BTreeMap<ServerId, ServerView>;
+
+fn region(servers: &Servers, server: u64) -> &str {
+    servers.get(&ServerId(server)).map_or("", |view| region_of(&view.labels))
+}
+
+/// The region of the job's target, if that is a copy or reads from another region.
+pub(super) fn destination(servers: &Servers, job: &Job) -> Option<String> {
+    let to = region(servers, job.target.get());
+    let crosses = job.sources.iter().any(|source| region(servers, source.server) != to);
+    (crosses || job.is_copy).then(|| to.to_owned())
+}
+
+/// An unfinished replica of an earlier attempt, by this leader or another one, that does what the job wants.
+pub(super) fn begun(shared: &Shared, job: &Job, pending: &[pb::Replica]) -> Option<pb::Replica> {
+    let (to, servers) = (job.region.as_ref()?, servers::views(shared).ok()?);
+    pending.iter().copied().find(|begun| {
+        let id = ServerId(begun.server);
+        let is_free =
+            id == job.target || job.chunk.stored().all(|other| other.server != begun.server);
+        let is_usable = servers.get(&id).is_some_and(|view| view.candidate(id).alive);
+        begun.shard == job.shard && region(&servers, begun.server) == to && is_free && is_usable
+    })
+}
+
+/// Has `replica` built in the region `to`. After an error its server keeps what it has, for the next attempt.
+pub(super) async fn build(
+    shared: &Shared,
+    claim: &Claim,
+    (job, to): (&Job, &str),
+    replica: pb::Replica,
+) -> Result<(), String> {
+    let (length, mut built, mut failures) = (repair::shard_len(&job.chunk), 0, 0);
+    let has_twin = job.sources.iter().any(|source| source.shard == job.shard);
+    let times = if has_twin { 1 } else { job.chunk.layout.unwrap_or_default().data.into() };
+    while failures < FAILURES_MAX {
+        let settings = shared.raft.view().get::<RegionSettings>(&0);
+        let settings = settings.map_err(|error| shared.broken(&error).to_string())?;
+        let rate = settings.and_then(|settings| settings.limits.get(to).copied());
+        let (slice, begin) = shared.soft().link(to).reserve((length - built, times), rate);
+        tokio::time::sleep(seam::now().until(begin)).await;
+        if !claim.holds() || !is_current(shared, job) {
+            return Err("the chunk or the leader has changed".to_owned());
+        }
+        let began = seam::now();
+        let reply = match repair::ask_to_build(shared, claim, job, replica, slice).await? {
+            Ok(reply) if reply.length >= length => return Ok(()),
+            Ok(reply) if !reply.corrupt.is_empty() => return Err("a source is damaged".to_owned()),
+            Ok(reply) => reply,
+            Err(CallError::Refused(refusal)) if refusal.code != RefusalCode::Busy => {
+                // The next attempt must not come back to a disk that is full or has failed.
+                let _ = repair::drop_replica(shared, &job.chunk, &replica).await;
+                return Err(refusal.to_string());
+            }
+            Err(error) => return Err(error.to_string()),
+        };
+        let went_on = reply.built > built;
+        shared.soft().link(to).adapt(slice, went_on.then(|| seam::now().since(began)));
+        (built, failures) = (reply.built.min(length), if went_on { 0 } else { failures + 1 });
+    }
+    Err(format!("the sources do not deliver; {built} of {length} bytes are built"))
+}
+
+/// Whether the job's chunk is as it was. A copy also gives way to the repair of the chunk's set.
+fn is_current(shared: &Shared, job: &Job) -> bool {
+    let chunk = shared.raft.view().get::<Chunks>(&ChunkId(job.chunk.id)).ok().flatten();
+    let is_whole = |chunk: &pb::Chunk| {
+        let bad = repair::known_bad(shared, chunk);
+        servers::views(shared).is_ok_and(|all| placement::health(chunk, &all, &bad).missing == 0)
+    };
+    chunk.is_some_and(|chunk| chunk.epoch == job.chunk.epoch && (!job.is_copy || is_whole(&chunk)))
+}

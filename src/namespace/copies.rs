@@ -1,0 +1,53 @@
+//! The copies of a chunk in other regions (rule R3). They stand beside the chunk's set: no writer knows them, so no
+//! sync and no commit counts them.
+
+use super::state::{Outcome, State};
+use super::tables::{PendingReplicas, ServerChunks};
+use crate::errno::Errno;
+use crate::ids::{ChunkId, Generation, ServerId};
+use crate::pb::{self, Chunk, ChunkState, EmptyRow, Replica};
+
+impl State<'_> {
+    /// Adds a verified repair replica of a data shard to the copies, in the place of the one with the generation
+    /// `old_gen` unless that is 0. EINVAL if its server has another part of the chunk.
+    pub(super) fn add_copy(
+        &mut self,
+        mut chunk: Chunk,
+        new: Replica,
+        old_gen: u64,
+    ) -> Outcome<Chunk> {
+        let is_taken =
+            chunk.stored().any(|other| other.server == new.server && other.r#gen != old_gen);
+        if is_taken || new.shard >= chunk.layout.unwrap_or_default().data {
+            return Err(Errno::EINVAL.into());
+        }
+        if old_gen != 0 {
+            self.remove_copy(&mut chunk, old_gen)?;
+        }
+        let id = ChunkId(chunk.id);
+        self.db.delete::<PendingReplicas>(&(id, Generation(new.r#gen)))?;
+        self.db.put::<ServerChunks>(&(ServerId(new.server), id), &EmptyRow {})?;
+        chunk.copies.push(new);
+        self.changed_set(chunk)
+    }
+
+    /// Takes a copy out of the chunk and dooms it. The caller saves the chunk. ESTALE if there is no such copy.
+    pub(super) fn remove_copy(&mut self, chunk: &mut Chunk, generation: u64) -> Outcome<()> {
+        let at = chunk.copies.iter().position(|copy| copy.r#gen == generation);
+        let old = chunk.copies.remove(at.ok_or(Errno::ESTALE)?);
+        self.db.delete::<ServerChunks>(&(ServerId(old.server), ChunkId(chunk.id)))?;
+        self.doom(chunk, old)
+    }
+
+    /// Puts a copy into the chunk's set. The replica that the shard had there becomes a copy, so no byte is moved or
+    /// deleted. ESTALE if the chunk has changed since the caller read it.
+    pub fn promote_copy(&mut self, cmd: &pb::PromoteCopyCmd) -> Outcome<Chunk> {
+        let mut chunk = self.chunk(cmd.chunk)?;
+        let is_same = chunk.state() == ChunkState::Sealed && chunk.epoch == cmd.epoch;
+        let at = chunk.copies.iter().position(|copy| is_same && copy.r#gen == cmd.r#gen);
+        let new = chunk.copies.remove(at.ok_or(Errno::ESTALE)?);
+        chunk.copies.extend(chunk.replicas.extract_if(.., |old| old.shard == new.shard));
+        chunk.replicas.push(new);
+        self.changed_set(chunk)
+    }
+}

@@ -1,0 +1,80 @@
+//! The epoch of a group. A master that goes on alone begins a new one, and from then on there are two histories, which
+//! must never meet (rule R4).
+
+use super::RaftConfig;
+use super::types::{LogCommand, Master, entry_bytes};
+use crate::ids::{LogIndex, Term};
+use crate::limits::EPOCH_SHIFT;
+use crate::namespace::RULES_COPIES;
+use crate::wal::{self, Wal, WalError};
+use crate::wire::{CallError, Refusal, RefusalCode};
+use crate::{guard, pb};
+use openraft::{EntryPayload, Membership};
+use std::cmp::Ordering as Is;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// This master's epoch, and whether it has ended.
+pub struct Epoch {
+    pub own: u64,
+    has_ended: AtomicBool,
+}
+
+impl Epoch {
+    pub fn new(own: u64) -> Epoch {
+        Epoch { own, has_ended: false.into() }
+    }
+
+    /// Refuses a caller of another epoch. The refusal names no term: the caller would stand above it, and its entries
+    /// would replace those of this master.
+    pub fn check(&self, callers: u64) -> Result<(), Refusal> {
+        let code = match callers.cmp(&self.own) {
+            Is::Less if guard!(MERGER, true) => RefusalCode::Superseded,
+            Is::Greater => RefusalCode::WrongNode,
+            _ => return Ok(()),
+        };
+        Err(Refusal::new(
+            code,
+            format!("the caller is of epoch {callers}, this master of {}", self.own),
+        ))
+    }
+
+    /// A call to another master has failed in this way.
+    pub fn note(&self, error: &CallError) {
+        if matches!(error, CallError::Refused(refusal) if refusal.code == RefusalCode::Superseded) {
+            self.has_ended.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a master of a later epoch has refused this one.
+    pub fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
+    }
+}
+
+/// Appends the two entries with which this master begins its epoch: the command, and a membership of itself alone. It
+/// then commits them together with all that its log held before.
+///
+/// Each entry has a term of its own, so that the next start finds out what a crash has left to do.
+pub fn begin(config: &RaftConfig, wal: &mut Wal) -> Result<(), WalError> {
+    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::BeginEpoch(config.epoch)) };
+    let command =
+        pb::Command { proposals: vec![proposal], rules: RULES_COPIES, ..Default::default() };
+    let own = Master { address: config.address.clone(), incarnation: config.incarnation };
+    let members = BTreeMap::from([(config.node.0, own)]);
+    let members = Membership::new(vec![members.keys().copied().collect()], members);
+    let payloads =
+        [EntryPayload::Normal(LogCommand::new(command)), EntryPayload::Membership(members)];
+    for (term, payload) in (config.epoch << EPOCH_SHIFT..).map(Term).zip(payloads) {
+        let (last, node) = (wal.last(), config.node);
+        if last.is_some_and(|last| last.term >= term) {
+            continue;
+        }
+        wal.save_vote(wal::Vote { term, node, committed: true })?;
+        let index = LogIndex(last.map_or(0, |last| last.index.0) + 1);
+        let id = wal::LogId { term, node, index };
+        wal.append(&[wal::Entry { id, payload: entry_bytes(&payload) }])?;
+        wal.sync()?;
+    }
+    Ok(())
+}
