@@ -193,7 +193,7 @@ pub(super) fn vet_epoch(shared: &Shared, known: u64) -> Result<(), Refusal> {
 /// Ends this master if a master of a later epoch has refused it, or has shown it a roster.
 pub(super) async fn stop_if_superseded(shared: &Shared) {
     let shown = shared.pool.trust().credential().roster().epoch();
-    if shared.raft.is_superseded() || shown > shared.raft.epoch() {
+    if crate::guard!(MERGER, shared.raft.is_superseded() || shown > shared.raft.epoch()) {
         give_way(shared).await;
     }
 }

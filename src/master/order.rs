@@ -85,7 +85,7 @@ async fn step(shared: &Shared, watching: &mut Watching) -> Result<(), TableError
     others.retain(|member| member.node != raft.node());
     let answers = survey(&shared.pool, &others, shared.limits.connect_deadline).await;
     shared.steady.note(answers.keys());
-    if answers.values().any(|answer| answer.epoch > raft.epoch()) {
+    if crate::guard!(MERGER, answers.values().any(|answer| answer.epoch > raft.epoch())) {
         super::alone::give_way(shared).await;
     }
     let order = raft.view().get::<RegionSettings>(&0)?.unwrap_or_default().order;

@@ -121,8 +121,8 @@ impl Regions<'_> {
         let mut regions = self.policy.copies.iter();
         regions.find_map(|region| self.copy_into(region, chunk, bad, seed)).or_else(|| {
             let may_go = |copy: &&Replica| {
-                !self.is_wanted(chunk, copy, bad)
-                    && !(is_behind && is_good(copy, self.servers, bad))
+                let stands_in = is_behind && is_good(copy, self.servers, bad);
+                !self.is_wanted(chunk, copy, bad) && !stands_in
             };
             let set_answers = chunk.replicas.iter().all(|replica| self.answers(replica));
             chunk.copies.iter().filter(|_| set_answers).find(may_go).copied().map(Repair::Discard)

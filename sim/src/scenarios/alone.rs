@@ -193,7 +193,10 @@ impl Run {
         let shared = ids(&cluster.get(&self.survivor).expect("it runs"));
         self.make(self.client(4), &["forgotten"]).await;
         let deletes = async |client: Arc<Client>| {
-            change(&client, 1).await;
+            // The file's change counter gets higher than it will be in the new history.
+            for byte in [3, 4, 1] {
+                change(&client, byte).await;
+            }
             calm(client.unlink(ROOT, b"deleted").await);
             let cut = InodeId(calm(client.lookup(ROOT, b"cut").await).inode);
             calm(client.setattr(cut, SetAttr { size: Some(0), ..SetAttr::default() }).await);
