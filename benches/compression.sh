@@ -46,5 +46,6 @@ for packs in 0 1; do
     row copies copies
     row random random
     row snapshot observes 9600
-done | awk '!($1 in plain) { plain[$1] = $2; next }
-    { printf "%-9s %6.1f MB, compressed %6.1f MB: %2.0f %% saved\n", $1, plain[$1] / 1e6, $2 / 1e6, 100 - 100 * $2 / plain[$1] }'
+done > rows
+awk '!($1 in plain) { plain[$1] = $2; next }
+    { printf "%-9s %6.1f MB, compressed %6.1f MB: %2.0f %% saved\n", $1, plain[$1] / 1e6, $2 / 1e6, 100 - 100 * $2 / plain[$1] }' rows

@@ -47,10 +47,6 @@ pub const WATCH_ANSWER_TIME: Duration = Duration::from_secs(1);
 /// Version 0.1.0 of the program has no such number and counts as 0.
 pub const RULES: u32 = 3;
 
-/// The bits from this one on of a Raft term, of a roster's version and of a ticket key's number are the cluster's
-/// epoch. So each of them is higher than all that masters of earlier epochs can reach (rule R4).
-pub const EPOCH_SHIFT: u32 = 32;
-
 const _: () = assert!(CELL_BYTES.is_multiple_of(BLOCK_BYTES));
 const _: () = assert!(CHUNK_BYTES_MAX.is_multiple_of(CELL_BYTES));
 const _: () = assert!(REQUEST_BODY_BYTES_MAX <= FRAME_BODY_BYTES_MAX);

@@ -23,12 +23,12 @@ impl Chunk {
 impl Roster {
     /// The epoch of the cluster in which this roster was made (rule R4).
     pub fn epoch(&self) -> u64 {
-        self.version >> crate::limits::EPOCH_SHIFT
+        self.version >> crate::ids::EPOCH_SHIFT
     }
 
     /// The version of the roster that follows this one in `epoch`.
     pub fn next_version(&self, epoch: u64) -> u64 {
-        self.version.saturating_add(1).max(epoch << crate::limits::EPOCH_SHIFT)
+        self.version.saturating_add(1).max(epoch << crate::ids::EPOCH_SHIFT)
     }
 }
 

@@ -4,8 +4,7 @@ use super::state::{Outcome, State};
 use super::tables::{Cluster, Gate, Masters, RegionSettings};
 use crate::errno::Errno;
 use crate::guard;
-use crate::ids::NodeId;
-use crate::limits::EPOCH_SHIFT;
+use crate::ids::{EPOCH_SHIFT, NodeId};
 use crate::pb::{self, regions_cmd::Kind};
 use crate::tables::Read;
 

@@ -52,6 +52,7 @@ of_calls!(
     Vouch,
     Enrol,
     RaftPreVote,
+    Committed,
     Register,
     Heartbeat,
     Report,

@@ -65,6 +65,7 @@ tables!(
     Parties,
     Exports,
     Volumes,
+    RegionSettings,
 );
 
 /// The input has a byte that chooses the table, a byte with the length of the key, the key, and the row.
