@@ -26,6 +26,8 @@ copies() {
 }
 random() { writes noise && copies; }
 
+# The leader purges its log early, so that the second observer needs a snapshot.
+export MOOSENG_LIMITS__LOG_ENTRIES_KEPT=8 MOOSENG_LIMITS__OVERLAY_BYTES_CHECKPOINT=1000000
 head -c 100M /dev/urandom > noise
 for packs in 0 1; do
     eu=eu$packs us=us$packs

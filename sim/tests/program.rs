@@ -205,7 +205,7 @@ fn the_measurement_of_classes_is_printed_and_continues_where_it_ended() {
 /// Writes the timeline page of a failing run and returns it.
 fn timeline(dir: &Dir) -> String {
     let file = dir.file("timeline.html");
-    let which = ["timeline", "raft_chaos", "--seed", "4", "--bug", "M39", "-o", &file];
+    let which = ["timeline", "raft_chaos", "--seed", "7", "--bug", "M39", "-o", &file];
     let (code, text) = program(&which);
     assert_eq!(code, 12, "{text}");
     std::fs::read_to_string(&file).expect("a page")

@@ -276,15 +276,14 @@ impl Run {
     }
 
     /// Each of "deleted" and "cut" is listed or can be read, and the others are as the caller says.
-    async fn lists_what_is_lost(&self, nth: u32, whole: &[&str], gone: &[&str]) -> Vec<String> {
+    async fn lists_what_is_lost(&self, nth: u32, whole: &[&str], gone: &[&str]) {
         let lost = self.day.cluster.unreadable(self.world()).await.expect("the survivor leads");
         let (unsure, mut whole) = (names(&["deleted", "cut"]), names(whole));
         if lost.iter().filter(|name| !unsure.contains(name)).ne(&names(gone)) {
             violation("O3", format!("{lost:?} are listed as unreadable, not {gone:?}"));
         }
         whole.extend(unsure.into_iter().filter(|name| !lost.contains(name)));
-        self.apart(read(&self.day, self.client(nth), whole, lost.clone())).await;
-        lost
+        self.apart(read(&self.day, self.client(nth), whole, lost)).await;
     }
 
     async fn others_return(&self) {
@@ -311,15 +310,11 @@ impl Run {
 
     async fn fail_back(&self) {
         let (world, cluster) = (self.world(), &self.day.cluster);
-        let mut lost = self.lists_what_is_lost(10, &["here", "beside", "new", "there"], &[]).await;
+        self.lists_what_is_lost(10, &["here", "beside", "new", "there"], &[]).await;
         // O6 knows only the holes of this history, so the chunk of "cut" must go as a whole.
-        lost.push("beside".to_owned());
-        let removes = move |client: Arc<Client>| {
-            let lost = lost.clone();
-            async move {
-                for name in lost {
-                    calm(client.unlink(ROOT, name.as_bytes()).await);
-                }
+        let removes = async |client: Arc<Client>| {
+            for name in ["deleted", "cut", "beside"] {
+                calm(client.unlink(ROOT, name.as_bytes()).await);
             }
         };
         self.with_mount(self.client(11), removes).await;

@@ -167,21 +167,27 @@ async fn looks_from(machine: Machine) {
     let region = REGIONS[region_of(&machine.context.name)];
     let client = &waiting_mount(machine).await;
     let file = InodeId(calm(client.lookup(ROOT, b"near").await).inode);
-    let handle = calm(client.open(file, READ_ONLY).await);
-    for (nth, what) in ["stat", "lookup", "readdir", "read"].into_iter().enumerate() {
+    for (nth, what) in ["stat", "lookup", "readdir"].into_iter().enumerate() {
         let call = async || {
             client.drop_caches();
             match nth {
                 0 => _ = calm(client.getattr(file).await),
                 1 => _ = calm(client.lookup(ROOT, b"near").await),
-                2 => _ = calm(client.readdir(ROOT, 0, 100).await),
-                _ => _ = calm(client.read(handle, 0, FILE_BYTES).await),
+                _ => _ = calm(client.readdir(ROOT, 0, 100).await),
             }
         };
         // The first call may have to connect, and to wait until the follower has asked the leader.
         call().await;
         judge(&format!("{what} in {region}"), times(100, call).await, 99, NEAR_MS);
     }
+    let mut reads = Vec::new();
+    for _ in 0..100 {
+        client.drop_caches();
+        let handle = calm(client.open(file, READ_ONLY).await);
+        reads.extend(times(1, async || calm(client.read(handle, 0, FILE_BYTES).await)).await);
+        client.release(handle).await;
+    }
+    judge(&format!("read after open in {region}"), reads, 99, NEAR_MS);
     calm(client.shutdown().await);
 }
 

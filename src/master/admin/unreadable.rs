@@ -4,7 +4,7 @@ use super::super::{Shared, repair, servers};
 use super::Failure;
 use super::ops::linearizable_view;
 use super::status::{self, each_row};
-use crate::ids::{ChunkId, InodeId, ROOT, ServerId};
+use crate::ids::{ChunkId, InodeId, ROOT, ReplicaKey, ServerId};
 use crate::namespace;
 use crate::namespace::tables::{Chunks, Dentries, Inodes, Refs};
 use crate::pb::{self, Hole};
@@ -27,6 +27,8 @@ const REPLICAS_AT_ONCE: usize = 64;
 
 /// Ranges of chunks that cannot be read.
 type Lost = Vec<(ChunkId, Hole)>;
+/// Holes of replicas, as ranges of their chunks.
+type Holes = Vec<(pb::ReplicaId, Hole)>;
 
 /// The files with bytes in chunks that have too few good shards, or in ranges that masters of an earlier epoch have
 /// freed (rule R4).
@@ -76,10 +78,38 @@ async fn lost_ranges(
     .await?;
     older.retain(|server, _| servers.get(server).is_some_and(|view| view.alive));
     let asked = older.iter().map(|(server, replicas)| holes_on(shared, *server, replicas, until));
-    let (found, answered): (Vec<Lost>, Vec<bool>) =
+    let (found, answered): (Vec<Holes>, Vec<bool>) =
         join_all(asked.collect::<Vec<_>>()).await.into_iter().unzip();
-    lost.extend(found.concat());
+    let mut holes = found.concat();
+    holes.sort_by_key(|(id, _)| id.chunk);
+    for holes in holes.chunk_by(|(one, _), (other, _)| one.chunk == other.chunk) {
+        let id = ChunkId(holes[0].0.chunk);
+        let chunk = view.get::<Chunks>(&id)?.unwrap_or_default();
+        let bad = bad.get(&chunk.id).unwrap_or(&none);
+        let is_lost = |holed: &BTreeSet<ReplicaKey>| {
+            placement::health(&chunk, &servers, &(holed | bad)).spare < 0
+        };
+        lost.extend(lost_in(holes, is_lost).into_iter().map(|range| (id, range)));
+    }
     Ok((lost, !answered.contains(&false)))
+}
+
+/// The ranges of one chunk in which so many replicas have holes that `is_lost` holds. The other history may have ended
+/// before all servers had punched a hole.
+fn lost_in(
+    holes: &[(pb::ReplicaId, Hole)],
+    is_lost: impl Fn(&BTreeSet<ReplicaKey>) -> bool,
+) -> Vec<Hole> {
+    let edges = holes
+        .iter()
+        .flat_map(|(id, hole)| [(hole.from, true, id.key()), (hole.end, false, id.key())]);
+    let (edges, mut holed, mut lost) =
+        (Vec::from_iter(BTreeSet::from_iter(edges)), BTreeSet::new(), Vec::new());
+    for (&(from, begins, replica), &(end, ..)) in edges.iter().zip(edges.iter().skip(1)) {
+        _ = if begins { holed.insert(replica) } else { holed.remove(&replica) };
+        lost.extend((from < end && is_lost(&holed)).then_some(Hole { from, end }));
+    }
+    lost
 }
 
 /// The holes that a server has in these replicas, and whether it has answered for all of them.
@@ -88,9 +118,9 @@ async fn holes_on(
     server: ServerId,
     replicas: &[pb::ReplicaId],
     until: Mono,
-) -> (Lost, bool) {
-    let mut lost = Lost::new();
-    let Some(address) = repair::address(shared, server) else { return (lost, true) };
+) -> (Holes, bool) {
+    let mut holes = Holes::new();
+    let Some(address) = repair::address(shared, server) else { return (holes, true) };
     for some in replicas.chunks(REPLICAS_AT_ONCE) {
         let request = pb::StatRequest { replicas: some.to_vec(), verify: false, holes: true };
         let call = shared.pool.call::<calls::Stat>(
@@ -99,7 +129,7 @@ async fn holes_on(
             Vec::new(),
             seam::now().until(until),
         );
-        let Ok((reply, _)) = call.await else { return (lost, false) };
+        let Ok((reply, _)) = call.await else { return (holes, false) };
         for (id, state) in some.iter().zip(reply.states) {
             // A hole takes the same range of each shard.
             let times = u64::from(id.data_shards);
@@ -107,10 +137,10 @@ async fn holes_on(
                 from: hole.from.saturating_mul(times),
                 end: hole.end.saturating_mul(times),
             };
-            lost.extend(state.holes.into_iter().map(|hole| (ChunkId(id.chunk), logical(hole))));
+            holes.extend(state.holes.into_iter().map(|hole| (*id, logical(hole))));
         }
     }
-    (lost, true)
+    (holes, true)
 }
 
 /// The files that refer to these ranges.
@@ -171,4 +201,18 @@ async fn names(
         .await?;
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Seed 1243 of the scenario `alone`: only one of two servers had punched a hole, and the file could be read.
+    #[test]
+    fn a_range_is_lost_only_where_too_many_replicas_have_holes() {
+        let hole =
+            |shard, from, end| (pb::ReplicaId { shard, ..Default::default() }, Hole { from, end });
+        let holes = [hole(0, 0, 8), hole(0, 20, 30), hole(1, 4, 20), hole(1, 40, 50)];
+        assert_eq!(lost_in(&holes, |holed| holed.len() == 2), [Hole { from: 4, end: 8 }]);
+    }
 }
