@@ -7,6 +7,7 @@ use crate::failure::stuck;
 use crate::oracles::liveness::{CONVERGED, reaches};
 use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
+use crate::world::regions::Distances;
 use crate::world::{NetOptions, NodeContext, Options, Role, World};
 use mooseng::client::{Client, ClientConfig};
 use std::sync::Arc;
@@ -116,6 +117,15 @@ impl CalmDay {
     pub fn frames(mut self, change: impl FnOnce(&mut NetOptions)) -> CalmDay {
         change(&mut self.options.net);
         self
+    }
+
+    /// If `is_spread`, three masters stand in three regions, 10 ms apart.
+    pub fn spread(self, is_spread: bool) -> CalmDay {
+        if is_spread {
+            self.masters(3).frames(|net| net.regions = Some(Distances::of([10; 3])))
+        } else {
+            self
+        }
     }
 
     /// Sets how long the scenario waits for each step of its programs. The default is [`CONVERGED`].

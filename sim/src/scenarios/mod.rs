@@ -201,6 +201,8 @@ pub static ALL: &[Scenario] = &[
     region_order::SCENARIO,
     nearest_master::SCENARIO,
     alone::SCENARIO,
+    locks::SPREAD,
+    leases::SPREAD,
 ];
 
 /// Every planted bug.

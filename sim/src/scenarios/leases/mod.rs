@@ -78,7 +78,16 @@ pub const SCENARIO: Scenario = Scenario {
         "fault: request lost",
         "fault: reply lost",
     ],
-    run: |seed| Box::pin(run(seed)),
+    run: |seed| Box::pin(run(seed, false)),
+};
+
+pub const SPREAD: Scenario = Scenario {
+    name: "region_leases",
+    about: "leases in three regions, where the nearest master answers",
+    seeds: 8,
+    must_count: &[crate::oracles::ages::AGED],
+    run: |seed| Box::pin(run(seed, true)),
+    ..SCENARIO
 };
 
 /// Steps of the scenario: all programs have made their directories; the programs may end.
@@ -162,13 +171,13 @@ struct Mount {
     shared: Shared,
 }
 
-async fn run(seed: u64) {
+async fn run(seed: u64, is_spread: bool) {
     let mut rng = Rng::new(seed).fork("leases");
     let (faults, mounts) = (Faults::draw(&mut rng), rng.range(1, 5) as u32);
     let masters = if faults.leaders > 0 { 3 } else { 1 };
     // Keep the clock skew small. If the masters' clocks were more than 5 s behind, the masters would store earlier
     // timestamps than a mount has given in its early answers.
-    let day = CalmDay::new(seed).masters(masters).clocks_off_ms(1_000);
+    let day = CalmDay::new(seed).masters(masters).spread(is_spread).clocks_off_ms(1_000);
     let mut day = day.clients(mounts).latency_us(200, 3_000);
     if faults.frames {
         day = day.frames(|options| disturb(options, &CALLS, &mut rng));

@@ -56,7 +56,16 @@ pub const SCENARIO: Scenario = Scenario {
         "fault: request lost",
         "fault: reply lost",
     ],
-    run: |seed| Box::pin(run(seed)),
+    run: |seed| Box::pin(run(seed, false)),
+};
+
+pub const SPREAD: Scenario = Scenario {
+    name: "region_locks",
+    about: "locks in three regions, where the nearest master answers",
+    seeds: 8,
+    must_count: &["O15 operations checked"],
+    run: |seed| Box::pin(run(seed, true)),
+    ..SCENARIO
 };
 
 /// Steps of the scenario: the files are made; a program on the first mount has a lock; this mount was cut off and is
@@ -123,11 +132,11 @@ struct Mount {
     reported: Mutex<Vec<u64>>,
 }
 
-async fn run(seed: u64) {
+async fn run(seed: u64, is_spread: bool) {
     let mut rng = Rng::new(seed).fork("locks");
     let (faults, mounts) = (Faults::draw(&mut rng), rng.range(2, 5) as u32);
     // Keep the clock skew small: a leader with a wrong clock would transfer leadership, which stalls all programs.
-    let day = CalmDay::new(seed).masters(3).clocks_off_ms(1_000);
+    let day = CalmDay::new(seed).masters(3).spread(is_spread).clocks_off_ms(1_000);
     let mut day = day.clients(mounts).latency_us(200, 5_000);
     if faults.frames {
         day = day.frames(|options| disturb(options, &CALLS, &mut rng));
