@@ -124,7 +124,8 @@ impl Meta {
                     }
                 },
             };
-            if let Some(inode) = found.and_then(|id| self.table.get(id)) {
+            // An inode that is not cached yet may be held before this operation ends, by a request that is under way.
+            if let Some(inode) = found.map(|id| self.table.get_or_new(id)) {
                 let mut state = inode.lock();
                 state.ahead.unknown += 1;
                 if let Some(hold) = state.hold.as_mut().filter(|_| touch == Touch::Name) {
@@ -251,5 +252,26 @@ impl Losses {
     /// Returns whether the inode has an unreported loss, and clears it. The caller must report the loss to a program.
     pub fn take(&self, inode: InodeId) -> bool {
         self.0.lock().remove(&inode)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Seed 3923 of the scenario `region_names`: a new mount got the root's lease while its create was under way, and
+    /// answered a chmod early with attributes that lacked the create.
+    #[test]
+    fn an_operation_under_way_marks_a_directory_that_is_not_cached_yet() {
+        let meta = Meta::new(Arc::new(crate::limits::Limits::production()));
+        let changes = meta.begun(&op::Op::Create(crate::pb::CreateOp {
+            parent: 7,
+            inode: 8,
+            ..Default::default()
+        }));
+        let unknown = || meta.table.get_or_new(InodeId(7)).lock().ahead.unknown;
+        assert_eq!(unknown(), 1);
+        meta.ended(&changes);
+        assert_eq!(unknown(), 0);
     }
 }
