@@ -35,6 +35,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
+/// Counts the sessions of dead mounts that their successors could not end.
+pub const SESSIONS_LEFT: &str = "sessions of dead mounts left";
 /// Port of chunkservers.
 const CHUNK_PORT: u16 = 9422;
 /// How often the session of a mount is remembered for the next process.
@@ -658,6 +660,8 @@ async fn end_predecessors(context: &NodeContext, client: &Client) {
     for (mount, nonce) in world.mounts.dead(&context.name, context.incarnation) {
         if client.end_dead_session(nonce).await.is_ok() {
             world.mounts.forget(&mount);
+        } else {
+            stats::count(SESSIONS_LEFT);
         }
     }
 }
