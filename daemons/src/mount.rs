@@ -235,7 +235,8 @@ async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
         client = client => client.map_err(Fail::new)?,
         never = report => match never {},
     };
-    predecessors::end(&client).await;
+    let ending = tokio::spawn(predecessors::end(client.clone()));
+    let _ = tokio::time::timeout(Client::DEAD_SESSION_WAIT, ending).await;
     let remembering = tokio::spawn(predecessors::remember(client.clone()));
     let mount = MountConfig {
         dir: plan.mount,

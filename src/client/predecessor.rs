@@ -5,14 +5,14 @@ use super::Client;
 use super::masters::MasterError;
 use crate::errno::Errno;
 use crate::pb;
-use crate::seam;
+use crate::seam::{self, Mono};
 use crate::wire::calls;
 use std::time::Duration;
 
-/// The masters must answer within this time.
-const DEADLINE: Duration = Duration::from_secs(10);
-
 impl Client {
+    /// How long a new mount waits until the masters have ended the sessions of dead ones.
+    pub const DEAD_SESSION_WAIT: Duration = Duration::from_secs(10);
+
     /// The nonce with which a later process can end this client's session. Each session has its own.
     pub fn session_nonce(&self) -> u64 {
         self.session.nonce()
@@ -26,7 +26,16 @@ impl Client {
     /// Ends the session of a client whose process is dead. That client's uncommitted changes are lost anyway. Fails
     /// with EIO if the masters do not answer within 10 s.
     pub async fn end_dead_session(&self, nonce: u64) -> Result<(), Errno> {
-        let until = seam::now() + DEADLINE;
+        self.end_session_of(nonce, seam::now() + Client::DEAD_SESSION_WAIT).await
+    }
+
+    /// [`Client::end_dead_session`] for a background task: it waits for the masters until this client is shut down. A
+    /// cut between regions can last longer than a new mount should wait.
+    pub async fn end_dead_session_eventually(&self, nonce: u64) -> Result<(), Errno> {
+        self.end_session_of(nonce, Mono(u64::MAX)).await
+    }
+
+    async fn end_session_of(&self, nonce: u64, until: Mono) -> Result<(), Errno> {
         let failed = |error: MasterError| {
             tracing::debug!(%error, "cannot end the session of a dead mount");
             Errno::EIO

@@ -80,13 +80,13 @@ fn dead(dir: &Path, cluster: &str) -> io::Result<Vec<Dead>> {
     Ok(found)
 }
 
-/// Ends the sessions of mounts that have died on this machine.
-pub(super) async fn end(client: &Client) {
+/// Ends the sessions of mounts that have died on this machine, however long the masters are away.
+pub(super) async fn end(client: Arc<Client>) {
     let Some(dir) = directory() else { return };
     let found = dead(&dir, &client.cluster().to_string()).unwrap_or_default();
     for dead in found {
-        // If the masters do not answer, the file stays for the next mount.
-        if client.end_dead_session(dead.nonce).await.is_ok() {
+        // If this mount ends first, the file stays for the next one.
+        if client.end_dead_session_eventually(dead.nonce).await.is_ok() {
             let _ = std::fs::remove_file(&dead.path);
             tracing::info!("the session of a mount that died on this machine is over");
         }

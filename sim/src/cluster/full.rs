@@ -35,8 +35,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Counts the sessions of dead mounts that their successors could not end.
-pub const SESSIONS_LEFT: &str = "sessions of dead mounts left";
 /// Port of chunkservers.
 const CHUNK_PORT: u16 = 9422;
 /// How often the session of a mount is remembered for the next process.
@@ -645,7 +643,8 @@ pub async fn connect(context: &NodeContext, config: &ClientConfig) -> Arc<Client
     loop {
         match Client::connect_with(config.clone(), context.admission()).await {
             Ok(client) => {
-                end_predecessors(context, &client).await;
+                let ending = tokio::spawn(end_predecessors(context.clone(), client.clone()));
+                let _ = tokio::time::timeout(Client::DEAD_SESSION_WAIT, ending).await;
                 tokio::spawn(remember(context.clone(), Arc::downgrade(&client)));
                 return client;
             }
@@ -655,13 +654,12 @@ pub async fn connect(context: &NodeContext, config: &ClientConfig) -> Arc<Client
     }
 }
 
-async fn end_predecessors(context: &NodeContext, client: &Client) {
+/// Goes on after a long cut, or other mounts would wait for the dead one's leases (`region_names`, seeds 3838 and 5540).
+async fn end_predecessors(context: NodeContext, client: Arc<Client>) {
     let Some(world) = context.world.upgrade() else { return };
     for (mount, nonce) in world.mounts.dead(&context.name, context.incarnation) {
-        if client.end_dead_session(nonce).await.is_ok() {
+        if client.end_dead_session_eventually(nonce).await.is_ok() {
             world.mounts.forget(&mount);
-        } else {
-            stats::count(SESSIONS_LEFT);
         }
     }
 }

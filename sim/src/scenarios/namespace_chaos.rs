@@ -10,7 +10,7 @@
 //! disk. Single frames are often lost, doubled and late.
 
 use super::frame_chaos::often;
-use crate::cluster::full::{Cluster, SESSIONS_LEFT, connect, mount};
+use crate::cluster::full::{Cluster, connect, mount};
 
 use crate::harness::Scenario;
 use crate::oracles::liveness::Liveness;
@@ -188,20 +188,13 @@ pub(super) async fn work_with(drawn: Options, more: impl FnOnce(&Arc<World>, &Cl
     let healed = world.heal().await;
     healed.is_led(|| cluster.leader(&world).is_some()).await;
     let clients = world.names(Role::Client);
-    liveness.all_served_again(&clients, healed, until_dead_holders_end(&world)).await;
+    liveness.all_served_again(&clients, healed, Duration::ZERO).await;
     over.store(true, Ordering::Relaxed);
     cluster.converge_since(&world, healed.at_ns).await;
     clients.iter().for_each(|name| world.kill(name));
     oracle.check();
     cluster.check_tables(&world);
     world.count_disk_faults();
-}
-
-/// How much longer than usual clients may wait. A new mount tries only once to end the session of the dead one on its
-/// machine. If a cut outlasts that attempt, the leader takes back what the session holds by rule G3 (`region_names`,
-/// seed 3838).
-fn until_dead_holders_end(world: &World) -> Duration {
-    if stats::get(SESSIONS_LEFT) > 0 { world.limits().holder_silence_max() } else { Duration::ZERO }
 }
 
 fn add_client(
