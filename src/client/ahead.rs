@@ -12,7 +12,7 @@ use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::namespace::{Target, Touch, touched};
 use crate::pb::{Attr, OpResult, op};
-use crate::seam::{Mono, Mutex};
+use crate::seam::{self, Mono, Mutex};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -41,8 +41,11 @@ pub struct Changes {
     /// A file that was renamed before its data was committed. The client cannot tell how many commits come before the
     /// rename, so the cached attributes do not show the rename yet.
     pub unwritten: Option<Arc<Inode>>,
-    /// The operation may also change an inode that the client cannot identify, because a name is not cached.
+    /// The operation may also change a held inode that the client cannot identify, because it does not know where a
+    /// name will lead.
     pub blind: bool,
+    /// The operation requests a lease.
+    asks_lease: bool,
 }
 
 impl Changes {
@@ -55,6 +58,15 @@ impl Changes {
     fn iter(&self) -> impl Iterator<Item = &Arc<Inode>> {
         self.inodes.iter().flatten()
     }
+}
+
+/// This mount's requests for leases of existing directories. Until the masters grant one, other mounts can move that
+/// directory to any name.
+#[derive(Debug, Default)]
+pub struct LeaseRequests {
+    under_way: u32,
+    /// When the latest one ended.
+    ended: Mono,
 }
 
 impl State {
@@ -107,7 +119,11 @@ impl Meta {
     /// Must be called before an operation is queued whose result is not known. Until [`Meta::ended`] is called, no
     /// operation on the same inodes is answered early.
     pub fn begun(&self, op: &op::Op) -> Changes {
-        let mut changes = Changes::default();
+        let mut changes =
+            Changes { asks_lease: matches!(op, op::Op::Hold(_)), ..Changes::default() };
+        if changes.asks_lease {
+            self.lease_requests.lock().under_way += 1;
+        }
         for (target, touch) in touched(op) {
             if matches!(touch, Touch::Uses | Touch::Creates) {
                 continue;
@@ -115,14 +131,13 @@ impl Meta {
             // `touched` yields the directories first. Once they are marked, no early answer changes their entries.
             let found = match target {
                 Target::Inode(inode) => Some(inode),
-                Target::Entry(dir, name) => match self.leads_to(dir, name) {
-                    CachedName::Is(inode) => Some(inode),
-                    CachedName::Absent => None,
-                    CachedName::Unknown => {
-                        changes.blind = true;
-                        None
-                    }
-                },
+                Target::Entry(dir, name) => {
+                    let cached = self.names_of(dir, |names| names.find(name));
+                    let cached = cached.unwrap_or(CachedName::Unknown);
+                    changes.blind |=
+                        cached == CachedName::Unknown || !self.shows_held_inodes(dir, &changes);
+                    if let CachedName::Is(inode) = cached { Some(inode) } else { None }
+                }
             };
             // An inode that is not cached yet may be held before this operation ends, by a request that is under way.
             if let Some(inode) = found.map(|id| self.table.get_or_new(id)) {
@@ -155,15 +170,31 @@ impl Meta {
         }
     }
 
-    /// Looks up a name in the cache and ignores its time to live. A name that leads to a held directory is never out of
-    /// date, because only this mount can have moved the directory there.
-    fn leads_to(&self, dir: InodeId, name: &[u8]) -> CachedName {
-        self.names_of(dir, |dir| dir.find(name)).unwrap_or(CachedName::Unknown)
+    /// Whether the cached names of `dir` show every held inode that the directory will have when the operation with
+    /// these changes is applied. The names may be out of date in other respects, so their time to live does not matter.
+    fn shows_held_inodes(&self, dir: InodeId, own: &Changes) -> bool {
+        let Some(inode) = self.table.get(dir) else { return false };
+        let state = inode.lock();
+        // An earlier operation of this mount may create or move a held inode there.
+        if state.ahead.unknown as usize > own.iter().filter(|own| own.id == dir).count() {
+            return false;
+        }
+        if state.is_held(seam::now()) {
+            return true;
+        }
+        // Only this mount can move a held directory, so names that are newer than all leases show where each one is.
+        let until = state.dir.as_ref().map_or(Mono(0), |names| names.usable_until());
+        let requests = self.lease_requests.lock();
+        requests.under_way == 0 && until >= self.until(requests.ended)
     }
 
     /// The operation has ended, and its result, if there is one, is in the caches.
     pub fn ended(&self, changes: &Changes) {
         changes.iter().for_each(|inode| inode.lock().ahead.unknown -= 1);
+        if changes.asks_lease {
+            let mut requests = self.lease_requests.lock();
+            *requests = LeaseRequests { under_way: requests.under_way - 1, ended: seam::now() };
+        }
     }
 
     /// The masters have applied an operation that was answered early. The client caches the returned attributes of each
@@ -258,20 +289,62 @@ impl Losses {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pb;
+
+    fn meta() -> Meta {
+        Meta::new(Arc::new(crate::limits::Limits::production()))
+    }
+
+    fn create() -> op::Op {
+        op::Op::Create(pb::CreateOp { parent: 7, inode: 8, name: "a".into(), ..Default::default() })
+    }
+
+    /// Caches that directory 7 lacked the name "a" at the time `asked`.
+    fn found_absent(meta: &Meta, asked: Mono) {
+        let dir = Attr { inode: 7, change: 1, ..Attr::default() };
+        meta.looked_up(InodeId(7), b"a", Some(&dir), None, asked);
+    }
+
+    /// Whether a removal of that name stops all early answers.
+    fn removal_is_blind(meta: &Meta) -> bool {
+        let changes = meta.begun(&op::Op::Rmdir(pb::RmdirOp { parent: 7, name: "a".into() }));
+        meta.ended(&changes);
+        changes.blind
+    }
 
     /// Seed 3923 of the scenario `region_names`: a new mount got the root's lease while its create was under way, and
     /// answered a chmod early with attributes that lacked the create.
     #[test]
     fn an_operation_under_way_marks_a_directory_that_is_not_cached_yet() {
-        let meta = Meta::new(Arc::new(crate::limits::Limits::production()));
-        let changes = meta.begun(&op::Op::Create(crate::pb::CreateOp {
-            parent: 7,
-            inode: 8,
-            ..Default::default()
-        }));
+        let meta = meta();
+        let changes = meta.begun(&create());
         let unknown = || meta.table.get_or_new(InodeId(7)).lock().ahead.unknown;
         assert_eq!(unknown(), 1);
         meta.ended(&changes);
         assert_eq!(unknown(), 0);
+    }
+
+    /// Seed 9104 of `region_names`: a rename was queued behind the mkdir of its source, which the cache showed as
+    /// absent. The mount got the lease of the new directory, and answered early with attributes that lacked the rename.
+    #[test]
+    fn a_name_is_not_known_behind_another_operation_on_its_directory() {
+        let meta = meta();
+        found_absent(&meta, seam::now());
+        assert!(!removal_is_blind(&meta));
+        let _under_way = meta.begun(&create());
+        assert!(removal_is_blind(&meta));
+    }
+
+    /// Another mount may have moved the directory to that name just before the masters granted its lease.
+    #[test]
+    fn a_name_is_not_known_if_it_is_older_than_a_lease() {
+        let meta = meta();
+        found_absent(&meta, Mono(0));
+        let request = meta.begun(&op::Op::Hold(pb::HoldOp { inode: 9 }));
+        assert!(removal_is_blind(&meta));
+        meta.ended(&request);
+        assert!(removal_is_blind(&meta));
+        found_absent(&meta, seam::now());
+        assert!(!removal_is_blind(&meta));
     }
 }

@@ -2,7 +2,7 @@
 //! operations update it, and entries expire after their time to live.
 
 use super::aged::Aged;
-use super::ahead::Losses;
+use super::ahead::{LeaseRequests, Losses};
 use super::dirs::{CachedName, Dir, Target};
 use super::dirty::Dirty;
 use super::held_locks::HeldLocks;
@@ -12,7 +12,7 @@ use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::limits::{Limits, NAME_BYTES_MAX};
 use crate::pb::{self, Attr, FileKind, OpResult, op};
-use crate::seam::{self, Mono};
+use crate::seam::{self, Mono, Mutex};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -37,6 +37,8 @@ pub struct Meta {
     pub locks: HeldLocks,
     /// Inodes with lost changes.
     pub losses: Losses,
+    /// Requests for leases of directories.
+    pub lease_requests: Mutex<LeaseRequests>,
     /// Answers of followers.
     pub aged: Aged,
     /// Bounds and times.
@@ -53,6 +55,7 @@ impl Meta {
             inline_kept: InlineKept::new(limits.data_cache_bytes / INLINE_SHARE),
             locks: HeldLocks::default(),
             losses: Losses::default(),
+            lease_requests: Mutex::default(),
             aged: Aged::default(),
             limits,
         }
