@@ -8,7 +8,7 @@
 
 use super::calm_day::{CalmDay, Day, Machine};
 use super::files::{READ_WRITE, calm, make_long, open};
-use super::region_burns::{file_bytes, read};
+use super::region_steps::{file_bytes, read};
 use crate::cluster::administrator::Administrator;
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -129,12 +129,17 @@ impl Run {
         18 + 3 * nth + self.region as u32 + 1
     }
 
+    fn cut_region_off(&self) {
+        let (here, elsewhere) = self.world().region(self.region);
+        self.world().cut(&here, &elsewhere);
+        self.is_cut.store(true, Ordering::Relaxed);
+    }
+
     /// Runs `work`, which begins by adding a machine. That machine is cut off like the others of its region.
     async fn apart(&self, work: impl Future<Output = ()>) {
         let cuts = async {
             if self.is_cut.load(Ordering::Relaxed) {
-                let (here, elsewhere) = self.world().region(self.region);
-                self.world().cut(&here, &elsewhere);
+                self.cut_region_off();
             }
         };
         futures_util::future::join(work, cuts).await;
@@ -210,12 +215,10 @@ impl Run {
 
     async fn go_alone(&self, burns: bool) {
         let (world, survivors) = (self.world(), &self.day.cluster.survivors);
-        let (here, elsewhere) = world.region(self.region);
         if burns {
-            elsewhere.iter().for_each(|name| world.power_loss(name));
+            world.region(self.region).1.iter().for_each(|name| world.power_loss(name));
         } else {
-            world.cut(&here, &elsewhere);
-            self.is_cut.store(true, Ordering::Relaxed);
+            self.cut_region_off();
         }
         let mut lost = REGIONS.to_vec();
         lost.remove(self.region);

@@ -71,6 +71,7 @@ mod region_burns;
 mod region_chaos;
 mod region_copies;
 mod region_order;
+mod region_steps;
 mod removed_elsewhere;
 mod removed_master;
 mod replaced_under_open;

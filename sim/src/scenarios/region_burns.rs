@@ -5,27 +5,17 @@
 //! copying; a class that survives a region loses nothing that was synced, and otherwise `region lost` names exactly the
 //! files that give EIO, until the region returns (O3). Not checked: other faults at the same time (`region_chaos`).
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{READ_ONLY, make_long, open, read_long};
+use super::calm_day::{CalmDay, Day};
+use super::region_steps::{FAR_READS, FarReads, Synced, burns, read, write};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
-use crate::world::World;
-use crate::world::frames::Watcher;
-use crate::world::regions::{Distances, REGIONS, region_of};
+use crate::world::regions::{Distances, REGIONS};
 use crate::{stats, trace};
-use futures_util::future::join_all;
-use mooseng::errno::Errno;
 use mooseng::ids::{ChunkId, ServerId};
-use mooseng::limits::CELL_BYTES;
 use mooseng::namespace::tables::{Chunks, Servers};
 use mooseng::pb;
-use mooseng::seam::Mutex;
 use mooseng::tables::Read;
-use mooseng::wire::hook::FrameInfo;
-use mooseng::wire::{Call, calls};
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -37,28 +27,6 @@ pub const SCENARIO: Scenario = Scenario {
     must_count: &["files read again", "files lost with their region"],
     run: |seed| Box::pin(run(seed)),
 };
-
-pub(super) const FAR_READS: &str = "reads from another region";
-pub(super) const FAR_BYTES: &str = "bytes read from another region";
-const PATIENCE: Duration = Duration::from_secs(120);
-
-/// When each file was synced, nanoseconds.
-pub(super) type Synced = Arc<Mutex<BTreeMap<String, u64>>>;
-
-/// Counts [`FAR_READS`] and [`FAR_BYTES`].
-pub(super) struct FarReads;
-
-impl Watcher for FarReads {
-    fn sent(&self, node: &str, frame: &FrameInfo<'_>) {
-        let number = frame.remote.split(['.', ':']).nth(3).unwrap_or_default();
-        if frame.method == calls::Read::METHOD
-            && region_of(node) != region_of(&format!("s{number}"))
-        {
-            stats::add(FAR_READS, frame.is_request.into());
-            stats::add(FAR_BYTES, frame.payload.iter().map(|part| part.len() as u64).sum());
-        }
-    }
-}
 
 async fn run(seed: u64) {
     let (data, parity, survives, has_home) = match seed % 6 {
@@ -108,57 +76,6 @@ async fn run(seed: u64) {
     burns(&day, burnt, survives, &synced, async |_| {}).await;
 }
 
-/// With k+m a file has one stripe, and a tail that is stored as copies.
-pub(super) fn file_bytes(world: &World) -> usize {
-    match world.options.data as usize {
-        1 => 20_000,
-        data => data * CELL_BYTES + 5_000,
-    }
-}
-
-/// Three mounts from this number on, one in each region, make so many files each.
-pub(super) async fn write(day: &Day, first: u32, files: u32, synced: &Synced) {
-    let writers = (first..first + 3).map(|number| {
-        let synced = synced.clone();
-        let writes = move |machine: Machine| {
-            let synced = synced.clone();
-            async move {
-                let client = machine.mount().await;
-                for name in (0..files).map(|nth| format!("c{number}-{nth}")) {
-                    make_long(&client, &name, file_bytes(&machine.world())).await;
-                    synced.lock().insert(name, trace::now_ns());
-                }
-                let _ = client.shutdown().await;
-            }
-        };
-        day.program(number, writes).ends(PATIENCE, "the files are not made")
-    });
-    join_all(writers).await;
-}
-
-/// A new mount reads the files `whole`, and gets EIO from those that are `lost`.
-pub(super) async fn read(day: &Day, number: u32, whole: Vec<String>, lost: Vec<String>) {
-    let reads = move |machine: Machine| {
-        let (whole, lost) = (whole.clone(), lost.clone());
-        async move {
-            let (client, bytes) = (&machine.mount().await, file_bytes(&machine.world()));
-            for name in &whole {
-                read_long(client, name, bytes).await;
-            }
-            let fails = async |name: &String| {
-                let read =
-                    client.read(open(client, name, READ_ONLY).await, 0, bytes).await.map(drop);
-                if read != Err(Errno::EIO) {
-                    violation("O3", format!("{name} is listed as unreadable, and gives {read:?}"));
-                }
-                stats::count("files lost with their region");
-            };
-            join_all(lost.iter().map(fails)).await;
-        }
-    };
-    day.program(number, reads).ends(PATIENCE, "the files are not read").await;
-}
-
 fn is_placed(day: &Day, home: &str, survives: bool) -> Result<(), String> {
     let view = day.cluster.leader(&day.world).ok_or("no master leads")?.view();
     for row in view.range::<Chunks>(&ChunkId(0), None) {
@@ -203,33 +120,5 @@ async fn falls_silent(day: &Day, region: usize) {
     sleep(world.limits().server_suspect).await;
     if stats::get(FAR_READS) > before {
         violation("O6", "bytes were copied between regions because one of them was silent");
-    }
-}
-
-/// A region loses power and is given up. `vet` gets the files that are listed as unreadable.
-pub(super) async fn burns(
-    day: &Day,
-    region: usize,
-    survives: bool,
-    synced: &Synced,
-    vet: impl AsyncFnOnce(&[String]),
-) {
-    let (world, next) = (&day.world, (region + 1) % REGIONS.len());
-    let (mut there, _) = world.region(region);
-    there.iter().for_each(|name| world.power_loss(name));
-    sleep(Duration::from_secs(8)).await;
-    let lost = day.cluster.lose_region(world, REGIONS[region], REGIONS[next]).await;
-    let lost = lost.expect("the region is silent");
-    vet(&lost).await;
-    if survives && !lost.is_empty() {
-        violation("O3", format!("{lost:?} are lost with one region, which their class survives"));
-    }
-    let (again, whole): (Vec<_>, _) =
-        synced.lock().keys().cloned().partition(|name| lost.contains(name));
-    read(day, 13 + next as u32, whole, lost).await;
-    if !again.is_empty() {
-        there.retain(|name| !name.starts_with('c'));
-        day.restart(&there).await;
-        read(day, 16, again, Vec::new()).await;
     }
 }

@@ -7,7 +7,7 @@
 
 use super::calm_day::{CalmDay, Day, Machine};
 use super::files::{calm, create};
-use super::region_burns::{FAR_BYTES, FAR_READS, FarReads, Synced, burns, file_bytes, read, write};
+use super::region_steps::{FAR_BYTES, FAR_READS, FarReads, Synced, burns, file_bytes, read, write};
 use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
