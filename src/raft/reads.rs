@@ -10,7 +10,7 @@ use super::following::AGE_MAX;
 use super::machine::Machine;
 use super::types::{Members, Vote};
 use crate::ids::{LogIndex, Term};
-use crate::{mark, maybe, seam};
+use crate::{guard, mark, maybe, seam};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::ServerState;
 use std::sync::Arc;
@@ -37,7 +37,8 @@ impl<M: Machine> Core<M> {
 
     /// The term in which this node has a lease now.
     pub fn lease(&self) -> Option<Term> {
-        let (vote, members) = self.leadership().filter(|_| self.limits.leader_lease)?;
+        let (vote, members) =
+            self.leadership().filter(|_| guard!(HURRIED, self.limits.leader_lease))?;
         self.peers.contact.has_lease(vote, &members).then_some(Term(vote.leader_id.term))
     }
 
@@ -117,7 +118,10 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>, mut queue: mpsc::Receiver<Reade
         maybe!(readers.len() > 1, "raft: reads confirmed together");
         let core = &core;
         rounds.push(async move {
-            let round = tokio::time::timeout(core.limits.promise(), round(core)).await;
+            // openraft's own confirmation allows one heartbeat interval, which a far majority always misses.
+            let limits = &core.limits;
+            let deadline = if guard!(HURRIED, true) { limits.promise() } else { limits.heartbeat };
+            let round = tokio::time::timeout(deadline, round(core)).await;
             // A read changes nothing, so a failed confirmation means that nothing was done.
             let confirmed = round.ok().flatten().ok_or_else(|| core.not_leader());
             readers.into_iter().for_each(|reader| _ = reader.send(confirmed.clone()));

@@ -559,6 +559,11 @@ pub const ALL: &[Planted] = &[
         hunted_in: &[("leader_lease", 2)],
     },
     Planted {
+        bug: "HURRIED",
+        about: "a majority must confirm each read within one heartbeat interval, as in openraft",
+        hunted_in: &[("far_masters", 3)],
+    },
+    Planted {
         bug: "TWOFAR",
         about: "two entries are in flight although the majority is far",
         hunted_in: &[("far_masters", 2)],
