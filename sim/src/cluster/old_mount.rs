@@ -11,6 +11,7 @@ use mooseng::seam;
 use mooseng::wire::calls::{CloseSession, Keepalive, OpenSession, Query, SubmitBatch};
 use mooseng::wire::{Call, Identity, Pool, Role};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -24,15 +25,21 @@ const PAUSE: Duration = Duration::from_millis(50);
 struct Masters {
     pool: Arc<Pool>,
     addresses: Vec<String>,
+    /// The index of the master that has answered last.
+    leader: Arc<AtomicUsize>,
 }
 
 impl Masters {
-    /// Asks one master after the other until one answers.
+    /// Asks one master after the other until one answers. Like the real mount it begins with the last leader, because
+    /// each frame that is lost on the way to a follower costs [`ANSWER`] (`leases`, seed 2754).
     async fn call<C: Call>(&self, request: &C::Request) -> C::Reply {
         loop {
-            for master in &self.addresses {
+            let (first, count) = (self.leader.load(Ordering::Relaxed), self.addresses.len());
+            for nth in (first..first + count).map(|nth| nth % count) {
+                let master = &self.addresses[nth];
                 let answer = self.pool.call::<C>(master, request, Vec::new(), ANSWER).await;
                 if let Ok((reply, _)) = answer {
+                    self.leader.store(nth, Ordering::Relaxed);
                     return reply;
                 }
             }
@@ -69,7 +76,7 @@ impl OldMount {
             Identity { cluster: Some(CLUSTER), role: Role::Client, node: 0, incarnation };
         let interval = limits.keepalive;
         let (pool, addresses) = (Pool::new(identity, limits), master_addresses(masters));
-        let masters = Masters { pool, addresses };
+        let masters = Masters { pool, addresses, leader: Arc::default() };
         loop {
             let client_nonce = seam::rng::random_u64() | 1;
             let request = pb::OpenSessionRequest {
