@@ -4,7 +4,7 @@
 //! - The surviving names and attributes are the result of a prefix of the program's calls. If several programs used the
 //!   mount, all their prefixes end at the same moment.
 //! - Each file's content is the result of a prefix of its writes. If a rename or a new link of the file survives, so do
-//!   all earlier writes to the file.
+//!   all earlier writes to the file. Only a write that returns after the end of the session may survive earlier ones.
 //! - A successful fsync makes the file's content and all earlier calls of the mount durable. A close that waits for the
 //!   commit makes the file and its content durable.
 //!
@@ -187,6 +187,12 @@ impl Journal {
         change(&mut bytes);
         state.contents.add(file, bytes);
         (file, state.contents.newest(file))
+    }
+
+    /// The program's last write has succeeded, but the mount's session had ended by then. So that write belongs to the
+    /// next session, and survives the earlier ones.
+    pub fn wrote_after_loss(&self, file: Number, off: usize, data: &[u8]) {
+        self.state().contents.add_after_loss(file, off, data);
     }
 
     /// The bytes of the newest version.
@@ -422,6 +428,18 @@ mod tests {
         journal.is_durable(version);
         assert_eq!(survived(&journal, &left(&[7])), None);
         assert_eq!(survived(&journal, std::slice::from_ref(&dir)), None, "the file is missing");
+    }
+
+    /// Seed 2757 of the scenario `leases`: a mount was stopped between two writes, and its session ended meanwhile.
+    #[test]
+    fn only_a_write_of_the_next_session_survives_an_earlier_one() {
+        let journal = journal();
+        journal.writes("t/a3", |bytes| bytes.push(8));
+        let (file, _) = journal.writes("t/a3", |bytes| bytes.push(9));
+        let left = [("t/a1", seen(1, Directory, b"")), ("t/a3", seen(2, Regular, &[7, 0, 9]))];
+        assert_eq!(survived(&journal, &left), None);
+        journal.wrote_after_loss(file, 2, &[9]);
+        assert_eq!(survived(&journal, &left), Some(3));
     }
 
     #[test]

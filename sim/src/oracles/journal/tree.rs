@@ -266,6 +266,17 @@ impl Contents {
         self.0.entry(file).or_default().versions.push(bytes);
     }
 
+    /// The newest write may have been carried out although earlier ones that were not durable are lost.
+    pub fn add_after_loss(&mut self, file: Number, off: usize, data: &[u8]) {
+        let content = self.0.entry(file).or_default();
+        for base in content.durable..content.versions.len().saturating_sub(2) {
+            let mut bytes = content.versions[base].clone();
+            bytes.resize(bytes.len().max(off + data.len()), 0);
+            bytes[off..][..data.len()].copy_from_slice(data);
+            content.versions.push(bytes);
+        }
+    }
+
     /// This version is durable.
     pub fn synced(&mut self, file: Number, version: usize) {
         let content = self.0.entry(file).or_default();

@@ -110,6 +110,10 @@ impl Program {
 
     // ---- calls ----
 
+    fn has_lost_session(&self) -> bool {
+        self.mount.client.stats().sessions_lost > self.sessions_lost
+    }
+
     /// O7: the result of a call that began at `began_ns`. It takes no longer than the faults explain, and fails only if
     /// the mount has lost its session since the process began, or if the masters have no space.
     pub(super) fn judge<T>(
@@ -120,7 +124,7 @@ impl Program {
     ) -> Result<T, Lost> {
         let (host, waits) = (&self.mount.host, &self.mount.shared.waits);
         waits.check(host, call, began_ns);
-        if self.mount.client.stats().sessions_lost > self.sessions_lost {
+        if self.has_lost_session() {
             if !waits.explains_lost_session(host) {
                 violation("O7", format!("{host} has lost its session, which no fault explains"));
             }
@@ -181,6 +185,9 @@ impl Program {
         });
         let began_ns = trace::now_ns();
         let written = self.process.pwrite(fd, off as u64, &data).await;
+        if written.is_ok() && self.has_lost_session() {
+            self.journal.wrote_after_loss(version.0, off, &data);
+        }
         self.judge("write", began_ns, written)?;
         Ok(version)
     }
