@@ -258,7 +258,13 @@ pub(super) async fn audit(world: &Arc<World>, cluster: &Cluster, ledger: &Ledger
     let (ledger, finished) = (ledger.clone(), done.clone());
     let (weak, cluster) = (Arc::downgrade(world), cluster.clone());
     let blocks_max = Sizes::of(&world.options).file;
-    mount(world, number, move |context, config| {
+    // A killed mount may still hold inodes, and the shortest deadline of a run ends before rule G3 frees them
+    // (`erasure_chaos`, seed 1551).
+    let mut limits = (*world.limits()).clone();
+    limits.operation_deadline += limits.holder_silence_max();
+    let limits = Arc::new(limits);
+    mount(world, number, move |context, mut config| {
+        config.limits = limits.clone();
         let (ledger, finished) = (ledger.clone(), finished.clone());
         let (weak, cluster) = (weak.clone(), cluster.clone());
         Box::pin(async move {
