@@ -56,6 +56,8 @@ pub struct Cluster {
     majorities: Arc<Mutex<BTreeMap<u64, usize>>>,
     /// The chunkserver that is being drained.
     drained: Arc<Mutex<Option<ServerId>>>,
+    /// The chunkserver whose drain was left unfinished, because its machine had registered with another disk.
+    replaced: Arc<Mutex<Option<ServerId>>>,
     /// The test waits for a leader that can begin to drain a chunkserver.
     drain_asked: Arc<AtomicBool>,
     /// Machines on which another version of the master is installed, with the highest rules that this version knows.
@@ -79,12 +81,13 @@ impl Cluster {
     /// A cluster whose masters have disks of this size, bytes.
     pub fn of_small_masters(master_bytes: u64) -> Cluster {
         let (masters, majorities, appliers) = Default::default();
-        let (drained, drain_asked, founded, versions) = Default::default();
+        let (drained, replaced, drain_asked, founded, versions) = Default::default();
         Cluster {
             master_bytes,
             masters,
             majorities,
             drained,
+            replaced,
             drain_asked,
             versions,
             founded,
@@ -371,7 +374,8 @@ impl Cluster {
             let Some(leader) = self.leader(world) else { continue };
             let view = leader.view();
             let row = view.get::<Servers>(&server).expect("tables");
-            if row.is_none_or(|row| !row.draining || is_replaced(&view, &row)) {
+            if row.as_ref().is_none_or(|row| !row.draining || is_replaced(&view, row)) {
+                *self.replaced.lock() = row.filter(|row| row.draining).map(|_| server);
                 stats::add("ms until emptied", (trace::now_ns() - healed) / 1_000_000);
                 return Some(trace::now_ns());
             }
@@ -388,6 +392,17 @@ impl Cluster {
             }
         }
         stuck("O7", format!("{server} is being drained and still holds {left} chunks after 60 s"));
+    }
+
+    /// A machine may have its first disk back although the leader has not missed the second one yet. That chunkserver
+    /// then registers as draining, and must be put back into use (`members_chaos`, seed 1213).
+    async fn end_drain_of_returned(&self, world: &World) {
+        let replaced = *self.replaced.lock();
+        let Some((server, leader)) = replaced.zip(self.leader(world)) else { return };
+        let row = leader.view().get::<Servers>(&server).expect("tables");
+        if row.is_some_and(|row| row.state() == ServerState::Draining) {
+            set_state(&leader, server, ServerState::Active).await;
+        }
     }
 
     /// Removes a chunkserver as an administrator does. If the masters refuse, the error is their reason.
@@ -467,6 +482,7 @@ impl Cluster {
         let mut why = "the time was over before the first check".to_owned();
         while Duration::from_nanos(trace::now_ns() - healed) < CONVERGED {
             tokio::time::sleep(Duration::from_millis(100)).await;
+            self.end_drain_of_returned(world).await;
             match self.diverges(world) {
                 None => {
                     stats::add("ms until converged", (trace::now_ns() - healed) / 1_000_000);
