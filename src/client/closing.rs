@@ -3,6 +3,7 @@
 
 use super::Client;
 use super::inode::{Inode, State};
+use super::reports::Reporter;
 use super::types::Handle;
 use crate::errno::Errno;
 use crate::seam;
@@ -112,12 +113,12 @@ impl Client {
         }
         if self.closes_early(&open.inode) {
             self.begin_write_back(&open.inode);
-            return open.failure(&mut open.inode.lock());
+            return open.failure(&open.inode.lock(), Reporter::Close);
         }
         if self.sync_close.load(Ordering::Relaxed) {
-            self.store(&open).await
+            self.store(&open, Reporter::Close).await
         } else {
-            self.commit_through(&open).await
+            self.commit_through(&open, Reporter::Close).await
         }
     }
 

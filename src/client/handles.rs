@@ -3,6 +3,7 @@
 use super::inode::{Inode, State};
 use super::open_dirs::OpenDirs;
 use super::readahead::ReadAhead;
+use super::reports::{Reporter, Reports};
 use super::types::{Handle, Manner};
 use crate::errno::Errno;
 use crate::ids::NthSession;
@@ -22,9 +23,8 @@ pub struct OpenFile {
     pub inode: Arc<Inode>,
     /// Linux open flags.
     pub flags: i32,
-    /// How many of the inode's failed write-backs this description has reported, or need not report because they
-    /// happened before it was opened.
-    reported: AtomicU64,
+    /// The failures that it has reported. **Lock order:** after the inode.
+    pub reports: Mutex<Reports>,
     /// The earliest session in which the program has taken a lock through this description and not released it.
     locked_in: AtomicU64,
     /// The state of its read-ahead.
@@ -68,15 +68,9 @@ impl OpenFile {
         Manner { appends: self.appends(), synchronous: self.synchronous() }
     }
 
-    /// Fails with the error of the last failed write-back, if this description has not reported it yet. So after one
-    /// failure, one fsync or close fails for each open file description.
-    pub fn failure(&self, state: &mut State) -> Result<(), Errno> {
-        let Some(file) = &state.file else { return Ok(()) };
-        let reported = self.reported.swap(file.failures, Ordering::AcqRel);
-        match file.failure {
-            Some(errno) if file.failures > reported => Err(errno),
-            _ => Ok(()),
-        }
+    /// Fails with the error of the last failed write-back, if this description has yet to report it to such a call.
+    pub fn failure(&self, state: &State, by: Reporter) -> Result<(), Errno> {
+        state.file.as_ref().map_or(Ok(()), |file| self.reports.lock().write_back(file, by))
     }
 
     /// The program has taken a lock through this description.
@@ -135,7 +129,7 @@ impl Handles {
         let file = OpenFile {
             inode,
             flags,
-            reported: reported.into(),
+            reports: Mutex::new(Reports::after(reported)),
             locked_in: NO_LOCK.into(),
             ahead: Mutex::default(),
         };
@@ -203,14 +197,14 @@ mod tests {
         let a = handles.get(handles.open(inode.clone(), libc::O_RDWR, Mono(1))).unwrap();
         let b = handles.get(handles.open(inode.clone(), libc::O_RDWR, Mono(1))).unwrap();
         let mut state = inode.lock();
-        assert_eq!(a.failure(&mut state), Ok(()));
+        assert_eq!(a.failure(&state, Reporter::SyncOrWrite), Ok(()));
         state.file().failures += 1;
         state.file().failure = Some(Errno::ENOSPC);
-        assert_eq!(a.failure(&mut state), Err(Errno::ENOSPC));
-        assert_eq!(a.failure(&mut state), Ok(()));
-        assert_eq!(b.failure(&mut state), Err(Errno::ENOSPC));
+        assert_eq!(a.failure(&state, Reporter::SyncOrWrite), Err(Errno::ENOSPC));
+        assert_eq!(a.failure(&state, Reporter::SyncOrWrite), Ok(()));
+        assert_eq!(b.failure(&state, Reporter::SyncOrWrite), Err(Errno::ENOSPC));
         drop(state);
         let late = handles.get(handles.open(inode.clone(), libc::O_RDWR, Mono(1))).unwrap();
-        assert_eq!(late.failure(&mut inode.lock()), Ok(()));
+        assert_eq!(late.failure(&inode.lock(), Reporter::SyncOrWrite), Ok(()));
     }
 }

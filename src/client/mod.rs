@@ -51,6 +51,7 @@ mod read;
 mod readahead;
 mod recall;
 mod removals;
+mod reports;
 mod resize;
 mod rights;
 mod session;

@@ -5,6 +5,7 @@ use super::Client;
 use super::handles::OpenFile;
 use super::inode::{Inode, without_privileges};
 use super::read::is_fresh;
+use super::reports::Reporter;
 use super::types::{Handle, Manner};
 use crate::errno::Errno;
 use crate::ids::InodeId;
@@ -52,7 +53,7 @@ impl Client {
         let len = self.buffer(&open, off, Data::Owned(data), manner)?;
         if manner.synchronous {
             // This also marks a write-back error as reported, so that a later fsync does not repeat it.
-            self.store(&open).await?;
+            self.store(&open, Reporter::SyncOrWrite).await?;
         }
         Ok(len)
     }
@@ -107,7 +108,7 @@ impl Client {
                 if self.has_room(len) {
                     return Ok(());
                 }
-                open.failure(&mut open.inode.lock())?;
+                open.failure(&open.inode.lock(), Reporter::SyncOrWrite)?;
                 // Dirty bytes of other files take all the room, and the cluster has no space for them.
                 if self.writers.refused_since(began) {
                     return Err(Errno::ENOSPC);
@@ -187,28 +188,32 @@ impl Client {
     pub async fn fsync(&self, handle: Handle, _datasync: bool) -> Result<(), Errno> {
         let open = self.handles.get(handle)?;
         open.check_lock(|| self.session.writing())?;
-        self.store(&open).await
+        self.store(&open, Reporter::SyncOrWrite).await
     }
 
     /// Commits everything written to the inode, and waits until the masters have applied all that was answered early.
     /// If both has failed, the error of the first is returned, and the other loss counts as reported too.
-    pub(super) async fn store(&self, open: &OpenFile) -> Result<(), Errno> {
-        let committed = self.commit_through(open).await;
-        let settled = self.settle(open.inode.id).await;
-        committed.and(settled)
+    pub(super) async fn store(&self, open: &OpenFile, by: Reporter) -> Result<(), Errno> {
+        let committed = self.commit_through(open, by).await;
+        let applied = self.session.early_applied().await;
+        // The loss is taken under this lock, so that an fsync beside a close finds it in one of the two places.
+        let mut reports = open.reports.lock();
+        let kept = reports.changes(self.meta.losses.take(open.inode.id), by);
+        committed.and(kept).and(applied)
     }
 
     /// Commits everything written to the inode. If a write-back has failed and this open file description has not
     /// reported that yet, returns its error. Otherwise returns the outcome of the commit, which may be a timeout
     /// before any write-back has failed.
-    pub(super) async fn commit_through(&self, open: &OpenFile) -> Result<(), Errno> {
+    pub(super) async fn commit_through(&self, open: &OpenFile, by: Reporter) -> Result<(), Errno> {
         let committed = self.commit_all(&open.inode).await;
         let mut state = open.inode.lock();
-        open.failure(&mut state)?;
+        open.failure(&state, by)?;
         // This sync has succeeded and has no failure to report. So the application has dealt with an earlier loss, and
-        // a later rename need not fail.
+        // a later rename need not fail, unless only the close of another copy of the descriptor has reported the loss.
         if committed.is_ok()
             && let Some(file) = &mut state.file
+            && !open.reports.lock().owes_write_back(file)
         {
             file.lost = None;
         }

@@ -1,14 +1,16 @@
 //! What the kernel does by itself: it writes mapped pages back, cuts large writes into pieces, and caches pages, and
 //! also the names and attributes of listings.
 
-use crate::common::cluster::{Cluster, Options};
-use crate::common::{aio, need_fuse, turn};
+use crate::common::cluster::{Cluster, Mount, Options};
+use crate::common::forked::is_apart;
+use crate::common::{aio, need_fuse, pause, turn};
 use rustix::fs::{FileType, Mode};
 use rustix::process::Signal;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::process::Command;
 
 #[test]
 fn what_the_kernel_does_by_itself_is_done_right() {
@@ -26,26 +28,59 @@ fn what_the_kernel_does_by_itself_is_done_right() {
 /// pages, because the file's version has not changed, so the mount must make the kernel drop them.
 #[test]
 fn what_was_lost_is_not_read_from_memory() {
-    let _turn = turn();
-    need_fuse();
-    let options = Options::new(1, 2).limit("session_ttl_ms", 2_000).limit("keepalive_ms", 400);
-    let cluster = Cluster::start("lost", options.limit("dirty_age_ms_max", 60_000));
+    if !is_apart("kernel::what_was_lost_is_not_read_from_memory") {
+        return;
+    }
+    let cluster = cluster_with_short_sessions("lost");
     let mount = cluster.mount("mount");
-    let path = mount.path("file");
-    fs::write(&path, [b'a'; 8192]).unwrap();
-    let mut file = OpenOptions::new().read(true).write(true).open(&path).unwrap();
-    file.sync_all().unwrap();
-    file.write_all(&[b'b'; 8192]).unwrap();
-    // The mount's session expires while the process is stopped, and its uncommitted data is lost.
-    let daemon = mount.daemon.as_ref().unwrap();
-    daemon.signal(Signal::STOP);
-    std::thread::sleep(std::time::Duration::from_secs(5));
-    daemon.signal(Signal::CONT);
+    let file = lose_a_write(&mount, "file");
     file.sync_all().unwrap_err();
     drop(file);
-    let found = fs::read(&path).unwrap();
+    let found = fs::read(mount.path("file")).unwrap();
     let is_whole = found == [b'a'; 8192];
     assert!(is_whole, "{} bytes are there, the first is {:?}", found.len(), found.first());
+}
+
+/// A child process inherits the descriptors and closes them when it starts its program. The kernel ignores the errors of
+/// those closes, so they must not count as the report of a loss.
+#[test]
+fn a_child_process_hides_no_loss_from_its_parent() {
+    if !is_apart("kernel::a_child_process_hides_no_loss_from_its_parent") {
+        return;
+    }
+    let cluster = cluster_with_short_sessions("child");
+    let mount = cluster.mount("mount");
+    let start_child = || assert!(Command::new("true").status().unwrap().success());
+    let file = lose_a_write(&mount, "synced");
+    start_child();
+    assert_eq!(file.sync_all().unwrap_err().raw_os_error(), Some(libc::EIO));
+    file.sync_all().expect("fsync reports a loss once");
+
+    let file = lose_a_write(&mount, "damaged");
+    start_child();
+    drop(file);
+    let renamed = fs::rename(mount.path("damaged"), mount.path("synced"));
+    assert_eq!(renamed.unwrap_err().raw_os_error(), Some(libc::EIO));
+}
+
+fn cluster_with_short_sessions(name: &str) -> Cluster {
+    need_fuse();
+    let options = Options::new(1, 2).limit("session_ttl_ms", 2_000).limit("keepalive_ms", 400);
+    Cluster::start(name, options.limit("dirty_age_ms_max", 60_000))
+}
+
+/// Makes a file of synced `a`s and overwrites them. Then the mount is stopped until its session has expired, so the new
+/// bytes are lost. The caller must run apart: the close in a child process of another test would commit the bytes.
+fn lose_a_write(mount: &Mount, name: &str) -> File {
+    fs::write(mount.path(name), [b'a'; 8192]).unwrap();
+    let mut file = OpenOptions::new().read(true).write(true).open(mount.path(name)).unwrap();
+    file.sync_all().unwrap();
+    file.write_all(&[b'b'; 8192]).unwrap();
+    let daemon = mount.daemon.as_ref().unwrap();
+    daemon.signal(Signal::STOP);
+    pause(5_000);
+    daemon.signal(Signal::CONT);
+    file
 }
 
 /// A removed pipe or directory shows 0 links while it is in use. The mount cannot tell whether it is: the kernel opens
@@ -55,7 +90,7 @@ fn removed_files_have_no_links_while_they_are_open(dir: &Path) {
     rustix::fs::mknodat(rustix::fs::CWD, &pipe, FileType::Fifo, Mode::RWXU, 0).unwrap();
     fs::create_dir(&held).unwrap();
     let pipe_file = OpenOptions::new().read(true).write(true).open(&pipe).unwrap();
-    let held_file = fs::File::open(&held).unwrap();
+    let held_file = File::open(&held).unwrap();
     fs::remove_file(&pipe).unwrap();
     fs::remove_dir(&held).unwrap();
     // Longer than the kernel uses attributes without asking the mount.

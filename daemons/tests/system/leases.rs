@@ -2,6 +2,7 @@
 //! it dies, and keeps other mounts waiting only for a bounded time.
 
 use crate::common::cluster::{Cluster, Mount, Options};
+use crate::common::forked::is_apart;
 use crate::common::{Stop, json, knob, need_fuse, ok, pause, turn, until};
 use rustix::process::Signal;
 use std::fs::{self, File, Permissions};
@@ -170,7 +171,10 @@ fn check_what_is_left(dir: &Path, made: usize, synced: usize) {
 /// The mount stays stopped until the other mount has got both, and for at least `MOOSENG_SILENT_SECONDS`.
 #[test]
 fn others_wait_for_a_silent_mount_for_seconds_and_it_works_again() {
-    let _turn = turn();
+    // The child processes of other tests would wait for the stopped mount when they close its descriptor.
+    if !is_apart("leases::others_wait_for_a_silent_mount_for_seconds_and_it_works_again") {
+        return;
+    }
     need_fuse();
     let mut cluster = Cluster::start("silent", Options::new(3, 2));
     let (silent, other) = (cluster.mount("silent"), cluster.mount("other"));

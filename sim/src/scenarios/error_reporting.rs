@@ -33,6 +33,7 @@ pub const SCENARIO: Scenario = Scenario {
     must_count: &[
         "O11 calls checked",
         "O11 failures told",
+        "O11 reports of a close repeated",
         "sessions lost with dirty data",
         "write-backs without servers",
         "write-backs that failed under a waiting write",
@@ -205,12 +206,13 @@ impl Writer {
 
     /// Calls fsync, or does the write-back of close(2), and checks the result.
     async fn fsync_or_close(&mut self, one: &mut Open) {
-        let (call, outcome) = if self.rng.chance(2, 3) {
-            ("fsync", self.client.fsync(one.handle, false).await)
+        if self.rng.chance(2, 3) {
+            let outcome = self.client.fsync(one.handle, false).await;
+            one.oracle.answered("fsync", outcome, self.failed());
         } else {
-            ("close", self.client.flush(one.handle).await)
-        };
-        one.oracle.answered(call, outcome, self.failed());
+            let outcome = self.client.flush(one.handle).await;
+            one.oracle.closed(outcome, self.failed());
+        }
     }
 
     /// Writes to the file, and has the mount frozen until its session has expired.

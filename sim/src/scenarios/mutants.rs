@@ -169,6 +169,11 @@ pub const ALL: &[Planted] = &[
         hunted_in: &[("servers_fail", 20)],
     },
     Planted {
+        bug: "CHILDCLOSE",
+        about: "fsync succeeds after a failed write-back that only a close has reported",
+        hunted_in: &[("error_reporting", 8)],
+    },
+    Planted {
         bug: "SHRUG",
         about: "a file whose bytes were lost replaces a good one by rename",
         hunted_in: &[("frozen_close", 8)],

@@ -216,7 +216,7 @@ impl Writer {
             let outcome = self.client.fsync(synchronous, false).await;
             synchronous_oracle.answered("fsync", outcome, self.failed());
             let outcome = self.client.flush(first).await;
-            first_oracle.answered("close", outcome, self.failed());
+            first_oracle.closed(outcome, self.failed());
         }
     }
 }

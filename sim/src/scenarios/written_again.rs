@@ -240,7 +240,7 @@ impl Writer {
             if synced.is_ok() {
                 let closed = self.client.flush(self.open[1].handle).await;
                 let failed = self.failed();
-                self.open[1].oracle.answered("close", closed, failed);
+                self.open[1].oracle.closed(closed, failed);
                 return;
             }
             tokio::time::sleep(Duration::from_secs(1)).await;

@@ -209,6 +209,7 @@ fn each_descriptor_reports_a_failed_write_back_once_and_no_byte_is_lost() {
         a.fsync(h1, false).await.unwrap();
         assert!(a.flush(h2).await.is_err(), "the second descriptor reports the failure too");
         assert_eq!(a.flush(h2).await, Ok(()), "but only once");
+        assert!(a.fsync(h2, false).await.is_err(), "that close may have been a child process's");
         a.drop_caches();
         assert!(contents(&a, "f").await.unwrap() == data);
         assert_eq!(a.stats().lost_bytes, 0);

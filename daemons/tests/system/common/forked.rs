@@ -10,7 +10,8 @@ use std::process::{Command, Stdio};
 const APART: &str = "MOOSENG_TEST_APART";
 
 /// Whether this process runs only the named test. If not, runs the test in a new process and asserts that it passes. A
-/// test that forks must call this first, or its children would inherit the descriptors of other tests.
+/// test that forks must call this first, or its children would inherit the descriptors of other tests. So must a test
+/// that is upset if the children of other tests close its descriptors.
 pub fn is_apart(test: &str) -> bool {
     if std::env::var_os(APART).is_some() {
         return true;
