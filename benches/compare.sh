@@ -2,6 +2,10 @@
 # Compares this build with the programs in the directory $1, on two clusters of each with $2 masters (1).
 # Needs root, and Debian's iproute2 and python3.
 old=$(realpath "${1:?name the directory with the programs of another build}")
+for program in mooseng mooseng-master mooseng-chunkserver mooseng-mount; do
+    # PATH would lead to this build's program, and the build would be compared with itself.
+    [[ -x $old/$program ]] || { echo "$old has no $program: name the directory with the programs of another build" >&2; exit 1; }
+done
 . "$(dirname "$0")/common.sh"
 masters=${2:-1}
 clusters=(new1 old1 old2 new2)
