@@ -149,6 +149,22 @@ fn the_next_mount_of_a_machine_ends_the_session_of_a_dead_one() {
     });
 }
 
+#[test]
+fn the_next_mount_keeps_trying_to_end_a_dead_session_while_no_master_answers() {
+    let mut cluster = start("patient-successor");
+    let (a, b) = mounts(&cluster);
+    let nonce = a.session_nonce();
+    drop(a);
+    cluster.kill_leader();
+    cluster.block_on(async {
+        let longer = Client::DEAD_SESSION_WAIT + Duration::from_secs(1);
+        let patient = tokio::time::timeout(longer, b.end_dead_session_eventually(nonce));
+        let (patient, bounded) = tokio::join!(patient, b.end_dead_session(nonce));
+        assert!(patient.is_err(), "the mount has given up with {patient:?}");
+        assert_eq!(bounded, Err(Errno::EIO));
+    });
+}
+
 /// Waits until the masters have said that there is room for early answers.
 async fn wait_for_room(client: &Client) {
     let until = seam::now() + Duration::from_secs(10);
