@@ -8,7 +8,7 @@ use rustix::fs::{FileType, Mode};
 use rustix::process::Signal;
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::process::Command;
 
@@ -36,7 +36,18 @@ fn what_was_lost_is_not_read_from_memory() {
     let file = lose_a_write(&mount, "file");
     file.sync_all().unwrap_err();
     drop(file);
-    let found = fs::read(mount.path("file")).unwrap();
+    is_as_before(&fs::read(mount.path("file")).unwrap());
+
+    // A program that has the file open already reads the right bytes once it has a lock.
+    let file = lose_a_write(&mount, "locked");
+    file.sync_all().unwrap_err();
+    file.lock().unwrap();
+    let mut found = [0; 8192];
+    file.read_exact_at(&mut found, 0).unwrap();
+    is_as_before(&found);
+}
+
+fn is_as_before(found: &[u8]) {
     let is_whole = found == [b'a'; 8192];
     assert!(is_whole, "{} bytes are there, the first is {:?}", found.len(), found.first());
 }
@@ -75,6 +86,8 @@ fn lose_a_write(mount: &Mount, name: &str) -> File {
     fs::write(mount.path(name), [b'a'; 8192]).unwrap();
     let mut file = OpenOptions::new().read(true).write(true).open(mount.path(name)).unwrap();
     file.sync_all().unwrap();
+    // Now the kernel knows the current version of the file, so a lock finds nothing outdated.
+    file.metadata().unwrap();
     file.write_all(&[b'b'; 8192]).unwrap();
     let daemon = mount.daemon.as_ref().unwrap();
     daemon.signal(Signal::STOP);

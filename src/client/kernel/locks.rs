@@ -18,14 +18,15 @@ impl Frontend {
         self.settle(call, outcome)
     }
 
-    /// Makes the kernel drop its attributes and pages of a file if they may be older than those of the client.
+    /// Makes the kernel drop its attributes and pages of a file if they may be older than those of the client, or
+    /// may show bytes that were lost.
     ///
     /// Invalidating only the attributes is not enough. The next read(2) fetches and compares them, but the kernel
     /// ignores the answer if the mount invalidates them again meanwhile for another program. That read would return
     /// stale pages.
     async fn drop_older_version(&self, ino: InodeId) {
         let change = self.client.getattr_cached(ino).map(|attr| attr.change);
-        if crate::guard!(STALELOCK, self.view.drops_attributes(ino, change)) {
+        if let Some(_duty) = self.view.lock(ino, change, self.client.losses()).await {
             let tail = self.view.outdated_tail(ino, u64::MAX);
             self.cache.drop_pages(ino, 0).await;
             if let Some(tail) = tail {

@@ -45,8 +45,7 @@ impl Frontend {
         if let Some(attr) = known {
             self.drop_tail(call.ino, attr.size).await;
         }
-        let change = known.map(|attr| attr.change);
-        let caches = self.view.open(call.ino, change, losses);
+        let caches = self.view.open(call.ino, known.as_ref(), losses).await;
         if caches.stale_attrs {
             self.cache.drop_attributes(call.ino);
         }

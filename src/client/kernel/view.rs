@@ -3,12 +3,15 @@
 //!
 //! The version of a file is its change counter, which the masters increase with every change.
 
+mod locks;
 mod times;
 
 use crate::ids::InodeId;
+use crate::pb::Attr;
 use crate::seam::{Mono, Mutex, MutexGuard, now};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::Notify;
 
 /// Stands for the time of a request whose answer the kernel never ignores.
 pub const ALWAYS: u64 = u64::MAX;
@@ -31,9 +34,13 @@ struct Known {
     updated: u64,
     /// What the kernel compares with the next attributes.
     shown: times::Shown,
-    /// Version of the file at its last open. The kernel has no older pages. `None` if the version is unknown.
+    /// Version of the file at its last open or lock. The kernel has no older pages. `None` if the version is unknown.
     pages: Option<u64>,
-    /// How often this mount had lost written bytes before the last open.
+    /// The version at which a program that gets a lock may use the kernel's caches.
+    fit_for_locks: Option<u64>,
+    /// A [`locks::DropForLock`] of the inode exists.
+    is_dropping: bool,
+    /// How often this mount had lost written bytes before the last open or lock.
     losses: u64,
     /// Open descriptors, if this is a directory.
     directories: u32,
@@ -95,6 +102,8 @@ pub struct KernelView {
     losses: AtomicU64,
     /// Counts the updates of attributes that the kernel takes in.
     moment: AtomicU64,
+    /// Notified when a [`locks::DropForLock`] ends.
+    dropped: Notify,
 }
 
 impl KernelView {
@@ -123,19 +132,6 @@ impl KernelView {
         let known = self.known(&mut shard, ino);
         known.updated = self.next_moment();
         known.gets_attributes(change);
-    }
-
-    /// Whether the kernel must be told to drop its attributes of the inode, because they are of another version than
-    /// `change`. Records that it is told now.
-    pub fn drops_attributes(&self, ino: InodeId, change: Option<u64>) -> bool {
-        let Some(change) = change else { return true };
-        let mut shard = self.shard(ino);
-        let known = self.known(&mut shard, ino);
-        let drops = known.drops_attributes(change);
-        if drops {
-            known.updated = self.next_moment();
-        }
-        drops
     }
 
     /// Records that a read of a file found its end. That matters only if the kernel may keep the page.
@@ -172,22 +168,29 @@ impl KernelView {
         }
     }
 
-    /// Records that a file is opened. `change` is its current version, if known. `losses` is how often this mount has
+    /// Records that a file is opened. `attr` are its current attributes, if known. `losses` is how often this mount has
     /// lost written bytes of any file before they were committed. The kernel's pages may still have lost bytes, and the
     /// file's version does not show this. So after a new loss all pages of the file are dropped.
-    pub fn open(&self, ino: InodeId, change: Option<u64>, losses: u64) -> AtOpen {
+    pub async fn open(&self, ino: InodeId, attr: Option<&Attr>, losses: u64) -> AtOpen {
         self.losses.fetch_max(losses, Ordering::Relaxed);
-        let mut shard = self.shard(ino);
+        let mut shard = self.shard_after_drop(ino).await;
         let known = shard.entry(ino).or_default();
-        let Some(change) = change else {
+        let Some(&Attr { change, size, .. }) = attr else {
             known.updated = self.next_moment();
             known.pages = None;
             return AtOpen { stale_attrs: true, keep_pages: false };
         };
         let lost = std::mem::replace(&mut known.losses, losses) != losses;
+        let is_resized = known.size_in_doubt || known.shown.size != size;
         let stale_attrs = lost || known.drops_attributes(change);
         if stale_attrs {
             known.updated = self.next_moment();
+        }
+        if lost {
+            known.fit_for_locks = None;
+        } else if stale_attrs && is_resized {
+            // A lock must not drop the attributes again: see `Known::attrs_dropped`. Its owner's read asks for them.
+            known.fit_for_locks = Some(change);
         }
         let keep_pages = !lost && known.pages == Some(change);
         known.pages = Some(change);
@@ -218,14 +221,21 @@ impl KernelView {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
 
-    const FILE: InodeId = InodeId(7);
+    pub(super) const FILE: InodeId = InodeId(7);
     const KEEP_ALL: AtOpen = AtOpen { stale_attrs: false, keep_pages: true };
     const DROP_PAGES: AtOpen = AtOpen { stale_attrs: false, keep_pages: false };
     const DROP_ALL: AtOpen = AtOpen { stale_attrs: true, keep_pages: false };
 
     fn open(view: &KernelView, change: Option<u64>) -> AtOpen {
-        view.open(FILE, change, 0)
+        let attr = change.map(|change| Attr { change, ..Attr::default() });
+        view.open(FILE, attr.as_ref(), 0).now_or_never().unwrap()
+    }
+
+    pub(super) fn open_sized(view: &KernelView, change: u64, size: u64, losses: u64) -> AtOpen {
+        let attr = Attr { change, size, ..Attr::default() };
+        view.open(FILE, Some(&attr), losses).now_or_never().unwrap()
     }
 
     #[test]
@@ -236,7 +246,6 @@ mod tests {
         assert_eq!(open(&view, Some(1)), KEEP_ALL);
         assert_eq!(open(&view, Some(2)), DROP_ALL);
         assert_eq!(open(&view, Some(2)), KEEP_ALL, "the kernel asks for the attributes now");
-        assert!(!view.drops_attributes(FILE, Some(2)) && view.drops_attributes(FILE, Some(3)));
         view.sends_attributes(FILE, 2);
         assert_eq!(open(&view, Some(2)), KEEP_ALL);
         assert_eq!(open(&view, None), DROP_ALL);
@@ -270,11 +279,11 @@ mod tests {
     fn the_first_open_after_a_loss_drops_the_pages() {
         let view = KernelView::default();
         view.sends_attributes(FILE, 1);
-        assert_eq!(view.open(FILE, Some(1), 0), DROP_PAGES);
-        assert_eq!(view.open(FILE, Some(1), 1), DROP_ALL);
-        assert_eq!(view.open(FILE, Some(1), 1), KEEP_ALL);
+        assert_eq!(open_sized(&view, 1, 0, 0), DROP_PAGES);
+        assert_eq!(open_sized(&view, 1, 0, 1), DROP_ALL);
+        assert_eq!(open_sized(&view, 1, 0, 1), KEEP_ALL);
         view.forget(FILE);
         view.sends_attributes(FILE, 1);
-        assert_eq!(view.open(FILE, Some(1), 1), DROP_PAGES, "attributes from after the loss");
+        assert_eq!(open_sized(&view, 1, 0, 1), DROP_PAGES, "attributes from after the loss");
     }
 }

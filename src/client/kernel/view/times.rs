@@ -19,7 +19,7 @@ use crate::pb::Attr;
 pub(super) struct Shown {
     /// Version of the file.
     change: u64,
-    size: u64,
+    pub(super) size: u64,
     mtime_ns: i64,
     /// Whether the kernel may have pages: the file was opened by a descriptor that uses the page cache.
     pub(super) has_pages: bool,
@@ -90,6 +90,7 @@ impl KernelView {
 #[cfg(test)]
 mod tests {
     use super::super::ALWAYS;
+    use super::super::tests::open_sized;
     use super::*;
     use crate::client::SetTime;
 
@@ -113,9 +114,9 @@ mod tests {
         let view = view();
         let grown = Attr { size: 200, ..attr(6, 60) };
         view.answers_question(FILE, &grown, ALWAYS);
-        assert!(view.open(FILE, Some(6), 0).stale_attrs);
+        assert!(open_sized(&view, 6, 200, 0).stale_attrs);
         view.answers_question(FILE, &grown, ALWAYS);
-        assert!(!view.open(FILE, Some(6), 0).stale_attrs, "the kernel has dropped the old size");
+        assert!(!open_sized(&view, 6, 200, 0).stale_attrs, "the kernel has dropped the old size");
     }
 
     #[test]
@@ -145,9 +146,9 @@ mod tests {
         let lookup = view.moment();
         assert_eq!(view.answers_question(FILE, &attr(6, 60), view.moment()), None);
         assert_eq!(view.answers_question(FILE, &attr(7, 70), lookup), None);
-        assert!(view.open(FILE, Some(7), 0).stale_attrs);
+        assert!(open_sized(&view, 7, 100, 0).stale_attrs);
         assert_eq!(view.answers_question(FILE, &attr(7, 70), view.moment()), None);
-        assert!(!view.open(FILE, Some(7), 0).stale_attrs);
+        assert!(!open_sized(&view, 7, 100, 0).stale_attrs);
     }
 
     #[test]
