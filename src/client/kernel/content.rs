@@ -61,7 +61,7 @@ impl Frontend {
         if self.ends_too_early(call, &pages, (off, len)) {
             return None;
         }
-        Some(self.send_pages(pages))
+        Some(self.send_pages(call, handle, pages))
     }
 
     /// Reads for the kernel's page cache. The result is shorter than `len` only if the file ends there by the size that
@@ -77,7 +77,7 @@ impl Frontend {
             let pages = self.client.read_pages(handle, off, len, call.caller.thread).await;
             let pages = pages.map_err(|error| self.failed(call, error))?;
             if !self.ends_too_early(call, &pages, (off, len)) {
-                return Ok(self.send_pages(pages));
+                return Ok(self.send_pages(call, handle, pages));
             }
         }
     }
@@ -95,7 +95,8 @@ impl Frontend {
     }
 
     /// The bytes of pages that the kernel gets now. If it must drop some of them later, this starts a task for that.
-    fn send_pages(&self, pages: Pages) -> Vec<Bytes> {
+    fn send_pages(&self, call: Call, handle: Handle, pages: Pages) -> Vec<Bytes> {
+        self.view.sees_handle(call.ino, handle);
         if let Some(old) = pages.old {
             self.client.runtime.spawn(drop_old_pages(self.cache.clone(), old));
         }

@@ -65,7 +65,8 @@ impl Frontend {
     }
 
     /// The last descriptor of an open file description is closed. The locks that were taken through it end.
-    pub async fn release(&self, _call: Call, handle: Handle) {
+    pub async fn release(&self, call: Call, handle: Handle) {
+        self.view.sees_handle(call.ino, handle);
         self.client.release(handle).await;
     }
 }

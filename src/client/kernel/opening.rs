@@ -45,7 +45,7 @@ impl Frontend {
         if let Some(attr) = known {
             self.drop_tail(call.ino, attr.size).await;
         }
-        let caches = self.view.open(call.ino, known.as_ref(), losses).await;
+        let caches = self.view.open(call.ino, handle, known.as_ref(), losses).await;
         if caches.stale_attrs {
             self.cache.drop_attributes(call.ino);
         }

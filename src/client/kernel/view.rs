@@ -6,6 +6,7 @@
 mod locks;
 mod times;
 
+use crate::client::Handle;
 use crate::ids::InodeId;
 use crate::pb::Attr;
 use crate::seam::{Mono, Mutex, MutexGuard, now};
@@ -34,8 +35,11 @@ struct Known {
     updated: u64,
     /// What the kernel compares with the next attributes.
     shown: times::Shown,
-    /// Version of the file at its last open or lock. The kernel has no older pages. `None` if the version is unknown.
+    /// Version of the file at an open or lock. The kernel has no older pages. `None` if there is no such version.
     pages: Option<u64>,
+    /// The latest open that has told the kernel to drop the pages, and the version at that open. The kernel drops them
+    /// only when the opening thread runs, so other opens cannot rely on that until a request uses this handle.
+    opening: Option<(Handle, u64)>,
     /// The version at which a program that gets a lock may use the kernel's caches.
     fit_for_locks: Option<u64>,
     /// A [`locks::DropForLock`] of the inode exists.
@@ -171,13 +175,19 @@ impl KernelView {
     /// Records that a file is opened. `attr` are its current attributes, if known. `losses` is how often this mount has
     /// lost written bytes of any file before they were committed. The kernel's pages may still have lost bytes, and the
     /// file's version does not show this. So after a new loss all pages of the file are dropped.
-    pub async fn open(&self, ino: InodeId, attr: Option<&Attr>, losses: u64) -> AtOpen {
+    pub async fn open(
+        &self,
+        ino: InodeId,
+        handle: Handle,
+        attr: Option<&Attr>,
+        losses: u64,
+    ) -> AtOpen {
         self.losses.fetch_max(losses, Ordering::Relaxed);
         let mut shard = self.shard_after_drop(ino).await;
         let known = shard.entry(ino).or_default();
         let Some(&Attr { change, size, .. }) = attr else {
             known.updated = self.next_moment();
-            known.pages = None;
+            (known.pages, known.opening) = (None, None);
             return AtOpen { stale_attrs: true, keep_pages: false };
         };
         let lost = std::mem::replace(&mut known.losses, losses) != losses;
@@ -193,8 +203,19 @@ impl KernelView {
             known.fit_for_locks = Some(change);
         }
         let keep_pages = !lost && known.pages == Some(change);
-        known.pages = Some(change);
+        if !keep_pages {
+            (known.pages, known.opening) = (None, Some((handle, change)));
+        }
         AtOpen { stale_attrs, keep_pages }
+    }
+
+    /// Records that a request of the kernel uses `handle`, which proves that the kernel has ended that open.
+    pub fn sees_handle(&self, ino: InodeId, handle: Handle) {
+        if let Some(known) = self.shard(ino).get_mut(&ino)
+            && let Some((_, change)) = known.opening.take_if(|(opened, _)| *opened == handle)
+        {
+            known.pages = Some(change);
+        }
     }
 
     pub fn open_directory(&self, ino: InodeId) {
@@ -230,12 +251,33 @@ mod tests {
 
     fn open(view: &KernelView, change: Option<u64>) -> AtOpen {
         let attr = change.map(|change| Attr { change, ..Attr::default() });
-        view.open(FILE, attr.as_ref(), 0).now_or_never().unwrap()
+        open_and_use(view, attr.as_ref(), 0)
     }
 
     pub(super) fn open_sized(view: &KernelView, change: u64, size: u64, losses: u64) -> AtOpen {
         let attr = Attr { change, size, ..Attr::default() };
-        view.open(FILE, Some(&attr), losses).now_or_never().unwrap()
+        open_and_use(view, Some(&attr), losses)
+    }
+
+    fn open_and_use(view: &KernelView, attr: Option<&Attr>, losses: u64) -> AtOpen {
+        let caches = view.open(FILE, Handle(1), attr, losses).now_or_never().unwrap();
+        view.sees_handle(FILE, Handle(1));
+        caches
+    }
+
+    /// `growing`, seed 39: a program read an outdated page while the thread of an earlier open had not run yet.
+    #[test]
+    fn an_open_relies_on_no_other_that_the_kernel_may_not_have_ended() {
+        let view = KernelView::default();
+        let keeps = |handle, change| {
+            let attr = Attr { change, ..Attr::default() };
+            view.open(FILE, Handle(handle), Some(&attr), 0).now_or_never().unwrap().keep_pages
+        };
+        assert!(!keeps(1, 1) && !keeps(2, 2));
+        view.sees_handle(FILE, Handle(1));
+        assert!(!keeps(3, 2));
+        view.sees_handle(FILE, Handle(3));
+        assert!(keeps(4, 2));
     }
 
     #[test]

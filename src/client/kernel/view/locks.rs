@@ -42,7 +42,7 @@ impl KernelView {
             return None;
         }
         (known.fit_for_locks, known.pages, known.attrs_dropped) = (change, change, change);
-        (known.size_in_doubt, known.is_dropping) = (false, true);
+        (known.size_in_doubt, known.opening, known.is_dropping) = (false, None, true);
         known.updated = self.next_moment();
         Some(DropForLock { view: self, ino })
     }
@@ -67,6 +67,7 @@ mod tests {
     use super::super::ALWAYS;
     use super::super::tests::{FILE, open_sized};
     use super::*;
+    use crate::client::Handle;
     use crate::pb::Attr;
     use futures_util::FutureExt;
 
@@ -108,7 +109,7 @@ mod tests {
         let view = KernelView::default();
         let duty = view.lock(FILE, Some(1), 0).now_or_never().unwrap();
         let mut lock = std::pin::pin!(view.lock(FILE, Some(1), 0));
-        let mut open = std::pin::pin!(view.open(FILE, None, 0));
+        let mut open = std::pin::pin!(view.open(FILE, Handle(1), None, 0));
         assert!(lock.as_mut().now_or_never().is_none() && open.as_mut().now_or_never().is_none());
         drop(duty);
         assert!(lock.now_or_never().unwrap().is_none() && open.now_or_never().is_some());
