@@ -45,7 +45,7 @@ pub const WATCH_ANSWER_TIME: Duration = Duration::from_secs(1);
 
 /// Number of the newest apply rules that this program knows (rule V1). PROTOCOL.md lists what each number changed.
 /// Version 0.1.0 of the program has no such number and counts as 0.
-pub const RULES: u32 = 3;
+pub const RULES: u32 = 4;
 
 const _: () = assert!(CELL_BYTES.is_multiple_of(BLOCK_BYTES));
 const _: () = assert!(CHUNK_BYTES_MAX.is_multiple_of(CELL_BYTES));
