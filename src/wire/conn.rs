@@ -5,6 +5,7 @@
 use super::frame::{self, Decoder, Frame, Head, Kind};
 use super::hook::{self, FrameInfo, Verdict};
 use super::out::{OutFrame, OutQueue};
+use super::pace::{Pace, Way};
 use super::transport::{self, ReadHalf, WriteHalf};
 use super::{CallError, Identity, Peer, Refusal, RefusalCode};
 use crate::limits::Limits;
@@ -27,10 +28,17 @@ use tokio::time::Sleep;
 /// connection's task takes over.
 const ROUNDS_MAX: usize = 4;
 
+/// Added to a call's id, it gives the id of the pings that ask whether the call's reply is under way.
+const ASKS_FOR_REPLY: u64 = 1 << 63;
+/// Id of the pings that measure the round trip.
+const TIMED: u64 = ASKS_FOR_REPLY;
+
 type Answer = Result<Frame, CallError>;
 
-/// An encoded request.
+/// An encoded request, or a ping that is answered like one.
 pub struct Outbound {
+    /// Which of the two it is.
+    pub kind: Kind,
     /// The call's id, the same in the request and its reply.
     pub id: u64,
     /// The number of the RPC method.
@@ -41,10 +49,19 @@ pub struct Outbound {
     pub payload: Vec<Bytes>,
 }
 
+/// A call without an answer.
+struct Unanswered {
+    answer: oneshot::Sender<Answer>,
+    /// When the peer last said that the request moves, or one before it.
+    moved_at: Option<Mono>,
+}
+
 #[derive(Default)]
 struct Calls {
-    /// Calls without an answer, by their ids.
-    waiting: BTreeMap<u64, oneshot::Sender<Answer>>,
+    /// By their ids.
+    waiting: BTreeMap<u64, Unanswered>,
+    /// When a part of a reply last arrived whose rest was still under way.
+    receiving_at: Option<Mono>,
     /// Why the connection has ended; `None` while calls can be made on it.
     dead: Option<Arc<str>>,
 }
@@ -63,6 +80,8 @@ struct Out {
 pub struct Conn {
     local: Identity,
     peer: Peer,
+    /// The speed of the link to the peer.
+    pub(super) pace: Arc<Pace>,
     calls: Mutex<Calls>,
     out: Mutex<Out>,
     /// One permit for each further call that may be under way.
@@ -81,16 +100,19 @@ pub struct Waiting<'a> {
     id: u64,
     answer: oneshot::Receiver<Answer>,
     done: bool,
+    /// A ping has asked whether the reply is under way.
+    asked: bool,
     _permit: SemaphorePermit<'a>,
 }
 
 impl Conn {
     /// Takes over a connection after its handshake and starts its task.
-    pub fn start(
+    pub(super) fn start(
         stream: transport::Stream,
         decoder: Decoder,
         local: Identity,
         peer: Peer,
+        pace: Arc<Pace>,
         limits: &Limits,
     ) -> Arc<Conn> {
         let (read, write) = transport::split(stream);
@@ -98,6 +120,7 @@ impl Conn {
         let conn = Arc::new(Conn {
             local,
             peer,
+            pace,
             calls: Mutex::default(),
             out: Mutex::new(out),
             permits: Semaphore::new(limits.requests_in_flight_max),
@@ -111,6 +134,7 @@ impl Conn {
             decoder,
             ended: false,
             pinged: None,
+            timed: None,
             ping_after: limits.ping_after,
             silence_max: limits.silence_max,
         };
@@ -151,17 +175,10 @@ impl Conn {
         request: Outbound,
         permit: SemaphorePermit<'a>,
     ) -> Result<Waiting<'a>, CallError> {
-        let (sender, answer) = oneshot::channel();
         let id = request.id;
-        {
-            let mut calls = self.calls.lock();
-            if let Some(why) = &calls.dead {
-                return Err(CallError::NotSent(why.to_string()));
-            }
-            calls.waiting.insert(id, sender);
-        }
+        let answer = self.expect(id)?;
         let verdict = hook::on_send(&FrameInfo {
-            kind: Kind::Request,
+            kind: request.kind,
             method: request.method,
             is_request: true,
             request_id: id,
@@ -192,7 +209,30 @@ impl Conn {
             }
             Verdict::Cut => self.fail("cut"),
         }
-        Ok(Waiting { conn: self, id, answer, done: false, _permit: permit })
+        Ok(Waiting { conn: self, id, answer, done: false, asked: false, _permit: permit })
+    }
+
+    /// Where the answer to the frame `id` will arrive. `NotSent` if the connection is dead.
+    fn expect(&self, id: u64) -> Result<oneshot::Receiver<Answer>, CallError> {
+        let (answer, receiver) = oneshot::channel();
+        let mut calls = self.calls.lock();
+        if let Some(why) = &calls.dead {
+            return Err(CallError::NotSent(why.to_string()));
+        }
+        calls.waiting.insert(id, Unanswered { answer, moved_at: None });
+        Ok(receiver)
+    }
+
+    /// Sends a frame that is only a header.
+    fn signal(self: &Arc<Conn>, kind: Kind, id: u64) {
+        let head = frame::encode(Head::bare(kind, id), &[]);
+        self.push(OutFrame { id: 0, head, payload: Vec::new() });
+    }
+
+    /// The peer says that the request `id` moves. Later requests wait behind it.
+    fn request_moves(&self, id: u64) {
+        let now = Some(seam::now());
+        self.calls.lock().waiting.range_mut(id..).for_each(|(_, call)| call.moved_at = now);
     }
 
     /// Queues a frame, and writes it at once if no other task is writing and the socket has room. Frames for a dead
@@ -289,35 +329,40 @@ impl Conn {
             calls.dead.get_or_insert_with(|| why.into());
             std::mem::take(&mut calls.waiting)
         };
-        for (id, sender) in waiting {
+        for (id, call) in waiting {
             let error = if unwritten.contains(&id) {
                 CallError::NotSent(why.to_owned())
             } else {
                 CallError::Lost(why.to_owned())
             };
-            let _ = sender.send(Err(error));
+            let _ = call.answer.send(Err(error));
         }
         self.task.wake();
     }
 
     fn complete(&self, id: u64, answer: Answer) {
-        let sender = self.calls.lock().waiting.remove(&id);
+        let call = self.calls.lock().waiting.remove(&id);
         // A late or duplicate reply finds no waiting call.
-        if let Some(sender) = sender {
-            let _ = sender.send(answer);
+        if let Some(call) = call {
+            let _ = call.answer.send(answer);
         }
     }
 }
 
 impl Waiting<'_> {
-    /// Waits for the reply, at most for `remaining`.
-    pub async fn answer(mut self, remaining: Duration) -> Answer {
-        match tokio::time::timeout(remaining, &mut self.answer).await {
-            Ok(answer) => {
+    /// Waits for the reply, until nothing has moved for this call for the time `patience` (rule N1).
+    pub async fn answer(mut self, patience: Duration) -> Answer {
+        let answer = match self.while_request_moves(patience).await {
+            // The box keeps the future of every call small.
+            None => Box::pin(self.while_replies_move(patience)).await,
+            answer => answer,
+        };
+        match answer {
+            Some(answer) => {
                 self.done = true;
-                answer.unwrap_or_else(|_| Err(CallError::Lost("connection task ended".into())))
+                answer
             }
-            Err(_) => {
+            None => {
                 crate::mark!("call passed its deadline");
                 if self.give_up() {
                     Err(CallError::NotSent("the connection is stalled".into()))
@@ -326,6 +371,52 @@ impl Waiting<'_> {
                 }
             }
         }
+    }
+
+    /// The answer, if it comes within this time.
+    async fn within(&mut self, time: Duration) -> Option<Answer> {
+        let answer = tokio::time::timeout(time, &mut self.answer).await.ok()?;
+        Some(answer.unwrap_or_else(|_| Err(CallError::Lost("connection task ended".into()))))
+    }
+
+    async fn while_request_moves(&mut self, patience: Duration) -> Option<Answer> {
+        let mut left = patience;
+        loop {
+            if let Some(answer) = self.within(left).await {
+                return Some(answer);
+            }
+            let moved_at = self.conn.calls.lock().waiting.get(&self.id)?.moved_at;
+            left = rest(moved_at, patience)?;
+            crate::mark!("call goes on because its request moves");
+        }
+    }
+
+    /// The replies that arrive may be this call's, or ahead of it, or those of later calls while this one's disk hangs.
+    /// A ping tells which, because its pong queues behind every reply that is ready. The peer may have read the request
+    /// only just before the ping. So the handler gets as much time again as the pong took, and a second ping decides.
+    async fn while_replies_move(&mut self, patience: Duration) -> Option<Answer> {
+        let (conn, ping) = (self.conn, self.id | ASKS_FOR_REPLY);
+        let left = || rest(conn.calls.lock().receiving_at, patience);
+        let mut handler_time = Duration::ZERO;
+        for _ in 0..2 {
+            left()?;
+            if let Some(answer) = self.within(handler_time).await {
+                return Some(answer);
+            }
+            let (asked, mut pong) = (seam::now(), conn.expect(ping).ok()?);
+            self.asked = true;
+            conn.signal(Kind::Ping, ping);
+            crate::mark!("call goes on because replies move");
+            loop {
+                tokio::select! {
+                    biased;
+                    answer = self.within(left()?) => if answer.is_some() { return answer },
+                    _ = &mut pong => break,
+                }
+            }
+            handler_time = seam::now().since(asked).min(patience);
+        }
+        None
     }
 
     /// Stops waiting for the reply. `true` if the request was still unsent and has been taken back.
@@ -338,8 +429,7 @@ impl Waiting<'_> {
             crate::mark!("unsent call taken back");
             return true;
         }
-        let head = frame::encode(Head::bare(Kind::Cancel, self.id), &[]);
-        self.conn.push(OutFrame { id: self.id, head, payload: Vec::new() });
+        self.conn.signal(Kind::Cancel, self.id);
         false
     }
 }
@@ -349,7 +439,15 @@ impl Drop for Waiting<'_> {
         if !self.done {
             self.give_up();
         }
+        if self.asked {
+            self.conn.calls.lock().waiting.remove(&(self.id | ASKS_FOR_REPLY));
+        }
     }
+}
+
+/// What is left of `patience` since bytes last moved; `None` if nothing is, or if none have moved.
+fn rest(moved_at: Option<Mono>, patience: Duration) -> Option<Duration> {
+    Some(seam::now().until(moved_at? + patience)).filter(|left| !left.is_zero())
 }
 
 /// The connection's own task.
@@ -361,6 +459,8 @@ struct Task {
     ended: bool,
     /// When the ping that is not yet answered was sent.
     pinged: Option<Mono>,
+    /// The same for the ping that measures the round trip.
+    timed: Option<Mono>,
     ping_after: Duration,
     silence_max: Duration,
 }
@@ -415,14 +515,20 @@ impl Task {
     }
 
     fn read(&mut self, cx: &mut Context<'_>) -> Result<(), String> {
+        let mut has_read = false;
         while !self.ended {
             let read = pin!(self.io.read_buf(&mut self.decoder.target())).poll(cx);
             let ended = match read {
-                Poll::Pending => return Ok(()),
+                Poll::Pending => {
+                    if has_read && self.decoder.mid_frame() {
+                        self.conn.calls.lock().receiving_at = Some(seam::now());
+                    }
+                    return Ok(());
+                }
                 Poll::Ready(Ok(0)) => "closed by the peer".to_owned(),
                 Poll::Ready(Ok(_)) => {
                     self.conn.alive();
-                    self.pinged = None;
+                    (self.pinged, has_read) = (None, true);
                     self.frames()?;
                     continue;
                 }
@@ -438,11 +544,14 @@ impl Task {
         while let Some(frame) = self.decoder.next_frame().map_err(|error| error.to_string())? {
             match frame.kind {
                 Kind::Reply | Kind::Refusal => self.answered(frame)?,
-                Kind::Pong => {}
-                Kind::Ping => {
-                    let head = frame::encode(Head::bare(Kind::Pong, frame.id), &[]);
-                    self.conn.push(OutFrame { id: 0, head, payload: Vec::new() });
+                Kind::Pong if frame.code == frame::ARRIVING => self.conn.request_moves(frame.id),
+                Kind::Pong if frame.id == TIMED => {
+                    if let Some(sent) = self.timed.take() {
+                        self.conn.pace.passed(Way::Out, 0, seam::now().since(sent));
+                    }
                 }
+                Kind::Pong => self.conn.complete(frame.id, Ok(frame)),
+                Kind::Ping => self.conn.signal(Kind::Pong, frame.id),
                 kind => return Err(format!("the peer sent an unexpected {kind:?} frame")),
             }
         }
@@ -494,7 +603,17 @@ impl Task {
         if !busy && self.conn.retired.load(Ordering::Acquire) {
             return Err("retired".into());
         }
+        let receiving_at = self.conn.calls.lock().receiving_at;
+        if rest(receiving_at, self.ping_after).is_some() {
+            // The peer's socket has taken the reply long ago, and the peer would close a connection that looks idle.
+            self.conn.signal(Kind::Pong, 0);
+        }
         let now = seam::now();
+        if busy && self.timed.is_none() && self.conn.pace.seems_far() {
+            // The hello may have waited in a full queue, and long pieces would keep the queue full.
+            self.timed = Some(now);
+            self.ping(TIMED);
+        }
         let silent = now.since(Mono(self.conn.alive_at.load(Ordering::Relaxed)));
         match self.pinged {
             Some(at) if silent > self.silence_max && now.since(at) >= self.ping_after => {
@@ -504,19 +623,19 @@ impl Task {
             Some(_) => Ok(()),
             None if silent > self.ping_after * if busy { 1 } else { 10 } => {
                 self.pinged = Some(now);
-                self.ping();
+                self.ping(0);
                 Ok(())
             }
             None => Ok(()),
         }
     }
 
-    fn ping(&self) {
+    fn ping(&self, id: u64) {
         let verdict = hook::on_send(&FrameInfo {
             kind: Kind::Ping,
             method: 0,
             is_request: true,
-            request_id: 0,
+            request_id: id,
             from: self.conn.local,
             to: Some(self.conn.peer.identity),
             remote: &self.conn.peer.address,
@@ -528,8 +647,7 @@ impl Task {
             Verdict::Drop => {}
             Verdict::Cut => self.conn.fail("cut"),
             Verdict::Deliver | Verdict::Duplicate | Verdict::Delay(_) => {
-                let head = frame::encode(Head::bare(Kind::Ping, 0), &[]);
-                self.conn.push(OutFrame { id: 0, head, payload: Vec::new() });
+                self.conn.signal(Kind::Ping, id);
             }
         }
     }

@@ -22,6 +22,9 @@ pub const HEADER_BYTES: usize = 44;
 /// Longest body of a hello, bytes. It is short because any process can connect and send one.
 pub const HELLO_BODY_BYTES_MAX: usize = 4096;
 
+/// The code of a pong that says that more bytes of the request with its id have arrived.
+pub const ARRIVING: u16 = 1;
+
 /// If more than this is still to come of a section, it is read from the socket straight into its own buffer, bytes.
 const DIRECT_BYTES: usize = 8 << 10;
 /// Memory reserved for a section at first, bytes. More is reserved only as bytes arrive, because the peer may send
@@ -63,7 +66,7 @@ pub enum Kind {
     Cancel = 5,
     /// Asks for a sign of life.
     Ping = 6,
-    /// A sign of life. It answers a ping, or comes unasked with id 0.
+    /// A sign of life. It answers a ping and has its payload, or comes unasked: with id 0, or with [`ARRIVING`].
     Pong = 7,
 }
 
@@ -114,7 +117,8 @@ pub struct Frame {
     pub method: u16,
     /// The code of a refusal.
     pub code: u16,
-    /// How long the caller of a request will still wait for the reply, milliseconds.
+    /// How long the caller of a request will still wait for the reply, milliseconds. In a reply: how long the
+    /// handler has taken; older programs send 0.
     pub deadline_ms: u32,
     /// A reply has the id of its request.
     pub id: u64,
@@ -219,7 +223,8 @@ pub struct Head {
     pub method: u16,
     /// The code of a refusal.
     pub code: u16,
-    /// How long the caller of a request will still wait for the reply, milliseconds.
+    /// How long the caller of a request will still wait for the reply, milliseconds. In a reply: how long the
+    /// handler has taken.
     pub deadline_ms: u32,
     /// A reply has the id of its request.
     pub id: u64,
@@ -353,6 +358,11 @@ impl Decoder {
         self.partial
             .as_ref()
             .map_or(0, |partial| partial.header.body_len + partial.header.payload_len)
+    }
+
+    /// Id of the unfinished frame; `None` if its header has not arrived completely.
+    pub fn unfinished_id(&self) -> Option<u64> {
+        self.partial.as_ref().map(|partial| partial.header.id)
     }
 
     /// Deadline of the unfinished request, milliseconds; 0 if its header has not arrived completely.

@@ -50,7 +50,9 @@ pub struct FrameInfo<'a> {
 #[cfg(feature = "sim")]
 pub use active::{Hook, install, uninstall};
 #[cfg(feature = "sim")]
-pub(super) use active::{distance, on_dial_error, on_eof, on_recv, on_send, polls_allowed};
+pub(super) use active::{
+    distance, has_ports, on_dial_error, on_eof, on_recv, on_send, polls_allowed, through_ports,
+};
 
 #[cfg(feature = "sim")]
 mod active {
@@ -80,6 +82,14 @@ mod active {
         /// How long these bytes from a machine of another region are under way; `None` if the machine is near.
         fn distance(&self, _from: IpAddr, _bytes: usize) -> Option<Duration> {
             None
+        }
+        /// Whether machines have ports that may be slow or drop large packets.
+        fn has_ports(&self) -> bool {
+            false
+        }
+        /// How long a packet takes through the ports of two machines; `None` if one of them drops it.
+        fn through_ports(&self, _from: IpAddr, _to: IpAddr, _bytes: usize) -> Option<Duration> {
+            Some(Duration::ZERO)
         }
         /// How many times the request's handler may be polled before it is dropped; `None` does not limit it.
         fn polls_allowed(&self, _request: &FrameInfo) -> Option<u32> {
@@ -123,6 +133,14 @@ mod active {
 
     pub fn distance(from: IpAddr, bytes: usize) -> Option<Duration> {
         hook().and_then(|hook| hook.distance(from, bytes))
+    }
+
+    pub fn has_ports() -> bool {
+        hook().is_some_and(|hook| hook.has_ports())
+    }
+
+    pub fn through_ports(from: IpAddr, to: IpAddr, bytes: usize) -> Option<Duration> {
+        hook().map_or(Some(Duration::ZERO), |hook| hook.through_ports(from, to, bytes))
     }
 
     pub fn polls_allowed(request: &FrameInfo) -> Option<u32> {

@@ -4,8 +4,9 @@
 //! the handshake both sides say who they are. Each refuses the other if its cluster or protocol version differs, or if
 //! another node than the expected one has answered.
 //!
-//! Every call has a deadline, and its request carries the time that is left. It ends in a reply or in a [`CallError`]
-//! that tells whether the peer may have executed it. This layer never sends a call twice.
+//! Every call has a deadline, and its request carries the time that is left. The deadline begins anew whenever bytes of
+//! the call move, or bytes that it waits behind (rule N1). A call ends in a reply or in a [`CallError`] that tells
+//! whether the peer may have executed it. This layer never sends a call twice.
 
 pub mod address;
 pub mod calls;
@@ -21,6 +22,7 @@ pub mod hook;
 mod local;
 mod memory;
 mod out;
+mod pace;
 mod pool;
 mod serve;
 mod server;
@@ -35,6 +37,7 @@ pub use calls::Call;
 pub use error::{CallError, Refusal, RefusalCode};
 pub use handshakes::Handshakes;
 pub use memory::Memory;
+pub use pace::{FIRST_PIECE_BYTES, PatientClock, Way};
 pub use pool::Pool;
 pub use server::{Handler, Server};
 

@@ -5,6 +5,7 @@ use super::conn::{Conn, Outbound};
 use super::frame::{self, Frame, Head, Kind};
 use super::hello::{self, Expect, Greeter};
 use super::hook;
+use super::pace::{FIRST_PIECE_BYTES, Pace, PatientClock, Way};
 use super::{Call, CallError, Identity, Link, Peer, Role, calls, check_lengths, transport};
 use crate::limits::Limits;
 use crate::seam::{self, Mono};
@@ -20,8 +21,12 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-/// A call with a longer payload travels as bulk data, so that heartbeats do not wait behind long log entries.
+/// A call with a longer payload travels as bulk data, so that heartbeats do not wait behind long log entries. On a
+/// slow link half a piece is long already.
 const SHORT_PAYLOAD_BYTES_MAX: usize = 64 << 10;
+
+/// Stands for a ping in the place of a call's number.
+const PING: u16 = 0;
 
 /// While a connection attempt has no answer, another one begins beside it at this interval. If the peer was not yet
 /// reachable at the first attempt, the kernel repeats that only after a second, which is longer than a master waits for
@@ -37,6 +42,7 @@ pub struct Pool {
     trust: Arc<Trust>,
     region: OnceLock<String>,
     next_id: AtomicU64,
+    clock: Arc<PatientClock>,
     state: Mutex<State>,
 }
 
@@ -53,6 +59,8 @@ struct State {
 #[derive(Default)]
 struct Entry {
     expect: Expect,
+    /// `None` before the first dial.
+    pace: Option<Arc<Pace>>,
     short: Slot,
     bulk: Slot,
 }
@@ -101,6 +109,7 @@ impl Pool {
             trust,
             region: OnceLock::new(),
             next_id: AtomicU64::new(first),
+            clock: Arc::default(),
             state: Mutex::new(state),
         })
     }
@@ -177,8 +186,33 @@ impl Pool {
         dialled.unwrap_or_else(|_| Err(no_connection(address))).map(|conn| conn.peer().clone())
     }
 
-    /// Calls the peer at `address` (`host:port`) and returns its reply with the payload. Ends within `deadline`, which
-    /// the request carries.
+    /// Most bytes that one call should carry to or from the peer at `address`, by the speed of the link (rule N2). At
+    /// least 8 KiB.
+    pub fn piece(&self, address: &str, way: Way) -> usize {
+        let state = self.state.lock();
+        let pace = state.peers.get(address).and_then(|entry| entry.pace.as_ref());
+        pace.map_or(FIRST_PIECE_BYTES, |pace| pace.piece(way))
+    }
+
+    /// The clock for the deadlines of operations that need many calls.
+    pub fn clock(&self) -> &PatientClock {
+        &self.clock
+    }
+
+    /// Sends a ping with `payload`, at most 64 KiB, to the master at `address`, which sends it back. An older program
+    /// answers without it. A payload travels as bulk data, so that it holds no short call up if it vanishes. Fails like
+    /// [`Pool::call`].
+    pub async fn ping(
+        self: &Arc<Pool>,
+        address: &str,
+        payload: Vec<Bytes>,
+        deadline: Duration,
+    ) -> Result<(), CallError> {
+        self.exchange((address, 0), PING, frame::body_buffer(0), payload, deadline).await.map(drop)
+    }
+
+    /// Calls the peer at `address` (`host:port`) and returns its reply with the payload. Fails if nothing has moved for
+    /// the call during `deadline`, which the request carries.
     pub async fn call<C: Call>(
         self: &Arc<Pool>,
         address: &str,
@@ -254,8 +288,8 @@ impl Pool {
         let (most, body) = (frame::FrameLimits::REQUESTS, buffer.len() - frame::HEADER_BYTES);
         check_lengths(most, body, &payload).map_err(CallError::NotSent)?;
         let until = seam::now() + deadline;
-        let bulk = calls::is_bulk(method)
-            || payload.iter().map(Bytes::len).sum::<usize>() > SHORT_PAYLOAD_BYTES_MAX;
+        let payload_len: usize = payload.iter().map(Bytes::len).sum();
+        let bulk = self.is_bulk(address, method, payload_len);
         let mut conn = match self.live(address, bulk) {
             Some(conn) => conn,
             None => self.connect_until(address, bulk, until).await?,
@@ -273,20 +307,31 @@ impl Pool {
         let permit = tokio::time::timeout(seam::now().until(until), conn.permit()).await;
         let permit =
             permit.map_err(|_| CallError::NotSent(format!("too many calls to {address}")))?;
-        let remaining = seam::now().until(until);
+        let (sent, kind) = (seam::now(), if method == PING { Kind::Ping } else { Kind::Request });
+        let remaining = sent.until(until);
         let head = Head {
             method,
             deadline_ms: u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX).max(1),
-            ..Head::bare(Kind::Request, self.next_id.fetch_add(1, Ordering::Relaxed))
+            ..Head::bare(kind, self.next_id.fetch_add(1, Ordering::Relaxed))
         };
         let head_bytes = frame::finish(buffer, head, &payload);
-        let request = Outbound { id: head.id, method, head: head_bytes, payload };
+        let request = Outbound { kind, id: head.id, method, head: head_bytes, payload };
         let answer = conn.send(request, permit)?.answer(remaining).await;
+        measure(&conn.pace, body + payload_len, sent, &answer);
         if conn.peer().proof.is_none() && answer.as_ref().is_err_and(CallError::is_unproven) {
             // The peer takes no more calls in clear.
             self.renew(address);
         }
         Ok((answer?, conn))
+    }
+
+    /// Whether a call with so many bytes of payload travels on the connection for bulk data.
+    fn is_bulk(&self, address: &str, method: u16, payload: usize) -> bool {
+        let short_max = || match method {
+            PING => 0,
+            _ => SHORT_PAYLOAD_BYTES_MAX.min(self.piece(address, Way::Out) / 2),
+        };
+        calls::is_bulk(method) || payload > 0 && payload > short_max()
     }
 
     async fn connect_until(
@@ -334,6 +379,7 @@ impl Pool {
         }
         let entry = state.peers.entry(address.to_owned()).or_default();
         let expect = entry.expect;
+        let pace = entry.pace.get_or_insert_with(|| Pace::new(self.clock.clone()).into()).clone();
         let slot = entry.slot(bulk);
         let pause = match slot {
             Slot::Live(conn) if !conn.is_dead() => return Begun::Live(conn.clone()),
@@ -360,6 +406,7 @@ impl Pool {
             identity,
             generation,
             expect,
+            pace,
             pause,
         };
         seam::spawn(dial.run(sender));
@@ -411,6 +458,20 @@ impl State {
     }
 }
 
+/// Learns the speed of a link from a call that left at `sent` with so many bytes.
+fn measure(pace: &Pace, bytes: usize, sent: Mono, answer: &Result<Frame, CallError>) {
+    match answer {
+        Ok(reply) => {
+            let handled = Duration::from_millis(reply.deadline_ms.into());
+            let received = reply.body.len() + reply.payload.len();
+            let way = if received > bytes { Way::In } else { Way::Out };
+            pace.passed(way, bytes.max(received), seam::now().since(sent).saturating_sub(handled));
+        }
+        Err(error) if error.outcome_unknown() => pace.failed(),
+        Err(_) => {}
+    }
+}
+
 fn no_connection(address: &str) -> CallError {
     CallError::NotSent(format!("no connection to {address} in time"))
 }
@@ -426,6 +487,7 @@ struct Dial {
     identity: Identity,
     generation: u64,
     expect: Expect,
+    pace: Arc<Pace>,
     /// For how long calls fail at once if this dial fails.
     pause: Duration,
 }
@@ -516,11 +578,13 @@ impl Dial {
             region: &self.region,
             remote: &self.address,
         };
+        let greeted = seam::now();
         let peer = greeter.dial(self.expect).await.map_err(|error| {
             tracing::debug!(address = %self.address, %error, "handshake failed; connection closed");
             error.to_string()
         })?;
+        self.pace.passed(Way::Out, 0, seam::now().since(greeted));
         decoder.set_limits(frame::FrameLimits::FULL);
-        Ok(Conn::start(link.stream, decoder, self.identity, peer, &self.limits))
+        Ok(Conn::start(link.stream, decoder, self.identity, peer, self.pace.clone(), &self.limits))
     }
 }

@@ -9,6 +9,7 @@ use super::server::{Answer, Shared};
 use super::transport;
 use super::{Identity, Incoming, Memory, Outgoing, Peer, Refusal, RefusalCode, calls};
 use crate::seam::{self, Mono};
+use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, Stream};
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -28,11 +29,17 @@ const BULK_WEIGHT: usize = 16;
 const LONG_BYTES: usize = 64 << 10;
 /// Interval at which deadlines and silence are checked.
 const TICK: Duration = Duration::from_secs(1);
+/// While a request takes long to arrive, the peer is told at this interval that it moves (rule N1).
+const TOLD_EVERY: Duration = Duration::from_millis(100);
+/// A request that takes at most this part of the memory for long requests may keep it while others wait, if it arrives
+/// with [`MODEST_BYTES_PER_SECOND`].
+const MODEST_PART: usize = 16;
+const MODEST_BYTES_PER_SECOND: u32 = 16 << 10;
 
 /// The result of a future that the connection's task polls.
 enum Done {
     /// A handler has answered.
-    Answer { id: u64, method: u16, weight: usize, answer: Result<Outgoing, Refusal> },
+    Answer { head: Head, weight: usize, answer: Result<Outgoing, Refusal> },
     /// A frame to send that the simulation delayed.
     Send(OutFrame),
     /// An arrived request that the simulation delayed.
@@ -62,6 +69,8 @@ pub(super) struct Serving {
     in_flight: usize,
     /// When bytes last arrived from the peer.
     received_at: Mono,
+    /// When the peer was last told that a request moves, or when the request began to arrive.
+    told_at: Mono,
     /// When the socket last took bytes of a reply; while no reply waits, the same as `received_at`.
     written_at: Mono,
     /// When the server began to stop.
@@ -77,7 +86,7 @@ enum Receiving {
     Nothing,
     /// The request stays in the socket until there is memory for it.
     Waiting(Pin<Box<dyn Future<Output = OwnedSemaphorePermit> + Send>>),
-    /// The request has its memory and is being read. It must have arrived completely by `until`.
+    /// The request has its memory and is being read. After `until` it must give way to requests that wait.
     Granted { share: OwnedSemaphorePermit, until: Mono },
 }
 
@@ -103,6 +112,7 @@ impl Serving {
             calls: BTreeMap::new(),
             in_flight: 0,
             received_at: now,
+            told_at: now,
             written_at: now,
             stopping_at: None,
             silent_until: None,
@@ -204,12 +214,15 @@ impl Serving {
         true
     }
 
-    /// How long a long request may take to arrive once memory is reserved for it: as long as its caller waits for the
-    /// reply, but at least `silence_max` and at most `write_stall_max`.
+    /// How long a long request may keep its memory from other requests while it arrives: as long as its caller waits
+    /// for the reply, but at least `silence_max` and at most `write_stall_max`. A modest one may take longer.
     fn patience(&self) -> Duration {
         let limits = &self.shared.limits;
         let asked = Duration::from_millis(self.decoder.deadline_ms().into());
+        let bytes = self.decoder.unfinished();
+        let modest = if bytes <= limits.receive_bytes_max / MODEST_PART { bytes } else { 0 };
         asked.max(limits.silence_max).min(limits.write_stall_max)
+            + Duration::from_secs(modest as u64) / MODEST_BYTES_PER_SECOND
     }
 
     fn read(&mut self, cx: &mut Context<'_>) -> Result<bool, String> {
@@ -230,17 +243,31 @@ impl Serving {
         if !self.has_memory(cx) {
             return Ok(false);
         }
+        let goes_on = self.decoder.mid_frame();
         let read = pin!(self.io.read_buf(&mut self.decoder.target())).poll(cx);
         let ended = match read {
             Poll::Pending => return Ok(false),
             Poll::Ready(Ok(0)) => "closed by the peer".to_owned(),
             Poll::Ready(Ok(_)) => {
                 self.received_at = seam::now();
-                return Ok(true);
+                if !goes_on {
+                    self.told_at = self.received_at;
+                }
+                return self.tell_progress().map(|()| true);
             }
             Poll::Ready(Err(error)) => format!("read: {error}"),
         };
         self.broken(ended).map(|()| true)
+    }
+
+    /// Tells the peer that its request moves. The peer cannot see that, because its socket takes bytes long before they
+    /// leave.
+    fn tell_progress(&mut self) -> Result<(), String> {
+        let is_due = self.received_at.since(self.told_at) >= TOLD_EVERY;
+        let Some(id) = self.decoder.unfinished_id().filter(|_| is_due) else { return Ok(()) };
+        self.told_at = self.received_at;
+        self.shared.handler.arriving(&self.peer);
+        self.sign_of_life(Head { code: frame::ARRIVING, ..Head::bare(Kind::Pong, id) }, Vec::new())
     }
 
     /// Returns the error that ends the connection, because its stream has ended. A simulation may delay this.
@@ -282,7 +309,7 @@ impl Serving {
             // would take this server for dead, so one is sent unasked.
             crate::mark!("sign of life for a peer that is held back");
             self.written_at = now;
-            self.sign_of_life(0)?;
+            self.sign_of_life(Head::bare(Kind::Pong, 0), Vec::new())?;
         }
         Ok(())
     }
@@ -294,10 +321,12 @@ impl Serving {
             crate::mark!("peer that does not read cut off");
             return Err("the peer does not read its replies".into());
         }
-        let overdue = |until: Mono| self.stopping_at.is_none() && now >= until;
+        // The semaphore gives all free bytes to the first request that waits.
+        let is_wanted = self.shared.receiving.available_permits() == 0;
+        let overdue = |until: Mono| self.stopping_at.is_none() && now >= until && is_wanted;
         if matches!(self.receiving, Receiving::Granted { until, .. } if overdue(until)) {
             // This also ends the connection if this server has stopped reading because the peer does not read its
-            // replies: the caller no longer waits for this request, and other connections wait for the memory.
+            // replies: other connections wait for the memory.
             crate::mark!("request that takes too long to arrive cut off");
             return Err("a long request took too long to arrive".into());
         }
@@ -308,7 +337,8 @@ impl Serving {
             return Err("the peer stopped in the middle of a long request".into());
         }
         let waiting = matches!(self.receiving, Receiving::Waiting(_));
-        if self.calls.is_empty() && !waiting && silent > limits.connection_idle_max {
+        let is_idle = self.calls.is_empty() && self.out.is_empty() && !waiting;
+        if is_idle && silent > limits.connection_idle_max {
             crate::mark!("silent client cut off");
             return Err("the peer is silent".into());
         }
@@ -335,7 +365,7 @@ impl Serving {
                         call.wanted = false;
                     }
                 }
-                Kind::Ping => self.pong(frame.id)?,
+                Kind::Ping => self.pong(frame.id, frame.payload)?,
                 Kind::Pong => {}
                 kind => return Err(format!("the peer sent an unexpected {kind:?} frame")),
             }
@@ -388,8 +418,9 @@ impl Serving {
         if id == 0 {
             return Err("request without an id".into());
         }
+        let (head, began) = (Head { method, ..Head::bare(Kind::Reply, id) }, seam::now());
         if calls::name(method).is_none() {
-            return self.reply(id, method, Err(Refusal::not_served(method)));
+            return self.reply(head, Err(Refusal::not_served(method)));
         }
         let polls = hook::polls_allowed(&self.info(&frame));
         let remaining = Duration::from_millis(frame.deadline_ms.into());
@@ -397,7 +428,7 @@ impl Serving {
             method,
             body: frame.body,
             payload: frame.payload,
-            deadline: seam::now() + remaining,
+            deadline: began + remaining,
             memory: memory.clone(),
         };
         let mut answer = self.shared.handler.clone().handle(self.peer.clone(), request);
@@ -405,7 +436,7 @@ impl Serving {
             return Ok(());
         }
         if let Poll::Ready(answer) = answer.as_mut().poll(cx) {
-            return self.reply(id, method, answer);
+            return self.reply(handled(head, began), answer);
         }
         let weight = if calls::is_bulk(method) { BULK_WEIGHT } else { 1 };
         let weight = weight.min(self.shared.limits.requests_in_flight_max / 4).max(1);
@@ -417,7 +448,7 @@ impl Serving {
         self.pending.push(Box::pin(async move {
             let answer = run_handler(answer, polls, patience).await;
             drop(memory);
-            Done::Answer { id, method, weight, answer }
+            Done::Answer { head: handled(head, began), weight, answer }
         }));
         Ok(())
     }
@@ -433,11 +464,11 @@ impl Serving {
                     Ok(())
                 }
                 Done::Arrived(frame, memory) => self.start(frame, memory, cx),
-                Done::Answer { id, method, weight, answer } => {
-                    let call = self.calls.remove(&id);
+                Done::Answer { head, weight, answer } => {
+                    let call = self.calls.remove(&head.id);
                     self.in_flight -= weight;
                     if call.is_none_or(|call| call.wanted) {
-                        self.reply(id, method, answer)
+                        self.reply(head, answer)
                     } else {
                         Ok(())
                     }
@@ -452,17 +483,12 @@ impl Serving {
         progress
     }
 
-    fn reply(
-        &mut self,
-        id: u64,
-        method: u16,
-        answer: Result<Outgoing, Refusal>,
-    ) -> Result<(), String> {
+    fn reply(&mut self, bare: Head, answer: Result<Outgoing, Refusal>) -> Result<(), String> {
+        let Head { id, method, .. } = bare;
         let answer = answer.and_then(|outgoing| match outgoing.check() {
             Ok(()) => Ok(outgoing),
             Err(why) => Err(Refusal::new(RefusalCode::Internal, why)),
         });
-        let bare = Head { method, ..Head::bare(Kind::Reply, id) };
         let (head, code, payload) = match answer {
             Ok(Outgoing { buffer, payload }) => {
                 (frame::finish(buffer, bare, &payload), None, payload)
@@ -511,22 +537,23 @@ impl Serving {
         Ok(())
     }
 
-    /// Answers a ping.
-    fn pong(&mut self, id: u64) -> Result<(), String> {
+    /// Answers a ping. Its payload goes back, unless it is long.
+    fn pong(&mut self, id: u64, payload: Bytes) -> Result<(), String> {
         if hook::on_recv(&self.beat(Kind::Ping, id)) == Verdict::Drop {
             return Ok(());
         }
-        self.sign_of_life(id)
+        let echo = (1..=LONG_BYTES).contains(&payload.len()).then_some(payload);
+        self.sign_of_life(Head::bare(Kind::Pong, id), Vec::from_iter(echo))
     }
 
-    /// Sends a pong: the answer to the ping `id`, or with id 0 an unasked one.
-    fn sign_of_life(&mut self, id: u64) -> Result<(), String> {
-        let verdict = match hook::on_send(&self.beat(Kind::Pong, id)) {
+    /// Sends a pong.
+    fn sign_of_life(&mut self, head: Head, payload: Vec<Bytes>) -> Result<(), String> {
+        let verdict = match hook::on_send(&self.beat(Kind::Pong, head.id)) {
             Verdict::Duplicate | Verdict::Delay(_) => Verdict::Deliver,
             verdict => verdict,
         };
-        let head = frame::encode(Head::bare(Kind::Pong, id), &[]);
-        self.send(verdict, OutFrame { id: 0, head, payload: Vec::new() })
+        let head = frame::finish(frame::body_buffer(0), head, &payload);
+        self.send(verdict, OutFrame { id: 0, head, payload })
     }
 
     /// Describes a ping that has arrived, or a pong that is being sent, to the simulation.
@@ -546,6 +573,13 @@ impl Serving {
             payload: &[],
         }
     }
+}
+
+/// The head of a reply whose handler began at `began`. With the handler's time the caller tells a slow disk from a slow
+/// link.
+fn handled(head: Head, began: Mono) -> Head {
+    let millis = seam::now().since(began).as_millis();
+    Head { deadline_ms: u32::try_from(millis).unwrap_or(u32::MAX), ..head }
 }
 
 /// The text of a refusal, shortened to a length that every peer accepts.

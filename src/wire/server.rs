@@ -44,6 +44,9 @@ pub trait Handler: Send + Sync + 'static {
         ""
     }
 
+    /// More bytes of a request of this peer have arrived. Called only for requests that take long to arrive.
+    fn arriving(&self, _peer: &Peer) {}
+
     /// Whether the server accepts a peer. Called in the handshake, after cluster and version were found to agree.
     fn admit(&self, _peer: &Identity) -> Result<(), Refusal> {
         Ok(())

@@ -5,6 +5,7 @@ mod faults;
 #[cfg(feature = "sim")]
 mod hooks;
 mod roundtrips;
+mod slow;
 
 use super::frame::{Decoder, Frame, FrameLimits, Head, Kind, encode};
 use super::server::Answer;

@@ -1,0 +1,167 @@
+//! Learns from finished calls how fast the link to a peer is (rule N2).
+//!
+//! A caller that has much to send or to fetch cuts it into *pieces*, and has one of them under way at a time. The piece
+//! is as long as the link carries in a short time. So the link's queue stays short, and heartbeats, handshakes and
+//! other calls pass. If several streams share a link, each piece takes longer, and all pieces shrink.
+
+use crate::limits::FRAME_PAYLOAD_BYTES_MAX;
+use crate::seam::{self, Mono, Mutex};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The piece for a link whose speed is unknown, bytes. It takes half a second at 2 Mbit/s.
+pub const FIRST_PIECE_BYTES: usize = 128 << 10;
+/// The shortest piece, bytes. Shorter calls say nothing about the speed.
+const PIECE_BYTES_MIN: usize = 8 << 10;
+/// A piece is at most so many times as long as a call that has passed, because a link may let a burst through.
+const GROWTH_MAX: usize = 4;
+/// One late call divides the piece by at most this, because the cause may be a stall of either process.
+const SHRINKAGE_MAX: usize = 8;
+/// How long a piece should occupy the link. It is well below the time for which masters wait for a heartbeat.
+const PIECE_TIME: Duration = Duration::from_millis(150);
+/// A piece occupies a far link for so many round trips, because the link rests for one round trip between two pieces.
+const PIECE_ROUND_TRIPS: u32 = 4;
+/// A link is slow if its piece is shorter than this, bytes: below about 56 Mbit/s.
+const SLOW_PIECE_BYTES: usize = 1 << 20;
+
+/// The direction in which the bytes of a call travel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Way {
+    /// To the peer, in the request.
+    Out,
+    /// From the peer, in the reply.
+    In,
+}
+
+/// What a process knows about its link to one peer.
+pub(super) struct Pace {
+    state: Mutex<State>,
+    clock: Arc<PatientClock>,
+}
+
+struct State {
+    /// The time that a call without bytes spends on the link.
+    round_trip: Duration,
+    /// The piece for each [`Way`], bytes.
+    pieces: [usize; 2],
+}
+
+impl Pace {
+    /// For a link of unknown speed. If it turns out to be slow, its transfers hold `clock` back.
+    pub fn new(clock: Arc<PatientClock>) -> Pace {
+        let state = State { round_trip: Duration::MAX, pieces: [FIRST_PIECE_BYTES; 2] };
+        Pace { state: Mutex::new(state), clock }
+    }
+
+    /// Most bytes that one call should carry.
+    pub fn piece(&self, way: Way) -> usize {
+        self.state.lock().pieces[way as usize]
+    }
+
+    /// Whether the round trip is so long that it makes the pieces longer.
+    pub fn seems_far(&self) -> bool {
+        self.state.lock().round_trip > PIECE_TIME / PIECE_ROUND_TRIPS
+    }
+
+    /// A call, a ping or a hello has carried `bytes`, and has taken this time without the work of the peer's handler.
+    pub fn passed(&self, way: Way, bytes: usize, took: Duration) {
+        let mut state = self.state.lock();
+        state.round_trip = state.round_trip.min(took);
+        if bytes < PIECE_BYTES_MIN {
+            return;
+        }
+        let occupied = took - state.round_trip;
+        let wanted = PIECE_TIME.max(state.round_trip * PIECE_ROUND_TRIPS);
+        let fits = bytes as u128 * wanted.as_micros() / occupied.as_micros().max(1);
+        let fits = fits.min(FRAME_PAYLOAD_BYTES_MAX as u128) as usize;
+        let piece = &mut state.pieces[way as usize];
+        *piece = if occupied > wanted {
+            fits.clamp(*piece / SHRINKAGE_MAX, *piece).max(PIECE_BYTES_MIN)
+        } else {
+            fits.min(bytes * GROWTH_MAX).max(*piece)
+        };
+        if occupied > wanted && bytes < PIECE_BYTES_MIN * 2 {
+            // Even the shortest pieces are late. The route may have become longer, and then they must grow again.
+            state.round_trip += occupied / 16;
+        }
+        drop(state);
+        if fits < SLOW_PIECE_BYTES && occupied > PIECE_TIME / 4 {
+            self.clock.hold_back(occupied);
+        }
+    }
+
+    /// A call got no answer. The link may have become slower, and an older peer does not say that a request moves.
+    pub fn failed(&self) {
+        let pieces = &mut self.state.lock().pieces;
+        *pieces = pieces.map(|piece| piece.min(FIRST_PIECE_BYTES));
+    }
+}
+
+/// The clock for deadlines of operations that consist of many calls, or wait behind them. It almost stands still while
+/// the process's bytes cross a slow link. It runs at a sixteenth of its speed then, so that an operation still ends if
+/// it must send its bytes again and again.
+#[derive(Default)]
+pub struct PatientClock(Mutex<Lag>);
+
+#[derive(Default)]
+struct Lag {
+    /// How far the clock is behind [`seam::now`].
+    behind: Duration,
+    /// The end of the last slow transfer. Transfers that overlap count once.
+    counted: Mono,
+}
+
+impl PatientClock {
+    /// The time on this clock. It may step back, and cannot be compared with [`seam::now`].
+    pub fn now(&self) -> Mono {
+        seam::now() - self.0.lock().behind
+    }
+
+    /// The result of `work`; `None` if it has not ended when `deadline` has passed on this clock.
+    pub async fn timeout<F: Future>(&self, deadline: Duration, work: F) -> Option<F::Output> {
+        let mut work = std::pin::pin!(work);
+        let (mut left, mut behind) = (deadline, self.0.lock().behind);
+        while !left.is_zero() {
+            if let Ok(done) = tokio::time::timeout(left, &mut work).await {
+                return Some(done);
+            }
+            let before = std::mem::replace(&mut behind, self.0.lock().behind);
+            left = behind - before;
+        }
+        None
+    }
+
+    /// A slow link has been occupied for this time, until now.
+    fn hold_back(&self, occupied: Duration) {
+        let (now, mut lag) = (seam::now(), self.0.lock());
+        let counted = std::mem::replace(&mut lag.counted, now);
+        lag.behind += occupied.min(now.since(counted)) * 15 / 16;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends so many pieces over a link, and returns the next piece.
+    fn after(pace: &Pace, pieces: usize, round_trip_ms: u64, bytes_per_second: u64) -> usize {
+        for _ in 0..pieces {
+            let bytes = pace.piece(Way::Out);
+            let micros = round_trip_ms * 1000 + bytes as u64 * 1_000_000 / bytes_per_second;
+            pace.passed(Way::Out, bytes, Duration::from_micros(micros));
+        }
+        pace.piece(Way::Out)
+    }
+
+    #[test]
+    fn pieces_follow_the_link() {
+        let pace = Pace::new(Arc::default());
+        pace.passed(Way::Out, 0, Duration::from_millis(1));
+        assert!(after(&pace, 3, 1, 1_000_000_000) >= 4 << 20, "a fast link gets whole appends");
+        assert_eq!(after(&pace, 4, 1, 250_000), 37_500, "150 ms at 2 Mbit/s");
+        assert_eq!(pace.piece(Way::In), FIRST_PIECE_BYTES, "the other way has its own speed");
+        assert!(after(&pace, 40, 300, 100_000_000) >= 4 << 20, "a longer route is no slow link");
+        pace.failed();
+        assert_eq!(pace.piece(Way::Out), FIRST_PIECE_BYTES);
+    }
+}
