@@ -4,7 +4,9 @@ use crate::signals;
 use fuser::{INodeNo, Notifier};
 use mooseng::client::kernel::{Dropping, KernelCache};
 use mooseng::ids::InodeId;
+use mooseng::limits::FILE_BYTES_MAX;
 use mooseng::seam;
+use std::ops::Range;
 use std::sync::OnceLock;
 
 /// Empty until the mount has started, when the kernel has cached nothing.
@@ -20,11 +22,14 @@ impl KernelCache for KernelNotifier {
         }
     }
 
-    fn drop_pages(&self, ino: InodeId, from: u64) -> Dropping {
+    fn drop_pages(&self, ino: InodeId, bytes: Range<u64>) -> Dropping {
+        // For the kernel a length of 0 reaches to the end of the file.
+        let len = if bytes.end > FILE_BYTES_MAX { 0 } else { bytes.end - bytes.start };
         let notifier = self.0.get().cloned();
         Box::pin(seam::blocking(move || {
             if let Some(notifier) = notifier
-                && let Err(error) = notifier.inval_inode(INodeNo(ino.get()), from as i64, 0)
+                && let Err(error) =
+                    notifier.inval_inode(INodeNo(ino.get()), bytes.start as i64, len as i64)
             {
                 tracing::debug!(%ino, %error, "cannot invalidate the kernel's pages");
             }

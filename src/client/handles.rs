@@ -11,7 +11,7 @@ use crate::seam::Mono;
 use crate::seam::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Value of [`OpenFile::locked_in`] without locks.
 const NO_LOCK: u64 = u64::MAX;
@@ -23,6 +23,8 @@ pub struct OpenFile {
     pub inode: Arc<Inode>,
     /// Linux open flags.
     pub flags: i32,
+    /// Whether the kernel's reads and writes through this description bypass its page cache.
+    pub direct: AtomicBool,
     /// The failures that it has reported. **Lock order:** after the inode.
     pub reports: Mutex<Reports>,
     /// The earliest session in which the program has taken a lock through this description and not released it.
@@ -31,10 +33,14 @@ pub struct OpenFile {
     pub ahead: Mutex<ReadAhead>,
 }
 
-/// Whether reads through a descriptor with these flags bypass the kernel's page cache. Before such a read the kernel
+/// Whether reads through a descriptor with these flags may bypass the kernel's page cache. Before such a read the kernel
 /// does not ask for the attributes.
 pub fn bypasses_pages(flags: i32) -> bool {
     flags & (libc::O_APPEND | libc::O_DIRECT) != 0
+}
+
+fn reads_pages(flags: i32) -> bool {
+    flags & libc::O_ACCMODE != libc::O_WRONLY && !bypasses_pages(flags)
 }
 
 impl OpenFile {
@@ -123,12 +129,14 @@ impl Handles {
                 file.opened_at = now;
             }
             file.opens += 1;
+            file.page_readers += u32::from(reads_pages(flags));
             file.failures.saturating_sub(std::mem::take(&mut file.untold).into())
         };
         let handle = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         let file = OpenFile {
             inode,
             flags,
+            direct: AtomicBool::new(false),
             reports: Mutex::new(Reports::after(reported)),
             locked_in: NO_LOCK.into(),
             ahead: Mutex::default(),
@@ -149,6 +157,7 @@ impl Handles {
             let mut state = file.inode.lock();
             let data = state.file();
             data.opens -= 1;
+            data.page_readers -= u32::from(reads_pages(file.flags));
             data.opens == 0
         };
         Some((file, last))

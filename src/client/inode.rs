@@ -139,6 +139,8 @@ pub struct FileData {
     pub keep_mtime: bool,
     /// Open file descriptions on this mount. Of a directory only those count that have been open for a while.
     pub opens: u32,
+    /// Those of them that read through the kernel's page cache on every kernel.
+    pub page_readers: u32,
     /// Since when the file has been open on this mount without a break.
     pub opened_at: Mono,
     /// This mount's pin on the file.
@@ -270,6 +272,10 @@ impl State {
             && file.is_dirty()
         {
             attr.size = attr.size.max(file.dirty_end());
+            // Programs take a file with too few blocks for a sparse one, and do not read it. Too many do no harm, so
+            // bytes that replace committed ones count twice until their commit, up to the size.
+            let most = attr.allocated.saturating_add(file.dirty_bytes() as u64);
+            attr.allocated = attr.allocated.max(most.min(attr.size));
             attr.mtime_ns = if file.keep_mtime { attr.mtime_ns } else { file.written_at };
             attr.ctime_ns = attr.ctime_ns.max(file.written_at);
         }
@@ -447,6 +453,11 @@ impl Table {
         Some(inode)
     }
 
+    /// [`Table::get`] for a look that does not count as a use of the inode.
+    pub fn peek(&self, id: InodeId) -> Option<Arc<Inode>> {
+        self.inodes().map.get(&id).cloned()
+    }
+
     /// The inode, which is added to the cache if it is not there.
     pub fn get_or_new(&self, id: InodeId) -> Arc<Inode> {
         let mut inodes = self.inodes();
@@ -569,7 +580,11 @@ mod tests {
         state.file().dirty.write(5, &[1; 20]);
         state.file().written_at = 77;
         let attr = state.view().unwrap();
-        assert_eq!((attr.size, attr.mtime_ns), (25, 77));
+        assert_eq!((attr.size, attr.mtime_ns, attr.allocated), (25, 77, 20));
+        state.attr = state.attr.map(|attr| Attr { allocated: 10, ..attr });
+        assert_eq!(state.view().unwrap().allocated, 25, "five bytes are overwritten");
+        state.file().dirty.write(1 << 20, &[1; 7]);
+        assert!(state.view().unwrap().allocated < 40, "a hole takes no space");
     }
 
     /// The clock goes back between the writes, but mtime must still rise: the kernel drops its cached pages of a file

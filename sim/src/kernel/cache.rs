@@ -1,7 +1,7 @@
 //! The names and inodes that the kernel has cached of one mount, and what makes it drop them.
 //!
 //! Only names that exist are cached: the client gives absent ones no time to live. The kernel keeps an inode while a
-//! cached name leads to it or a call uses it, and tells the client when it drops one (FORGET).
+//! cached name leads to it or a call uses it, and returns its count of lookups when it drops one (FORGET).
 
 use super::inode::{Group, Inode, PAGE};
 use super::locks::Signals;
@@ -10,6 +10,7 @@ use mooseng::ids::{InodeId, ROOT};
 use mooseng::pb::{Attr, FileKind};
 use mooseng::seam::{Mono, Mutex, now};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -35,12 +36,14 @@ pub struct Cache {
     version: AtomicU64,
     /// The version when an inode was last dropped.
     dropped: AtomicU64,
+    /// Whether the kernel compares an answer with `dropped`, as Linux does from 6.13 on.
+    minds_dropped: bool,
     pub signals: Signals,
 }
 
 impl Cache {
     /// Holds only the root, whose attributes are not known yet.
-    pub fn new() -> Cache {
+    pub fn new(minds_dropped: bool) -> Cache {
         let attr = Attr { inode: ROOT.get(), kind: FileKind::Directory.into(), ..Attr::default() };
         let root = Arc::new(Inode::new(attr, Mono(0), 0));
         Cache {
@@ -48,6 +51,7 @@ impl Cache {
             inodes: Mutex::new(BTreeMap::from([(ROOT, root)])),
             version: AtomicU64::new(1),
             dropped: AtomicU64::new(0),
+            minds_dropped,
             signals: Signals::default(),
         }
     }
@@ -91,14 +95,16 @@ impl Cache {
         // Linux drops a removed directory as soon as no call uses it. It comes back if the mount loses the removal.
         let is_kept = |inode: &Arc<Inode>| !inode.state().removed || Arc::strong_count(inode) > 2;
         if let Some(inode) = self.get(ino).filter(is_kept) {
+            inode.state().lookups += 1;
             self.learn(&inode, found, asked).await;
             return inode;
         }
         // If an inode was dropped since the request was sent, it may have been this one, with newer attributes.
-        let is_newest = asked >= self.dropped.load(Ordering::Relaxed);
+        let is_newest = !self.minds_dropped || asked >= self.dropped.load(Ordering::Relaxed);
         let valid_until = if is_newest { now() + found.ttl } else { now() };
         let inode = Arc::new(Inode::new(found.attr, valid_until, self.next_version()));
-        self.inodes.lock().insert(ino, inode.clone());
+        let removed = self.inodes.lock().insert(ino, inode.clone());
+        inode.state().lookups = 1 + removed.map_or(0, |removed| removed.state().lookups);
         inode
     }
 
@@ -182,17 +188,17 @@ impl Cache {
         }
     }
 
-    /// Drops expired names, and the inodes that nothing refers to any more. Returns these inodes.
-    pub fn shrink(&self) -> Vec<InodeId> {
+    /// Drops expired names, and the inodes that nothing refers to any more. Returns these inodes, each with its lookups.
+    pub fn shrink(&self) -> Vec<(InodeId, u64)> {
         let mut entries = self.entries.lock();
         entries.retain(|_, entry| now() < entry.valid_until);
         let named = entries.iter().flat_map(|((dir, _), entry)| [*dir, entry.ino]);
         let named: BTreeSet<InodeId> = named.chain([ROOT]).collect();
         let mut inodes = self.inodes.lock();
         let unused = inodes.iter().filter(|(_, inode)| Arc::strong_count(inode) == 1);
-        let mut unused: Vec<InodeId> = unused.map(|(ino, _)| *ino).collect();
-        unused.retain(|ino| !named.contains(ino));
-        for ino in &unused {
+        let mut unused: Vec<_> = unused.map(|(ino, inode)| (*ino, inode.state().lookups)).collect();
+        unused.retain(|(ino, _)| !named.contains(ino));
+        for (ino, _) in &unused {
             inodes.remove(ino);
         }
         if !unused.is_empty() {
@@ -209,14 +215,14 @@ impl KernelCache for Cache {
         }
     }
 
-    fn drop_pages(&self, ino: InodeId, from: u64) -> Dropping {
+    fn drop_pages(&self, ino: InodeId, bytes: Range<u64>) -> Dropping {
         let inode = self.get(ino);
         if let Some(inode) = &inode {
             inode.state().changed(self.next_version(), Group::Rights);
         }
         Box::pin(async move {
             if let Some(inode) = inode {
-                inode.drop_pages(from / PAGE, u64::MAX).await;
+                inode.drop_pages(bytes.start / PAGE, (bytes.end - 1) / PAGE).await;
             }
         })
     }

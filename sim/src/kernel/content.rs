@@ -1,6 +1,6 @@
 //! Reads and writes.
 //!
-//! Descriptors that only write, and those with O_APPEND, bypass the pages (FOPEN_DIRECT_IO). Of other files the kernel
+//! The client decides at the open whether a descriptor bypasses the pages (FOPEN_DIRECT_IO). For the others the kernel
 //! reads whole pages, fills a short answer with zeros, and gives the program their bytes up to the size that it knows.
 
 use super::inode::{Found, Group, Inode, PAGE};
@@ -35,6 +35,18 @@ impl Kernel {
         };
         file.inode.outdate(Group::Times);
         found
+    }
+
+    /// Reads one byte through a mapping. The kernel uses a cached page without a look at the attributes.
+    pub(super) async fn load(
+        self: &Arc<Kernel>,
+        file: &Arc<OpenFile>,
+        thread: u32,
+        off: u64,
+    ) -> Result<u8, Errno> {
+        let Target::File(opened) = file.target else { return Err(Errno::EISDIR) };
+        let page = self.page(file, opened.handle, thread, (off / PAGE, off / PAGE)).await?;
+        Ok(page[(off % PAGE) as usize])
     }
 
     async fn read_pages(
@@ -177,7 +189,9 @@ impl Kernel {
             (None, Some(inode.lock.read().await))
         };
         let off = if appends { inode.size() } else { off };
-        inode.drop_pages(off / PAGE, (off + len - 1) / PAGE).await;
+        if !self.is_old {
+            inode.drop_pages(off / PAGE, (off + len - 1) / PAGE).await;
+        }
         let target = (inode.ino, opened.handle);
         let written = self.ask_write(thread, target, file.flags, off, data).await;
         self.written(inode, off, written)
@@ -194,6 +208,7 @@ impl Kernel {
         let inode = &file.inode;
         let _alone = inode.lock.write().await;
         self.check_capabilities(inode, thread).await;
+        let off = if file.flags & O_APPEND != 0 { inode.size() } else { off };
         if off + data.len() as u64 > inode.size() {
             inode.state().resizing = true;
         }

@@ -54,6 +54,8 @@ pub struct State {
     version: u64,
     /// A write or truncation changes the size now. Meanwhile the attributes of other answers are ignored.
     pub resizing: bool,
+    /// Answers that have named the inode. The kernel returns them when it drops the inode.
+    pub lookups: u64,
     /// The directory was removed through this kernel.
     pub removed: bool,
     /// The file has no capabilities (security.capability), as far as the kernel knows.
@@ -82,6 +84,7 @@ impl Inode {
             outdated: None,
             version,
             resizing: false,
+            lookups: 0,
             removed: false,
             no_capabilities: false,
             names_used: false,

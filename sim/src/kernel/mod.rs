@@ -1,6 +1,7 @@
 //! A model of the Linux kernel between programs and the client. A program makes system calls through its [`Process`].
 //! The model resolves their paths, and caches names, attributes and pages. It calls the client as the crate `fuse` does
-//! for the requests of Linux 6.18 with the features that a mount negotiates (`fuse/src/init.rs`).
+//! for the requests of Linux with the features that a mount negotiates (`fuse/src/init.rs`). The seed chooses between
+//! Linux 6.18 and 5.14.
 //!
 //! | file | what it models |
 //! |---|---|
@@ -13,7 +14,7 @@
 //!
 //! The scenario `conformance` compares the model with the real kernel.
 //!
-//! Not modelled: memory mappings, locks on directories, permissions of users other than root, `..` and trailing slashes
+//! Not modelled: stores through memory mappings, locks on directories, permissions of users other than root, `..` and trailing slashes
 //! in paths, lists of extended attributes, and the lock that rmdir(2) takes of the removed
 //! directory.
 
@@ -69,6 +70,9 @@ pub struct Kernel {
     client: Arc<Client>,
     frontend: Frontend,
     cache: Arc<Cache>,
+    /// Linux 5.14 keeps cached pages when a write bypasses them, sends FLUSH for every descriptor, and takes the
+    /// attributes of a late answer for an inode that it has just dropped.
+    is_old: bool,
     /// A rename from one directory to another holds this lock while it takes the locks of both. So two renames never
     /// wait for each other.
     between_directories: tokio::sync::Mutex<()>,
@@ -85,9 +89,16 @@ pub struct Kernel {
 impl Kernel {
     /// The kernel of a new mount. It may cache names and attributes for `ttl` at most.
     pub fn new(client: Arc<Client>, ttl: Duration, rng: Rng) -> Arc<Kernel> {
-        let cache = Arc::new(Cache::new());
+        let is_old = rng.fork("version").chance(1, 3);
+        let cache = Arc::new(Cache::new(!is_old));
         let frontend = Frontend::new(client.clone(), ttl, cache.clone());
+        if is_old {
+            crate::stats::count("old kernels");
+        } else {
+            frontend.allow_direct_io();
+        }
         Arc::new(Kernel {
+            is_old,
             client,
             frontend,
             cache,

@@ -152,7 +152,7 @@ impl Kernel {
     ) -> Result<(), Errno> {
         let mut outcome = Ok(());
         if let Target::File(opened) = file.target
-            && opened.flushes
+            && (opened.flushes || self.is_old)
         {
             // The kernel waits here until writes of other threads have ended.
             drop(file.inode.lock.write().await);

@@ -101,6 +101,11 @@ impl Process {
         self.kernel.read(self.file(fd)?, self.thread, off, len).await
     }
 
+    /// Reads one byte through a shared mapping of the file.
+    pub async fn load(&self, fd: Fd, off: u64) -> Result<u8, Errno> {
+        self.kernel.load(self.file(fd)?, self.thread, off).await
+    }
+
     /// Writes all of `data` at the descriptor's position.
     pub async fn write(&self, fd: Fd, data: &[u8]) -> Result<(), Errno> {
         let file = self.file(fd)?;

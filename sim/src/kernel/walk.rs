@@ -69,8 +69,8 @@ impl Kernel {
     /// Sometimes the kernel drops what nothing refers to, and tells the client about each dropped inode.
     fn forget_unused(&self) {
         if self.rng.lock().chance(1, 4) {
-            for ino in self.cache.shrink() {
-                self.frontend.forget(ino);
+            for (ino, lookups) in self.cache.shrink() {
+                self.frontend.returns(ino, lookups);
             }
         }
     }
@@ -164,11 +164,16 @@ impl Kernel {
         let asked = self.cache.version();
         match self.ask_name(thread, dir.ino, name).await {
             Ok(found) if found.attr.inode == inode.ino.get() => {
+                inode.state().lookups += 1;
                 self.cache.learn(&inode, &found, asked).await;
                 self.cache.renew_entry(dir.ino, name, inode.ino, found.ttl);
                 Some(inode)
             }
-            _ => {
+            other => {
+                // The kernel does not use this answer, although it may have the inode under another name, or open.
+                if let Ok(found) = other {
+                    self.frontend.returns(InodeId(found.attr.inode), 1);
+                }
                 self.cache.drop_entry(dir.ino, name, inode.ino);
                 None
             }

@@ -1,6 +1,5 @@
 //! Reads and writes, and what the kernel must drop from its caches after them.
 
-use super::opening::is_direct;
 use super::view::Tail;
 use super::{Call, Frontend, KernelCache};
 use crate::client::{Handle, Manner, OldPages, Pages};
@@ -8,6 +7,12 @@ use crate::errno::Errno;
 use crate::ids::InodeId;
 use bytes::Bytes;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How long the answer to a write waits for the drop of [`Outdated::Misplaced`] pages. The kernel may keep the last of
+/// them locked until it has the answer, but only if no program can read that page from the cache.
+const MISPLACED_WAIT: Duration = Duration::from_millis(10);
 
 /// How the kernel requests a write.
 #[derive(Clone, Copy, Debug)]
@@ -37,14 +42,29 @@ pub struct Writing {
 #[derive(Clone, Copy, Debug)]
 pub struct Written {
     outcome: Result<usize, Errno>,
-    /// The file, if the kernel must drop the page with this tail before it gets the outcome.
-    outdated: Option<(InodeId, Tail)>,
+    ino: InodeId,
+    /// The kernel must drop the page with this tail before it gets the outcome.
+    tail: Option<Tail>,
+    outdated: Outdated,
+}
+
+/// Further pages that the kernel must drop before it gets the outcome of a write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Outdated {
+    #[default]
+    Nothing,
+    /// The write of these bytes has bypassed the pages. The kernel has dropped them before the write, but a reader may
+    /// have fetched their old content again since.
+    Bypassed { off: u64, len: u64 },
+    /// The kernel has put an append into its pages at an old end of the file, because another mount has changed the
+    /// size. The pages are wrong from this offset on.
+    Misplaced { off: u64 },
 }
 
 impl Written {
     /// The outcome, if the kernel may get it at once. Otherwise the caller must wait for [`Frontend::answer`].
     pub fn now(&self) -> Option<Result<usize, Errno>> {
-        if self.outdated.is_none() { Some(self.outcome) } else { None }
+        (self.tail.is_none() && self.outdated == Outdated::Nothing).then_some(self.outcome)
     }
 }
 
@@ -128,24 +148,45 @@ impl Frontend {
 
     /// The result of a write for the kernel, when the kernel may get it.
     pub async fn answer(&self, written: Written) -> Result<usize, Errno> {
-        if let Some((ino, tail)) = written.outdated {
+        let ino = written.ino;
+        if let Some(tail) = written.tail {
             self.drop_page_of(ino, tail).await;
+        }
+        match written.outdated {
+            Outdated::Nothing => {}
+            Outdated::Bypassed { off, len } => self.cache.drop_pages(ino, off..off + len).await,
+            Outdated::Misplaced { off } => {
+                crate::mark!("append at another end than the kernel's");
+                let dropping = self.client.runtime.spawn(self.cache.drop_pages(ino, off..u64::MAX));
+                let _ = tokio::time::timeout(MISPLACED_WAIT, dropping).await;
+            }
         }
         written.outcome
     }
 
-    /// The tail that the kernel must drop before it gets the answer to a write that made the file longer. If the write
-    /// goes through the page cache, the kernel itself puts the new bytes into the page, which stays locked meanwhile.
-    fn outdated_tail(&self, writing: Writing, off: u64, len: usize) -> Option<Tail> {
-        let (ino, written_to) = (writing.call.ino, off.saturating_add(len as u64));
-        let end = if writing.manner.appends { u64::MAX } else { written_to };
-        let tail = self.view.outdated_tail(ino, end)?;
-        let open = self.client.handles.get(writing.handle).ok()?;
-        if !writing.from_cache && is_direct(open.flags) {
-            return Some(tail);
+    /// What the kernel must drop before it gets the answer to a write of `len` bytes. If the write goes through the
+    /// page cache, the kernel itself puts the new bytes into its pages.
+    fn outdated(&self, writing: Writing, off: u64, len: u64) -> (Option<Tail>, Outdated) {
+        let Ok(open) = self.client.handles.get(writing.handle) else { return Default::default() };
+        let (ino, appends) = (writing.call.ino, writing.manner.appends);
+        let (size, has_readers) = {
+            let mut state = open.inode.lock();
+            (state.size(), state.file().page_readers > 0)
+        };
+        let written_to = off.saturating_add(len);
+        if !writing.from_cache && open.direct.load(Ordering::Relaxed) {
+            let tail = self.view.outdated_tail(ino, if appends { u64::MAX } else { written_to });
+            let is_shared = has_readers && !appends && len > 0;
+            return (
+                tail,
+                if is_shared { Outdated::Bypassed { off, len } } else { Outdated::Nothing },
+            );
         }
         self.view.extended(ino, written_to);
-        None
+        if appends && size != written_to && self.view.has_pages(ino) {
+            return (None, Outdated::Misplaced { off: off.min(size.saturating_sub(len)) });
+        }
+        Default::default()
     }
 
     /// Makes the kernel drop the page where the file ended, if the file has grown to `size` since. Must be called before
@@ -157,15 +198,16 @@ impl Frontend {
     }
 
     async fn drop_page_of(&self, ino: InodeId, tail: Tail) {
-        self.cache.drop_pages(ino, tail.end).await;
+        self.cache.drop_pages(ino, tail.end..u64::MAX).await;
         self.view.tail_dropped(ino, tail);
     }
 
     fn written(&self, writing: Writing, off: u64, outcome: Result<usize, Errno>) -> Written {
         self.mode_changed(writing.changed);
-        let tail = outcome.ok().and_then(|len| self.outdated_tail(writing, off, len));
+        let (tail, outdated) =
+            outcome.map(|len| self.outdated(writing, off, len as u64)).unwrap_or_default();
         let outcome = outcome.map_err(|error| self.failed(writing.call, error));
-        Written { outcome, outdated: tail.map(|tail| (writing.call.ino, tail)) }
+        Written { outcome, ino: writing.call.ino, tail, outdated }
     }
 
     /// fallocate(2) with `mode` 0 or FALLOC_FL_KEEP_SIZE. `clears_setid` tells whether it clears setuid and setgid.
@@ -201,5 +243,5 @@ impl Frontend {
 /// writes of these pages, so this must not run on the threads that answer them.
 async fn drop_old_pages(cache: Arc<dyn KernelCache>, old: OldPages) {
     tokio::time::sleep(old.after).await;
-    cache.drop_pages(old.inode, old.from).await;
+    cache.drop_pages(old.inode, old.from..u64::MAX).await;
 }

@@ -157,6 +157,9 @@ impl Frontend {
     /// Attributes that the kernel gets now; with `parent` together with a name in this directory.
     pub(super) fn send(&self, call: Call, parent: Option<InodeId>, attr: Attr) -> Cacheable {
         let ino = InodeId(attr.inode);
+        if parent.is_some() {
+            self.names(ino);
+        }
         let hidden = self.view.answers_question(ino, &attr, call.asked);
         if hidden.is_some_and(|known| !self.client.is_own_since(ino, known)) {
             return self.send_other_mtime(attr);

@@ -77,8 +77,11 @@ impl Frontend {
             let lasts = with_attrs && !hides;
             let ttl = if lasts { self.ttl_of(parent, entry.inode) } else { Duration::ZERO };
             let full = add(entry, ttl);
-            if let Some(attr) = entry.attr.filter(|_| !full && !hides) {
-                self.view.answers_question(entry.inode, &attr, call.asked);
+            if let Some(attr) = entry.attr.filter(|_| !full) {
+                self.names(entry.inode);
+                if !hides {
+                    self.view.answers_question(entry.inode, &attr, call.asked);
+                }
             }
             full
         };

@@ -28,7 +28,7 @@ impl Frontend {
         let change = self.client.getattr_cached(ino).map(|attr| attr.change);
         if let Some(_duty) = self.view.lock(ino, change, self.client.losses()).await {
             let tail = self.view.outdated_tail(ino, u64::MAX);
-            self.cache.drop_pages(ino, 0).await;
+            self.cache.drop_pages(ino, 0..u64::MAX).await;
             if let Some(tail) = tail {
                 self.view.tail_dropped(ino, tail);
             }

@@ -24,22 +24,25 @@ pub use opening::Opened;
 pub use requests::{Counters, Request};
 
 use super::Client;
+use super::inode::FileData;
 use crate::ids::InodeId;
 use calls::Callers;
 use directories::Directories;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use view::KernelView;
+use view::{KernelView, Pruning};
 
 /// The kernel, as far as the client asks something of it.
 pub trait KernelCache: Send + Sync {
     /// Drops the attributes of an inode. This is called before a request about the inode is answered, so it must not
     /// wait for locks that the kernel holds during such a request.
     fn drop_attributes(&self, ino: InodeId);
-    /// Drops the pages of a file from offset `from` on. This waits for reads and writes of these pages, so it must not
-    /// run on the threads that answer them.
-    fn drop_pages(&self, ino: InodeId, from: u64) -> Dropping;
+    /// Drops the pages of a file that have any of these bytes. This waits for reads and writes of these pages, so it
+    /// must not run on the threads that answer them.
+    fn drop_pages(&self, ino: InodeId, bytes: Range<u64>) -> Dropping;
     /// Whether a signal waits for the thread, so that its system call must end with EINTR.
     fn is_interrupted(&self, thread: u32) -> bool;
 }
@@ -47,11 +50,21 @@ pub trait KernelCache: Send + Sync {
 /// Ends when the kernel has dropped the pages.
 pub type Dropping = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// The open file descriptions of a file.
+#[derive(Default)]
+struct Opens {
+    all: u32,
+    /// See [`FileData::page_readers`].
+    page_readers: u32,
+}
+
 /// Answers the kernel's requests for one mount. Methods named `*_cached` and `*_buffered` never wait.
 pub struct Frontend {
     client: Arc<Client>,
     /// Longest time for which the kernel may cache attributes and entries.
     ttl: Duration,
+    /// See [`Frontend::allow_direct_io`].
+    direct_io: AtomicBool,
     view: KernelView,
     callers: Callers,
     directories: Directories,
@@ -66,6 +79,7 @@ impl Frontend {
         Frontend {
             client,
             ttl,
+            direct_io: AtomicBool::new(false),
             view: KernelView::default(),
             callers: Callers::default(),
             directories: Directories::default(),
@@ -74,9 +88,35 @@ impl Frontend {
         }
     }
 
-    /// The kernel has dropped an inode from its cache.
-    pub fn forget(&self, ino: InodeId) {
+    /// Lets descriptors bypass the page cache. That is right only if the kernel writes back and drops the cached pages
+    /// that a read or write of such a descriptor touches, as Linux does from 6.6 on. An older kernel would later write an
+    /// outdated page of a mapping over the written bytes.
+    pub fn allow_direct_io(&self) {
+        self.direct_io.store(true, Ordering::Relaxed);
+    }
+
+    /// The kernel returns `lookups` of the answers that have named an inode. It may keep the inode all the same.
+    pub fn returns(&self, ino: InodeId, lookups: u64) {
         self.counters.count(Request::Forget);
-        self.view.forget(ino);
+        self.view.forget(ino, lookups, |ino| self.opens(ino).all > 0);
+    }
+
+    /// The kernel returns all answers that have named an inode.
+    pub fn forget(&self, ino: InodeId) {
+        self.returns(ino, u64::MAX);
+    }
+
+    /// Counts an answer that names an inode, for [`Frontend::returns`].
+    fn names(&self, ino: InodeId) {
+        let (limits, is_open) = (&self.client.limits, |ino| self.opens(ino).all > 0);
+        let (records_max, age_min) = (limits.inodes_cached_max * 3 / 4, limits.name_use_max());
+        self.view.names(ino, &Pruning { records_max, age_min, is_open });
+    }
+
+    fn opens(&self, ino: InodeId) -> Opens {
+        let Some(inode) = self.client.meta.table.peek(ino) else { return Opens::default() };
+        let state = inode.lock();
+        let of = |file: &FileData| Opens { all: file.opens, page_readers: file.page_readers };
+        state.file.as_deref().map(of).unwrap_or_default()
     }
 }

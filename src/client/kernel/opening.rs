@@ -5,6 +5,7 @@ use crate::client::handles::bypasses_pages;
 use crate::client::{Handle, NewFile};
 use crate::errno::Errno;
 use crate::ids::InodeId;
+use std::sync::atomic::Ordering;
 
 /// An open file, and how the kernel must treat it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,19 +19,13 @@ pub struct Opened {
     pub keep_pages: bool,
 }
 
-impl Opened {
-    /// - Write-only descriptors bypass the page cache, because they never read its pages.
-    /// - O_APPEND descriptors bypass it too, because the masters decide where the file ends, and not a cached size.
-    /// - Read-only descriptors have nothing to flush at close.
-    fn new(handle: Handle, flags: i32, keep_pages: bool) -> Opened {
-        let flushes = flags & libc::O_ACCMODE != libc::O_RDONLY;
-        Opened { handle, direct: is_direct(flags), flushes, keep_pages }
-    }
-}
-
-/// Whether reads and writes of a file that is opened with these flags bypass the page cache.
-pub(super) fn is_direct(flags: i32) -> bool {
-    flags & libc::O_ACCMODE == libc::O_WRONLY || bypasses_pages(flags)
+/// Whether a descriptor with these flags should bypass the page cache, where the kernel allows that.
+///
+/// - O_APPEND descriptors bypass it, because the masters decide where the file ends, and not a cached size.
+/// - Write-only descriptors bypass it, because they never read its pages. But if the file `has_readers`, these may have
+///   mapped it, and only a write through the pages never leaves an outdated one.
+fn wants_direct_io(flags: i32, has_readers: bool) -> bool {
+    bypasses_pages(flags) || (flags & libc::O_ACCMODE == libc::O_WRONLY && !has_readers)
 }
 
 impl Frontend {
@@ -49,7 +44,7 @@ impl Frontend {
         if caches.stale_attrs {
             self.cache.drop_attributes(call.ino);
         }
-        Ok(self.opened(call.ino, Opened::new(handle, flags, caches.keep_pages)))
+        Ok(self.opened(call.ino, handle, flags, caches.keep_pages))
     }
 
     /// Creates a regular file and opens it.
@@ -61,17 +56,23 @@ impl Frontend {
     ) -> Result<(Cacheable, Opened), Errno> {
         let created = self.client.create_by_path(call.ino, name, new, call.attempt).await;
         let (attr, handle) = self.settle(call, created)?;
-        let opened = Opened::new(handle, new.flags, false);
         let found = self.send(call, Some(call.ino), attr);
-        Ok((found, self.opened(InodeId(attr.inode), opened)))
+        Ok((found, self.opened(InodeId(attr.inode), handle, new.flags, false)))
     }
 
-    /// Records whether the kernel may cache pages from now on.
-    fn opened(&self, ino: InodeId, opened: Opened) -> Opened {
-        if !opened.direct {
+    /// Decides how the kernel treats a descriptor, and records that.
+    fn opened(&self, ino: InodeId, handle: Handle, flags: i32, keep_pages: bool) -> Opened {
+        let is_unsafe = crate::guard!(BYPASS, !self.direct_io.load(Ordering::Relaxed));
+        let direct = !is_unsafe && wants_direct_io(flags, self.opens(ino).page_readers > 0);
+        if let Ok(open) = self.client.handles.get(handle) {
+            open.direct.store(direct, Ordering::Relaxed);
+        }
+        let mode = flags & libc::O_ACCMODE;
+        if !direct && mode != libc::O_WRONLY {
             self.view.reads_pages(ino);
         }
-        opened
+        // Read-only descriptors have nothing to flush at close.
+        Opened { handle, direct, flushes: mode != libc::O_RDONLY, keep_pages }
     }
 }
 
@@ -81,9 +82,9 @@ mod tests {
 
     #[test]
     fn write_only_and_append_descriptors_bypass_the_page_cache() {
-        let open = |flags| Opened::new(Handle(1), flags, false);
-        assert!(open(libc::O_WRONLY).direct && open(libc::O_RDWR | libc::O_APPEND).direct);
-        assert!(!open(libc::O_RDONLY).direct && !open(libc::O_RDWR).direct);
-        assert!(!open(libc::O_RDONLY).flushes && open(libc::O_RDWR).flushes);
+        let direct = |flags| wants_direct_io(flags, false);
+        assert!(direct(libc::O_WRONLY) && direct(libc::O_RDWR | libc::O_APPEND));
+        assert!(!direct(libc::O_RDONLY) && !direct(libc::O_RDWR));
+        assert!(!wants_direct_io(libc::O_WRONLY, true), "a reader may have mapped the file");
     }
 }

@@ -4,13 +4,16 @@
 //! The version of a file is its change counter, which the masters increase with every change.
 
 mod locks;
+mod records;
 mod times;
+
+pub use records::Pruning;
 
 use crate::client::Handle;
 use crate::ids::InodeId;
 use crate::pb::Attr;
 use crate::seam::{Mono, Mutex, MutexGuard, now};
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use records::Shard;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 
@@ -21,6 +24,10 @@ const SHARDS: usize = 16;
 
 #[derive(Clone, Copy, Default)]
 struct Known {
+    /// Answers that have named the inode, less those that the kernel has returned by FORGET.
+    lookups: u64,
+    /// When the last of these answers was given.
+    named_at: Mono,
     /// Version of the attributes that the kernel got last.
     attrs: Option<u64>,
     /// The version at which the kernel was told to drop its attributes, if it has got none since. It must not be told
@@ -82,11 +89,6 @@ pub struct Tail {
     reads: u32,
 }
 
-/// A hash map, because the kernel may have cached millions of inodes. It has no random seed, so that simulations can be
-/// repeated.
-#[expect(clippy::disallowed_types, reason = "its order is never read")]
-type Shard = std::collections::HashMap<InodeId, Known, BuildHasherDefault<DefaultHasher>>;
-
 /// Which of the kernel's caches are still valid at an open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AtOpen {
@@ -96,8 +98,7 @@ pub struct AtOpen {
     pub keep_pages: bool,
 }
 
-/// The cached versions by inode. An entry is removed when the kernel drops the inode from its cache, so there are never
-/// more entries than inodes in the kernel.
+/// The cached versions by inode. [`records`] says how long they are kept.
 #[derive(Default)]
 pub struct KernelView {
     shards: [Mutex<Shard>; SHARDS],
@@ -126,8 +127,8 @@ impl KernelView {
 
     /// What is known of an inode that the kernel gets attributes of.
     fn known<'a>(&self, shard: &'a mut Shard, ino: InodeId) -> &'a mut Known {
-        let losses = self.losses.load(Ordering::Relaxed);
-        shard.entry(ino).or_insert_with(|| Known { losses, ..Known::default() })
+        let (losses, updated) = (self.losses.load(Ordering::Relaxed), shard.pruned_at);
+        shard.records.entry(ino).or_insert_with(|| Known { losses, updated, ..Known::default() })
     }
 
     /// Records that the kernel gets attributes of version `change`.
@@ -140,7 +141,7 @@ impl KernelView {
 
     /// Records that a read of a file found its end. That matters only if the kernel may keep the page.
     pub fn sends_end(&self, ino: InodeId, end: u64) {
-        if let Some(known) = self.shard(ino).get_mut(&ino)
+        if let Some(known) = self.shard(ino).records.get_mut(&ino)
             && known.shown.has_pages
         {
             let (old, reads) = known.tail.map_or((end, 0), |tail| (tail.end, tail.reads));
@@ -151,14 +152,14 @@ impl KernelView {
 
     /// The tail that the kernel must drop before it learns that the file has `size` bytes.
     pub fn outdated_tail(&self, ino: InodeId, size: u64) -> Option<Tail> {
-        let known = self.shard(ino).get(&ino)?.tail;
+        let known = self.shard(ino).records.get(&ino)?.tail;
         known.filter(|tail| crate::guard!(TAIL, tail.end < size))
     }
 
     /// The kernel has made the file longer by itself, so that it has `size` bytes now. Its page with the old end is right
     /// up to there: it has the written bytes, or zeros where nothing was written.
     pub fn extended(&self, ino: InodeId, size: u64) {
-        if let Some(known) = self.shard(ino).get_mut(&ino)
+        if let Some(known) = self.shard(ino).records.get_mut(&ino)
             && let Some(tail) = &mut known.tail
         {
             tail.end = tail.end.max(size);
@@ -167,7 +168,7 @@ impl KernelView {
 
     /// The kernel has dropped the page with this tail.
     pub fn tail_dropped(&self, ino: InodeId, tail: Tail) {
-        if let Some(known) = self.shard(ino).get_mut(&ino) {
+        if let Some(known) = self.shard(ino).records.get_mut(&ino) {
             known.tail.take_if(|now| *now == tail);
         }
     }
@@ -184,7 +185,7 @@ impl KernelView {
     ) -> AtOpen {
         self.losses.fetch_max(losses, Ordering::Relaxed);
         let mut shard = self.shard_after_drop(ino).await;
-        let known = shard.entry(ino).or_default();
+        let known = shard.records.entry(ino).or_default();
         let Some(&Attr { change, size, .. }) = attr else {
             known.updated = self.next_moment();
             (known.pages, known.opening) = (None, None);
@@ -211,7 +212,7 @@ impl KernelView {
 
     /// Records that a request of the kernel uses `handle`, which proves that the kernel has ended that open.
     pub fn sees_handle(&self, ino: InodeId, handle: Handle) {
-        if let Some(known) = self.shard(ino).get_mut(&ino)
+        if let Some(known) = self.shard(ino).records.get_mut(&ino)
             && let Some((_, change)) = known.opening.take_if(|(opened, _)| *opened == handle)
         {
             known.pages = Some(change);
@@ -219,23 +220,18 @@ impl KernelView {
     }
 
     pub fn open_directory(&self, ino: InodeId) {
-        self.shard(ino).entry(ino).or_default().directories += 1;
+        self.shard(ino).records.entry(ino).or_default().directories += 1;
     }
 
     pub fn close_directory(&self, ino: InodeId) {
-        if let Some(known) = self.shard(ino).get_mut(&ino) {
+        if let Some(known) = self.shard(ino).records.get_mut(&ino) {
             known.directories = known.directories.saturating_sub(1);
         }
     }
 
     /// Whether the directory is open.
     pub fn is_open_directory(&self, ino: InodeId) -> bool {
-        self.shard(ino).get(&ino).is_some_and(|known| known.directories > 0)
-    }
-
-    /// The kernel has dropped the inode from its cache.
-    pub fn forget(&self, ino: InodeId) {
-        self.shard(ino).remove(&ino);
+        self.shard(ino).records.get(&ino).is_some_and(|known| known.directories > 0)
     }
 }
 
@@ -292,7 +288,7 @@ mod tests {
         assert_eq!(open(&view, Some(2)), KEEP_ALL);
         assert_eq!(open(&view, None), DROP_ALL);
         assert_eq!(open(&view, Some(2)), DROP_PAGES);
-        view.forget(FILE);
+        view.forget(FILE, 1, |_| false);
         assert_eq!(open(&view, Some(2)), DROP_ALL);
     }
 
@@ -324,7 +320,7 @@ mod tests {
         assert_eq!(open_sized(&view, 1, 0, 0), DROP_PAGES);
         assert_eq!(open_sized(&view, 1, 0, 1), DROP_ALL);
         assert_eq!(open_sized(&view, 1, 0, 1), KEEP_ALL);
-        view.forget(FILE);
+        view.forget(FILE, 1, |_| false);
         view.sends_attributes(FILE, 1);
         assert_eq!(open_sized(&view, 1, 0, 1), DROP_PAGES, "attributes from after the loss");
     }

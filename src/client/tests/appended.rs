@@ -14,7 +14,7 @@ struct Kernel;
 impl KernelCache for Kernel {
     fn drop_attributes(&self, _: InodeId) {}
 
-    fn drop_pages(&self, _: InodeId, _: u64) -> Dropping {
+    fn drop_pages(&self, _: InodeId, _: std::ops::Range<u64>) -> Dropping {
         Box::pin(std::future::ready(()))
     }
 
@@ -30,7 +30,9 @@ pub fn cluster(name: &str) -> Cluster {
 }
 
 pub fn frontend(client: &Arc<Client>) -> Frontend {
-    Frontend::new(client.clone(), Duration::from_secs(1), Arc::new(Kernel))
+    let frontend = Frontend::new(client.clone(), Duration::from_secs(1), Arc::new(Kernel));
+    frontend.allow_direct_io();
+    frontend
 }
 
 /// Opens a file and reads its only page. Returns a call for further requests, and the handle.

@@ -4,7 +4,7 @@
 //! Checked (O3): a read without a change at the same time returns exactly the content of the file. On the other mount
 //! that holds for a file that is opened after the change was committed by fsync or close. All other reads return only
 //! bytes that a write has put in this place, and no zeros, although the file is truncated and grows meanwhile. On the
-//! same mount the times of the file stay as they are until its next change (O1).
+//! same mount the times of the file stay as they are until its next change, and st_blocks covers its content (O1).
 //!
 //! Not checked: zeros on the other mount in a file that is also truncated. If the old bytes are gone, that mount can
 //! only answer that the file is shorter, and Linux does not always take in the new size before the program reads on.
@@ -208,13 +208,18 @@ impl Log {
         (seen && state.began == state.ended).then_some(state.ended)
     }
 
-    /// O1: the file has the same times as after its last change, although that may have been committed since.
+    /// O1: the file has the same times as after its last change, although that may have been committed since. Its
+    /// blocks cover its content.
     async fn check_times(&self, process: &Process, fd: Fd) {
         let quiet = self.quiet(Reader::OnSameMount, false);
         let attr = calm(process.fstat(fd).await);
         let mut state = self.state.lock();
         let Some(ended) = quiet.filter(|ended| *ended == state.began) else { return };
         let times = [attr.mtime_ns, attr.ctime_ns];
+        // The file has no holes, so a program such as `tar --sparse` must not find any.
+        if attr.allocated < attr.size {
+            violation("O1", format!("stat counts {} of {} bytes", attr.allocated, attr.size));
+        }
         if let Some((since, known)) = state.times.replace((ended, times))
             && since == ended
             && known != times

@@ -9,6 +9,7 @@
 //! | `anew` | use names that were made anew |
 //! | `replaced` | keep files open that are replaced |
 //! | `alone` | work where nothing else changes |
+//! | `pages` | map a file, or keep one open that another mount changes |
 //! | `cost` | make calls whose answers the mount knows |
 //! | `outage` | wait for the masters, in some runs |
 //!
@@ -17,7 +18,7 @@
 //! have ended and the time to live is over, both mounts show the same names and attributes (O1). What a mount answers
 //! before the masters is what they answer later (O14). With the limits of production, a mount sends the masters at most
 //! [`QUERIES_PER_CALL`] queries for each system call on average (O7). Not checked: faults; two mounts that write to one
-//! file; memory mappings.
+//! file.
 
 mod alone;
 mod anew;
@@ -26,6 +27,7 @@ mod file;
 mod listing;
 mod names;
 mod outage;
+mod pages;
 mod replaced;
 
 use super::calm_day::{CalmDay, Machine};
@@ -60,6 +62,7 @@ pub const SCENARIO: Scenario = Scenario {
         "files replaced while they were open",
         "calls that waited for the masters",
         "mounts that agree",
+        "old kernels",
     ],
     run: |seed| Box::pin(run(seed)),
 };
@@ -197,6 +200,7 @@ async fn draw_programs(kernels: &[Arc<Kernel>], rng: &mut Rng) -> Vec<Program> {
     let [making, using] = [making, using].map(|mount| kernels[mount].clone());
     programs.push(Box::pin(anew::program(making, using, rng.fork("anew"))));
     programs.push(Box::pin(alone::program(rng.pick(kernels).clone())));
+    programs.push(Box::pin(pages::program(kernels[0].clone(), kernels[kernels.len() - 1].clone())));
     programs
 }
 

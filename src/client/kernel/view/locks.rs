@@ -17,7 +17,7 @@ pub struct DropForLock<'a> {
 
 impl Drop for DropForLock<'_> {
     fn drop(&mut self) {
-        if let Some(known) = self.view.shard(self.ino).get_mut(&self.ino) {
+        if let Some(known) = self.view.shard(self.ino).records.get_mut(&self.ino) {
             known.is_dropping = false;
         }
         self.view.dropped.notify_waiters();
@@ -35,7 +35,7 @@ impl KernelView {
     ) -> Option<DropForLock<'_>> {
         self.losses.fetch_max(losses, Ordering::Relaxed);
         let mut shard = self.shard_after_drop(ino).await;
-        let known = shard.entry(ino).or_default();
+        let known = shard.records.entry(ino).or_default();
         let lost = std::mem::replace(&mut known.losses, losses) != losses;
         let may_be_old = lost || change.is_none() || known.fit_for_locks != change;
         if !crate::guard!(STALELOCK, may_be_old) {
@@ -53,7 +53,7 @@ impl KernelView {
             let dropped = self.dropped.notified();
             {
                 let shard = self.shard(ino);
-                if !shard.get(&ino).is_some_and(|known| known.is_dropping) {
+                if !shard.records.get(&ino).is_some_and(|known| known.is_dropping) {
                     return shard;
                 }
             }

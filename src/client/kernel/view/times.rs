@@ -21,7 +21,7 @@ pub(super) struct Shown {
     change: u64,
     pub(super) size: u64,
     mtime_ns: i64,
-    /// Whether the kernel may have pages: the file was opened by a descriptor that uses the page cache.
+    /// Whether a program may read cached pages: the file was opened by a descriptor that reads through the page cache.
     pub(super) has_pages: bool,
 }
 
@@ -39,11 +39,14 @@ impl Shown {
 }
 
 impl KernelView {
-    /// Records that a descriptor was opened that uses the page cache.
+    /// Records that a descriptor was opened that reads through the page cache.
     pub fn reads_pages(&self, ino: InodeId) {
-        if let Some(known) = self.shard(ino).get_mut(&ino) {
-            known.shown.has_pages = true;
-        }
+        self.known(&mut self.shard(ino), ino).shown.has_pages = true;
+    }
+
+    /// Whether such a descriptor was ever opened.
+    pub fn has_pages(&self, ino: InodeId) -> bool {
+        self.shard(ino).records.get(&ino).is_some_and(|known| known.shown.has_pages)
     }
 
     /// [`KernelView::sends_attributes`] for the answer to a kernel request such as LOOKUP or GETATTR, which began at
@@ -69,14 +72,14 @@ impl KernelView {
 
     /// Whether these attributes would hide a change from the kernel.
     pub fn would_hide(&self, ino: InodeId, attr: &Attr) -> bool {
-        self.shard(ino).get(&ino).is_some_and(|known| known.shown.hides(attr))
+        self.shard(ino).records.get(&ino).is_some_and(|known| known.shown.hides(attr))
     }
 
     /// Records the attributes in an answer to SETATTR. Returns whether the content may have changed since the previous
     /// answer without the kernel noticing.
     pub fn answers_change(&self, ino: InodeId, attr: &Attr, set: &SetAttr) -> bool {
         let mut shard = self.shard(ino);
-        let Some(known) = shard.get_mut(&ino) else { return false };
+        let Some(known) = shard.records.get_mut(&ino) else { return false };
         known.tail.take_if(|tail| tail.end < attr.size);
         let old = known.shown;
         known.shown.learn(attr);
