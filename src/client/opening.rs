@@ -88,7 +88,7 @@ impl Client {
     /// Pins the inode and waits for the masters. ESTALE means that they have deleted it.
     pub(super) async fn pin(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         let pin = Op::Pin(pb::PinOp { inode: inode.id.get() });
-        self.session.run(Operation::of(self.session.writing(), pin)).await.map(drop)
+        self.session.run(Operation::of(self.session.for_writing().await?, pin)).await.map(drop)
     }
 
     /// Drops the pin unless the inode is open here. With `now` the operation is sent at once, otherwise with the next

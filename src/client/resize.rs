@@ -21,6 +21,7 @@ impl Client {
         size: u64,
         thread: u32,
     ) -> Result<Attr, Errno> {
+        self.session.for_writing().await?;
         if set.mtime.is_some() {
             self.commit_all(inode).await?;
         }
@@ -67,7 +68,8 @@ impl Client {
         if !open.writable() {
             return Err(Errno::EBADF);
         }
-        open.check_lock(|| self.session.writing())?;
+        let session = self.session.for_writing().await?;
+        open.check_lock(|| session)?;
         let end = off.checked_add(len).filter(|end| *end <= FILE_BYTES_MAX).ok_or(Errno::EFBIG)?;
         let inode = &open.inode;
         self.refresh_size(inode).await?;

@@ -10,6 +10,7 @@
 //! its inodes are locked.
 
 mod data;
+mod doubt;
 mod hurry;
 mod renewal;
 
@@ -95,6 +96,7 @@ pub struct Session {
     /// The stream runs on this runtime, even if a thread that reads kernel requests starts it.
     runtime: tokio::runtime::Handle,
     state: Mutex<State>,
+    confirmed: doubt::Confirmed,
     /// Notified when operations have ended.
     progress: Notify,
     /// Notified when a program waits for an operation, or when a batch is full.
@@ -143,7 +145,7 @@ impl Session {
         masters.opened(&opened);
         let leases = Leases::new(limits.inodes_held_max);
         leases.begin_session(state.current.nth, asked);
-        Ok(Arc::new(Session {
+        let session = Arc::new(Session {
             room: Semaphore::new(limits.batch_ops_max * WAITING_BATCHES),
             waiting_max: limits.batch_ops_max * WAITING_BATCHES,
             masters,
@@ -152,12 +154,15 @@ impl Session {
             host,
             runtime: tokio::runtime::Handle::current(),
             state: Mutex::new(state),
+            confirmed: doubt::Confirmed::default(),
             progress: Notify::new(),
             hurried: Notify::new(),
             opened: Notify::new(),
             grants: Grants::default(),
             leases,
-        }))
+        });
+        session.was_alive(asked);
+        Ok(session)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -490,6 +495,9 @@ impl Session {
     async fn stream(self: Arc<Session>) {
         loop {
             self.gather().await;
+            if !self.state().queue.is_empty() {
+                self.end_doubt().await;
+            }
             match self.next() {
                 Next::Batch(batch) => self.send(batch).await,
                 Next::Reopen if self.reopen().await => {}
@@ -587,6 +595,7 @@ impl Session {
         }
         match sent {
             Ok(reply) if reply.errno == 0 && reply.results.len() == batch.entries.len() => {
+                self.was_alive(asked);
                 let lease = self.leases.current();
                 if lease.session == batch.nth {
                     lease.renewed(asked);

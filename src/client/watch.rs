@@ -253,6 +253,7 @@ impl Watcher {
                 Ended::Early
             }
             Ok((reply, _)) => {
+                self.session.was_alive(seam::now().min(began + wait));
                 if lease.session == session.nth {
                     lease.renewed(began);
                     lease.set_roomy(reply.roomy);

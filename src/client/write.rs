@@ -46,6 +46,7 @@ impl Client {
         manner: Manner,
     ) -> Result<usize, Errno> {
         let open = self.handles.get(handle)?;
+        self.session.for_writing().await?;
         if manner.appends {
             self.refresh_size(&open.inode).await?;
         }
@@ -71,6 +72,7 @@ impl Client {
             Err(errno) => return Some(Err(errno)),
         };
         let must_wait = manner.synchronous
+            || self.session.is_in_doubt()
             || !self.has_room(data.len())
             || (manner.appends && !knows_size(&open.inode));
         if must_wait { None } else { Some(self.buffer(&open, off, Data::Borrowed(data), manner)) }

@@ -211,6 +211,12 @@ pub const ALL: &[Planted] = planted! {
         "after a seek in a listing the masters are asked for names that are cached";
     ASKAGAIN in [programs 6]:
         "a mount does not cache that a file lacks an extended attribute";
+    BYPASS in [programs 12]:
+        "writes bypass the pages of a kernel that then keeps the outdated ones";
+    FORGETFUL in [programs 12]:
+        "a mount takes each FORGET for the end of the kernel's inode";
+    SLEEPER in [next_session 4]:
+        "a mount that wakes gives new bytes to the session that has expired meanwhile";
     TAIL in [growing 100]:
         "the kernel keeps the page with the old end of a file that has grown";
     LOOSE in [holder_cut_off 4]:

@@ -1,18 +1,19 @@
-//! A mount is frozen until its session has expired, and writes as soon as it runs again. Answers to its requests for
-//! new chunks come late.
+//! A mount is frozen until its session has expired, as on a laptop that sleeps, and works as soon as it runs again.
+//! Answers to its requests for new chunks come late.
 //!
-//! Checked: when the client knows that its session has expired, its writes belong to the next session, and are not lost
-//! with the old one (O7). Not checked: other faults (`damage_chaos`).
+//! Checked: what programs do after the freeze belongs to the next session, and is not lost with the old one, although
+//! the client does not know yet that this has expired (O7). Not checked: other faults (`damage_chaos`).
 
 use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{create, try_create};
+use super::files::{calm, create, try_create};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
 use crate::stats;
-use mooseng::client::{Client, Handle};
+use mooseng::client::{Client, Handle, SetAttr};
 use mooseng::errno::Errno;
+use mooseng::ids::InodeId;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -28,8 +29,6 @@ pub const SCENARIO: Scenario = Scenario {
 
 /// Too many for an inline piece.
 const BYTES: usize = 20_000;
-/// How many files the program may make before the client has another session.
-const TRIES: usize = 8;
 /// The only step of the scenario: the first file is open.
 const READY: u8 = 1;
 
@@ -53,34 +52,40 @@ async fn run(seed: u64) {
 /// Waits for the end of the freeze, and writes to several files at once.
 async fn writes_at_once(machine: Machine, thaw: Arc<Notify>) -> Arc<Client> {
     let client = machine.mount().await;
-    // The mount has no open chunk yet, so its first write asks for one in the expired session.
     let (_, old) = create(&client, "old").await;
+    let (_, synced) = create(&client, "synced").await;
+    let (cut, _) = create(&client, "cut").await;
+    calm(client.write(synced, 0, vec![6].into()).await);
+    calm(client.fsync(synced, false).await);
+    // The mount has no open chunk yet, so the write-back of these bytes asks for one in the expired session.
+    calm(client.write(old, 0, vec![7; BYTES].into()).await);
     let thawed = thaw.notified();
     machine.steps.reach(READY);
     thawed.await;
-    tokio::join!(writes_in_old_session(&client, old), writes_in_next_session(&client));
+    let resize = SetAttr { size: Some(9), ..SetAttr::default() };
+    tokio::join!(
+        syncs_old_bytes(&client, old),
+        succeeds("a write to a synced file", write(&client, synced)),
+        succeeds("a change of size", async {
+            client.setattr(InodeId(cut.inode), resize).await.map(drop)
+        }),
+        succeeds("a new file", async { write(&client, try_create(&client, "new").await?.1).await }),
+    );
     client
 }
 
-/// Bytes that are written before the client knows that its session has expired may be lost with the session.
-async fn writes_in_old_session(client: &Arc<Client>, handle: Handle) {
-    if write(client, handle).await.is_err() {
+/// Bytes that were written before the freeze may be lost with the session.
+async fn syncs_old_bytes(client: &Arc<Client>, handle: Handle) {
+    if client.fsync(handle, false).await.is_err() {
         stats::count("written in the last session and lost");
     }
 }
 
-/// O7: makes and writes files until the client knows that its session has expired. From then on no write may be lost.
-async fn writes_in_next_session(client: &Arc<Client>) {
-    for number in 0..TRIES {
-        let Ok((_, handle)) = try_create(client, &format!("new{number}")).await else { continue };
-        let known = client.stats().sessions_lost > 0;
-        match write(client, handle).await {
-            Ok(()) if known => return stats::count("written in the next session"),
-            Err(errno) if known => {
-                violation("O7", format!("a write of the next session ends in {errno:?}"))
-            }
-            _ => {}
-        }
+/// O7: nothing that begins after the freeze is lost.
+async fn succeeds(what: &str, call: impl Future<Output = Result<(), Errno>>) {
+    match call.await {
+        Ok(()) => stats::count("written in the next session"),
+        Err(errno) => violation("O7", format!("{what} after the freeze ends in {errno:?}")),
     }
 }
 

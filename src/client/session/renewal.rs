@@ -51,6 +51,7 @@ impl Session {
                         self.meta.forget_history();
                     }
                     self.masters.opened(&opened);
+                    self.was_alive(asked);
                     self.state().begin(&opened, nonce);
                     self.opened.notify_waiters();
                     self.leases.begin_session(self.current().nth, asked);
@@ -89,11 +90,12 @@ impl Session {
             return;
         }
         let request = pb::KeepaliveRequest { session: current.id.get() };
-        let until = seam::now() + self.limits.keepalive.max(Duration::from_secs(1));
+        let asked = seam::now();
+        let until = asked + self.limits.keepalive.max(Duration::from_secs(1));
         match self.masters.call::<calls::Keepalive>(&request, until).await {
             Ok(reply) if reply.errno != 0 => self.found_over(current.nth),
             Err(MasterError::Denied(_)) => self.found_over(current.nth),
-            Ok(_) => {}
+            Ok(_) => self.was_alive(asked),
             Err(error) => tracing::debug!(%error, "keepalive without an answer"),
         }
     }
