@@ -104,7 +104,7 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), Fail> {
     files::raise_limit(0);
     std::fs::create_dir_all(&args.mount)
         .or_else(|e| if e.kind() == std::io::ErrorKind::AlreadyExists { Ok(()) } else { Err(e) })
-        // The directory is a mount whose process was killed. `check_mount_point` then names the remedy.
+        // The directory is a mount whose process was killed. The new mount replaces it.
         .or_else(|e| if e.kind() == std::io::ErrorKind::NotConnected { Ok(()) } else { Err(e) })
         .map_err(|e| Fail::new(format!("{}: {e}", args.mount.display())))?;
     let mount = mooseng_fuse::check_mount_point(&args.mount).map_err(Fail::new)?;
@@ -235,9 +235,8 @@ async fn serve(
         if let Err(error) = mounted.unmount(PATIENCE).await {
             tracing::warn!(%error, "the unmount is not complete: the process ends all the same");
         }
-        if let Err(error) = client.shutdown().await {
-            tracing::error!(%error, "not all changes reached the cluster");
-        }
+        let ended = client.end().await;
+        ended.map_err(|e| Fail::new(format!("not all changes reached the cluster: {e}")))?;
         outcome
     };
     let outcome = work.await;

@@ -2,6 +2,7 @@
 
 mod by_mount;
 mod predecessors;
+pub(crate) mod unmounting;
 mod waiting;
 
 use crate::config::Config;
@@ -60,8 +61,12 @@ struct Cli {
 
 /// The program `mooseng-mount`.
 pub fn main() -> ExitCode {
-    if by_mount::is_caller() {
-        return by_mount::main();
+    // mount(8) and umount(8) start this program through links that are named after the filesystem types.
+    let name = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    match name.file_name().and_then(|name| name.to_str()) {
+        Some("mount.mooseng" | "mount.fuse.mooseng") => return by_mount::main(),
+        Some("umount.mooseng" | "umount.fuse.mooseng") => return unmounting::main(),
+        _ => {}
     }
     match run(&Cli::parse()) {
         Ok(code) => ExitCode::from(code),
@@ -257,7 +262,7 @@ async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
         detach_from_terminal()?;
     }
     serve_until_unmounted(mounted, &mut stop).await;
-    let outcome = client.shutdown().await;
+    let outcome = client.end().await;
     remembering.abort();
     // The file of this mount is removed by then.
     let _ = remembering.await;

@@ -11,7 +11,6 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -54,22 +53,17 @@ pub(crate) fn attach(
 impl Place {
     /// Removes this mount even if files are open. A mount that has replaced or covered it stays.
     pub(crate) fn detach(&self) -> io::Result<()> {
-        // The descriptor refers to one mount for as long as it is open, so the mount that is checked here is the one
-        // that is removed.
+        self.root()?.map_or(Ok(()), |root| detach(&root, &self.point))
+    }
+
+    /// Opens the root of this mount; `None` if it is not the topmost one at its mount point. The descriptor refers to
+    /// this mount for as long as it is open.
+    pub(crate) fn root(&self) -> io::Result<Option<OwnedFd>> {
         let top = match open(&self.point) {
-            Err(Errno::NOENT | Errno::NOTDIR) => return Ok(()),
+            Err(Errno::NOENT | Errno::NOTDIR) => return Ok(None),
             top => top?,
         };
-        if !MountId::of(&top).is_ok_and(|id| id == self.id) {
-            return Ok(());
-        }
-        match detach(&top) {
-            Err(Errno::PERM) => {
-                drop(top);
-                unmount_by_helper(&self.point, true)
-            }
-            outcome => Ok(outcome?),
-        }
+        Ok(MountId::of(&top).is_ok_and(|id| id == self.id).then_some(top))
     }
 
     /// Whether [`Place::detach`] is safe after this mount has ended. Before Linux 6.8 it is not: the kernel may have
@@ -100,13 +94,17 @@ impl MountId {
 
 /// Opens the root of the topmost mount at `point`, without a request to the process that serves the mount.
 pub(crate) fn open(point: &Path) -> Result<OwnedFd, Errno> {
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    // With O_DIRECTORY an automounter would mount again what has just been unmounted.
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     rustix::fs::open(point, flags, Mode::empty())
 }
 
-/// Removes the mount with this root from the directory tree now. It ends when its last file is closed.
-pub(crate) fn detach(root: &OwnedFd) -> Result<(), Errno> {
-    rustix::mount::unmount(path_of(root), UnmountFlags::DETACH)
+/// Removes the mount with this root from `point` now. It ends when its last file is closed.
+pub(crate) fn detach(root: &OwnedFd, point: &Path) -> io::Result<()> {
+    match rustix::mount::unmount(path_of(root), UnmountFlags::DETACH) {
+        Err(Errno::PERM) => unmount_by_helper(point, true),
+        outcome => Ok(outcome?),
+    }
 }
 
 /// Changes the flags of the mount with this root.
@@ -114,13 +112,15 @@ pub(crate) fn remount(root: &OwnedFd, flags: MountFlags) -> Result<(), Errno> {
     rustix::mount::mount_remount(path_of(root), flags, "")
 }
 
-fn path_of(file: &OwnedFd) -> String {
+/// A path to an open file, for calls that take no descriptor.
+pub(crate) fn path_of(file: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
 fn mount_directly(point: &Path, source: &str, options: &Options) -> Result<OwnedFd, Errno> {
     let errno = |error: io::Error| Errno::from_io_error(&error).unwrap_or(Errno::IO);
-    let mode = std::fs::metadata(point).map_err(errno)?.mode();
+    // The kernel uses only the type.
+    let mode = libc::S_IFDIR;
     let device = OpenOptions::new().read(true).write(true).open("/dev/fuse").map_err(errno)?;
     let (uid, gid) = (rustix::process::getuid(), rustix::process::getgid());
     let mut data =

@@ -1,9 +1,10 @@
 //! Contents of files: reading, writing, allocating space.
 
-use crate::attributes::{CAP_FSETID, capable};
+use crate::answering::of_kernel;
+use crate::callers::{CAP_FSETID, capable};
 use crate::convert::errno;
 use crate::filesystem::MooseFilesystem;
-use crate::shared::{pieces, written};
+use crate::shared::{done, pieces, written};
 use bytes::Bytes;
 use fuser::*;
 use mooseng::client::Handle;
@@ -21,13 +22,10 @@ impl MooseFilesystem {
         let (handle, len) = (Handle(handle.0), size as usize);
         if let Some(found) = self.shared.frontend.read_cached(call, handle, offset, len) {
             self.inline();
-            return pieces(reply, &found);
+            return pieces(reply, Ok(found));
         }
-        self.spawn(|shared| async move {
-            match shared.frontend.read(call, handle, offset, len).await {
-                Ok(found) => pieces(reply, &found),
-                Err(error) => reply.error(errno(error)),
-            }
+        self.spawn(call, (reply, pieces), move |shared| async move {
+            shared.frontend.read(call, handle, offset, len).await
         });
     }
 
@@ -46,18 +44,21 @@ impl MooseFilesystem {
             clears_setid: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
         let writing = self.shared.frontend.begin_write(call, Handle(handle.0), request);
-        if let Some(done) = self.shared.frontend.write_buffered(writing, offset, data) {
+        let call = if request.from_cache { of_kernel(call) } else { call };
+        if self.shared.orphans.before(call).is_none()
+            && let Some(done) = self.shared.frontend.write_buffered(writing, offset, data)
+        {
             if let Some(outcome) = done.now() {
                 self.inline();
                 return written(reply, outcome);
             }
-            return self.spawn(|shared| async move {
-                written(reply, shared.frontend.answer(done).await);
+            return self.spawn(call, (reply, written), move |shared| async move {
+                shared.frontend.answer(done).await
             });
         }
         let data = Bytes::copy_from_slice(data);
-        self.spawn(|shared| async move {
-            written(reply, shared.frontend.write(writing, offset, data).await);
+        self.spawn(call, (reply, written), move |shared| async move {
+            shared.frontend.write(writing, offset, data).await
         });
     }
 
@@ -70,12 +71,13 @@ impl MooseFilesystem {
         reply: ReplyLseek,
     ) {
         let Ok(offset) = u64::try_from(offset) else { return reply.error(Errno::ENXIO) };
-        self.spawn(|shared| async move {
+        let send = |reply: ReplyLseek, found: Result<u64, _>| match found {
+            Ok(at) => reply.offset(at as i64),
+            Err(error) => reply.error(errno(error)),
+        };
+        self.spawn(call, (reply, send), move |shared| async move {
             let found = shared.client.lseek_data_hole(Handle(handle.0), offset, whence).await;
-            match shared.frontend.settle(call, found) {
-                Ok(at) => reply.offset(at as i64),
-                Err(error) => reply.error(errno(error)),
-            }
+            shared.frontend.settle(call, found)
         });
     }
 
@@ -92,12 +94,8 @@ impl MooseFilesystem {
             return reply.error(Errno::EOPNOTSUPP);
         }
         let clears_setid = !capable(call.caller, CAP_FSETID);
-        self.spawn(|shared| async move {
-            let handle = Handle(handle.0);
-            match shared.frontend.allocate(call, handle, range, mode, clears_setid).await {
-                Ok(()) => reply.ok(),
-                Err(error) => reply.error(errno(error)),
-            }
+        self.spawn(call, (reply, done), move |shared| async move {
+            shared.frontend.allocate(call, Handle(handle.0), range, mode, clears_setid).await
         });
     }
 }

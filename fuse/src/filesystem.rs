@@ -1,26 +1,24 @@
 //! The methods that fuser calls on its session threads, one for each kind of request.
 
-use crate::convert::{errno, kind_of_mode};
+use crate::answering::of_kernel;
+use crate::convert::kind_of_mode;
 use crate::init;
 use crate::locks::KernelLock;
-use crate::shared::{Shared, attr, created, done, entry, opened};
+use crate::shared::{Shared, attr, created, done, entry, opened, pieces};
 use bytes::Bytes;
 use fuser::*;
 use mooseng::client::kernel::{Call, Caller, Request as Kind};
-use mooseng::client::{Handle, NewFile, NewNode, as_user};
+use mooseng::client::{Handle, NewFile, NewNode};
 use mooseng::pb::FileKind;
-use mooseng::seam;
 use std::ffi::OsStr;
-use std::future::Future;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 pub(crate) struct MooseFilesystem {
     pub(crate) shared: Arc<Shared>,
-    runtime: tokio::runtime::Handle,
+    pub(crate) runtime: tokio::runtime::Handle,
 }
 
 impl MooseFilesystem {
@@ -41,28 +39,6 @@ impl MooseFilesystem {
     pub(crate) fn inline(&self) {
         self.shared.frontend.counters.count(Kind::Inline);
     }
-
-    /// Runs the work for a request on this thread until it first waits, then on the runtime. So a call to another
-    /// machine is sent before any other thread must wake up. The number of these tasks is not limited here, because the
-    /// kernel limits its open requests.
-    pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(
-        &self,
-        work: impl FnOnce(Arc<Shared>) -> F,
-    ) {
-        let _runtime = self.runtime.enter();
-        // With one type for all requests, tokio's code for tasks is compiled only once.
-        let work: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(work(self.shared.clone()));
-        seam::spawn_eager(work);
-    }
-
-    /// [`MooseFilesystem::spawn`] for a request that needs permissions. Those through an open file need none.
-    pub(crate) fn spawn_for<F: Future<Output = ()> + Send + 'static>(
-        &self,
-        call: Call,
-        work: impl FnOnce(Arc<Shared>) -> F,
-    ) {
-        self.spawn(|shared| as_user(call.caller.user, work(shared)));
-    }
 }
 
 pub(crate) fn bytes(name: &OsStr) -> Bytes {
@@ -82,8 +58,8 @@ impl Filesystem for MooseFilesystem {
             return entry(reply, outcome);
         }
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
-            entry(reply, shared.root.shown(shared.frontend.lookup(call, &name).await));
+        self.spawn_for(call, (reply, entry), move |shared| async move {
+            shared.root.shown(shared.frontend.lookup(call, &name).await)
         });
     }
 
@@ -97,8 +73,8 @@ impl Filesystem for MooseFilesystem {
             self.inline();
             return attr(reply, self.shared.root.shown(outcome));
         }
-        self.spawn_for(call, |shared| async move {
-            attr(reply, shared.root.shown(shared.frontend.getattr(call).await));
+        self.spawn_for(call, (reply, attr), move |shared| async move {
+            shared.root.shown(shared.frontend.getattr(call).await)
         });
     }
 
@@ -129,11 +105,9 @@ impl Filesystem for MooseFilesystem {
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
         let call = self.begin(request, ino, Kind::Readlink);
-        self.spawn_for(call, |shared| async move {
-            match shared.frontend.settle(call, shared.client.readlink(call.ino).await) {
-                Ok(target) => reply.data(&target),
-                Err(error) => reply.error(errno(error)),
-            }
+        self.spawn_for(call, (reply, pieces), move |shared| async move {
+            let target = shared.frontend.settle(call, shared.client.readlink(call.ino).await)?;
+            Ok(vec![target])
         });
     }
 
@@ -152,8 +126,8 @@ impl Filesystem for MooseFilesystem {
         let Some(kind) = kind_of_mode(mode) else { return reply.error(Errno::EINVAL) };
         let new = NewNode { kind, mode: mode & 0o7777, uid, gid, rdev };
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
-            entry(reply, shared.frontend.mknod(call, &name, new).await);
+        self.spawn_for(call, (reply, entry), move |shared| async move {
+            shared.frontend.mknod(call, &name, new).await
         });
     }
 
@@ -170,24 +144,24 @@ impl Filesystem for MooseFilesystem {
         let call = self.begin(request, parent, Kind::Mkdir);
         let new = NewNode { kind: FileKind::Directory, mode: mode & 0o7777, uid, gid, rdev: 0 };
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
-            entry(reply, shared.frontend.mkdir(call, &name, new).await);
+        self.spawn_for(call, (reply, entry), move |shared| async move {
+            shared.frontend.mkdir(call, &name, new).await
         });
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let call = self.begin(request, parent, Kind::Unlink);
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
-            shared.empty(reply, call, shared.client.unlink(call.ino, &name).await);
+        self.spawn_for(call, (reply, done), move |shared| async move {
+            shared.frontend.settle(call, shared.client.unlink(call.ino, &name).await)
         });
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let call = self.begin(request, parent, Kind::Rmdir);
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
-            shared.empty(reply, call, shared.client.rmdir(call.ino, &name).await);
+        self.spawn_for(call, (reply, done), move |shared| async move {
+            shared.frontend.settle(call, shared.client.rmdir(call.ino, &name).await)
         });
     }
 
@@ -202,8 +176,8 @@ impl Filesystem for MooseFilesystem {
     ) {
         let call = self.begin(request, parent, Kind::Symlink);
         let (name, target) = (bytes(link_name), bytes(target.as_os_str()));
-        self.spawn_for(call, |shared| async move {
-            entry(reply, shared.frontend.symlink(call, &name, &target, uid, gid).await);
+        self.spawn_for(call, (reply, entry), move |shared| async move {
+            shared.frontend.symlink(call, &name, &target, uid, gid).await
         });
     }
 
@@ -223,10 +197,10 @@ impl Filesystem for MooseFilesystem {
             return reply.error(Errno::EINVAL);
         }
         let (name, new_name, flags) = (bytes(name), bytes(new_name), flags.bits());
-        self.spawn_for(call, |shared| async move {
+        self.spawn_for(call, (reply, done), move |shared| async move {
             let (from, to) = (shared.root.inner(parent), shared.root.inner(new_parent));
             let outcome = shared.client.rename(from, &name, to, &new_name, flags).await;
-            shared.empty(reply, call, outcome);
+            shared.frontend.settle(call, outcome)
         });
     }
 
@@ -240,8 +214,8 @@ impl Filesystem for MooseFilesystem {
     ) {
         let call = self.begin(request, ino, Kind::Link);
         let name = bytes(new_name);
-        self.spawn_for(call, |shared| async move {
-            entry(reply, shared.frontend.link(call, shared.root.inner(new_parent), &name).await);
+        self.spawn_for(call, (reply, entry), move |shared| async move {
+            shared.frontend.link(call, shared.root.inner(new_parent), &name).await
         });
     }
 
@@ -255,8 +229,8 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyOpen,
     ) {
         let call = self.begin(request, ino, Kind::Open);
-        self.spawn_for(call, |shared| async move {
-            opened(reply, shared.frontend.open(call, flags.0).await);
+        self.spawn_for(call, (reply, opened), move |shared| async move {
+            shared.frontend.open(call, flags.0).await
         });
     }
 
@@ -300,8 +274,8 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyEmpty,
     ) {
         let call = self.begin(request, ino, Kind::Flush);
-        self.spawn(|shared| async move {
-            done(reply, shared.frontend.flush(call, Handle(handle.0), owner.0).await);
+        self.spawn(call, (reply, done), move |shared| async move {
+            shared.frontend.flush(call, Handle(handle.0), owner.0).await
         });
     }
 
@@ -316,9 +290,9 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyEmpty,
     ) {
         let call = self.begin(request, ino, Kind::Release);
-        self.spawn(|shared| async move {
+        self.spawn(of_kernel(call), (reply, done), move |shared| async move {
             shared.frontend.release(call, Handle(handle.0)).await;
-            reply.ok();
+            Ok(())
         });
     }
 
@@ -364,8 +338,8 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyEmpty,
     ) {
         let call = self.begin(request, ino, Kind::Fsync);
-        self.spawn(|shared| async move {
-            shared.empty(reply, call, shared.client.fsync(Handle(handle.0), datasync).await);
+        self.spawn(call, (reply, done), move |shared| async move {
+            shared.frontend.settle(call, shared.client.fsync(Handle(handle.0), datasync).await)
         });
     }
 
@@ -420,16 +394,23 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyEmpty,
     ) {
         let call = self.begin(request, ino, Kind::Fsyncdir);
-        self.spawn(|shared| async move {
-            shared.empty(reply, call, shared.client.fsync_dir(call.ino).await);
+        self.spawn(call, (reply, done), move |shared| async move {
+            shared.frontend.settle(call, shared.client.fsync_dir(call.ino).await)
+        });
+    }
+
+    fn syncfs(&self, request: &Request, ino: INodeNo, reply: ReplyEmpty) {
+        let call = self.begin(request, ino, Kind::Fsync);
+        self.spawn(call, (reply, done), move |shared| async move {
+            shared.sync_all().await.map_err(|(errno, _)| errno)
         });
     }
 
     /// The kernel asks only where it does not check permissions itself.
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         let call = self.begin(request, ino, Kind::Other);
-        self.spawn_for(call, |shared| async move {
-            shared.empty(reply, call, shared.client.permit(call.ino, mask.bits() as u32).await);
+        self.spawn_for(call, (reply, done), move |shared| async move {
+            shared.frontend.settle(call, shared.client.permit(call.ino, mask.bits() as u32).await)
         });
     }
 
@@ -489,8 +470,8 @@ impl Filesystem for MooseFilesystem {
         let call = self.begin(request, parent, Kind::Create);
         let new = NewFile { mode: mode & 0o7777, uid, gid, flags };
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
-            created(reply, shared.frontend.create(call, &name, new).await);
+        self.spawn_for(call, (reply, created), move |shared| async move {
+            shared.frontend.create(call, &name, new).await
         });
     }
 

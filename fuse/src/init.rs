@@ -23,6 +23,10 @@ const WANTED: [InitFlags; 7] = [
     InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
 ];
 
+/// FUSE_HAS_SYNCFS, for which fuser has no name: the kernel passes sync(2) and syncfs(2) on. It offers this only to a
+/// process with CAP_SYS_ADMIN outside any user namespace.
+const HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 44);
+
 /// With these the kernel asks the mount for each lock. Without them it keeps the locks by itself, and they hold only
 /// between programs of this mount.
 const LOCKS: [InitFlags; 2] = [InitFlags::FUSE_POSIX_LOCKS, InitFlags::FUSE_FLOCK_LOCKS];
@@ -39,10 +43,11 @@ pub(crate) fn negotiate(config: &mut KernelConfig, locks: bool) -> Granted {
             Err(_) => tracing::info!("this kernel lacks {flag:?}; the mount works without it"),
         }
     }
+    let syncfs = config.add_capabilities(HAS_SYNCFS).is_ok().then_some("FUSE_HAS_SYNCFS");
     let _ = config.set_max_write(MAX_WRITE);
     let _ = config.set_max_background(MAX_BACKGROUND);
     Granted {
-        flags: granted.iter_names().map(|(name, _)| name).collect(),
+        flags: granted.iter_names().map(|(name, _)| name).chain(syncfs).collect(),
         max_write: MAX_WRITE,
         max_background: MAX_BACKGROUND,
         protocol: config.kernel_abi().to_string(),

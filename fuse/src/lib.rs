@@ -6,8 +6,10 @@
 // A mount uses the operating system directly: mount tables, sysfs, threads.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod answering;
 mod attach;
 mod attributes;
+mod callers;
 mod content;
 mod convert;
 mod filesystem;
@@ -17,15 +19,17 @@ mod locks;
 mod mount;
 mod notifier;
 mod options;
+mod point;
 mod shared;
 mod signals;
+mod syncing;
 mod virtual_xattr;
 mod xattrs;
 
 pub mod mountinfo;
 
-pub use mount::{
-    KIND, MountConfig, MountError, Mounted, check_mount_point, is_dead, mount, remount, unmount,
-};
+pub use mount::{KIND, MountConfig, MountError, Mounted, mount, remount};
 pub use options::{check_options, split_options};
+pub use point::{Unmounting, check_mount_point, is_dead, real_point, unmount};
+pub use syncing::Synced;
 pub use virtual_xattr::{CLASS, CLASSES, DROP_CACHES, EXTENTS, MOUNT, STATS};

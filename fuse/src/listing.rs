@@ -1,5 +1,6 @@
 //! Opens directories and lists them.
 
+use crate::answering::{Opened, Outcome};
 use crate::convert::{errno, file_attr, file_type};
 use crate::filesystem::MooseFilesystem;
 use crate::shared::Shared;
@@ -52,13 +53,23 @@ impl ListReply for ReplyDirectoryPlus {
     }
 }
 
+impl Outcome for Vec<ListedEntry> {}
+
+/// The handle of an open directory.
+impl Outcome for FileHandle {
+    fn opened(&self, _: Call) -> Option<Opened> {
+        Some(Opened::Directory(self.0))
+    }
+}
+
 impl MooseFilesystem {
     pub(crate) fn open_directory(&self, call: Call, reply: ReplyOpen) {
-        self.spawn_for(call, |shared| async move {
-            match shared.frontend.open_directory(call).await {
-                Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::empty()),
-                Err(error) => reply.error(errno(error)),
-            }
+        let send = |reply: ReplyOpen, opened| match opened {
+            Ok(handle) => reply.opened(handle, FopenFlags::empty()),
+            Err(error) => reply.error(errno(error)),
+        };
+        self.spawn_for(call, (reply, send), move |shared| async move {
+            shared.frontend.open_directory(call).await.map(FileHandle)
         });
     }
 
@@ -69,11 +80,13 @@ impl MooseFilesystem {
             self.inline();
             return fill_reply(reply, &self.shared, call, &dir, entries);
         }
-        self.spawn(|shared| async move {
-            match shared.frontend.list(call, &dir, offset).await {
-                Ok(entries) => fill_reply(reply, &shared, call, &dir, entries),
-                Err(error) => reply.finish(Err(error)),
-            }
+        let (shared, listed) = (self.shared.clone(), dir.clone());
+        let send = move |reply: R, entries| match entries {
+            Ok(entries) => fill_reply(reply, &shared, call, &listed, entries),
+            Err(error) => reply.finish(Err(error)),
+        };
+        self.spawn(call, (reply, send), move |shared| async move {
+            shared.frontend.list(call, &dir, offset).await
         });
     }
 }

@@ -1,5 +1,6 @@
 //! FUSE requests for file locks.
 
+use crate::answering::Outcome;
 use crate::convert::errno;
 use crate::filesystem::MooseFilesystem;
 use crate::shared::done;
@@ -34,8 +35,8 @@ impl MooseFilesystem {
         let Some(request) = lock.request(call, handle, owner) else {
             return reply.error(Errno::EINVAL);
         };
-        self.spawn(|shared| async move {
-            done(reply, shared.frontend.lock(call, request, sleep).await);
+        self.spawn(call, (reply, done), move |shared| async move {
+            shared.frontend.lock(call, request, sleep).await
         });
     }
 
@@ -49,18 +50,21 @@ impl MooseFilesystem {
         let Some(request) = lock.request(call, handle, owner) else {
             return reply.error(Errno::EINVAL);
         };
-        self.spawn(|shared| async move {
-            match shared.frontend.test_lock(call, request).await {
-                Ok(found) => {
-                    let free = KernelLock { typ: libc::F_UNLCK, ..lock };
-                    let KernelLock { start, end, typ, pid } = found.map_or(free, KernelLock::of);
-                    reply.locked(start, end, typ, pid);
-                }
-                Err(error) => reply.error(errno(error)),
+        let send = move |reply: ReplyLock, found: Result<Option<LockFound>, _>| match found {
+            Ok(found) => {
+                let free = KernelLock { typ: libc::F_UNLCK, ..lock };
+                let KernelLock { start, end, typ, pid } = found.map_or(free, KernelLock::of);
+                reply.locked(start, end, typ, pid);
             }
+            Err(error) => reply.error(errno(error)),
+        };
+        self.spawn(call, (reply, send), move |shared| async move {
+            shared.frontend.test_lock(call, request).await
         });
     }
 }
+
+impl Outcome for Option<LockFound> {}
 
 impl KernelLock {
     /// `None` if the type of the lock is unknown.

@@ -1,23 +1,19 @@
-//! Mounts, remounts and unmounts, and explains to the user why that fails.
+//! Mounts and remounts, and explains to the user why that fails.
 
 use crate::attach::{self, Place};
 use crate::filesystem::MooseFilesystem;
-use crate::mountinfo::{self, MountEntry};
 use crate::notifier::KernelNotifier;
 use crate::options::{Options, split_options};
+use crate::point::{check_mount_point, clear_dead, open_mooseng};
 use crate::shared::Shared;
 use fuser::{Config, Session, SessionACL};
 use mooseng::client::Client;
 use mooseng::client::kernel::Frontend;
-use rustix::mount::UnmountFlags;
-use std::fs::OpenOptions;
 use std::io;
-use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Read-ahead of the kernel, KiB. The kernel's default is 128.
@@ -52,10 +48,10 @@ pub enum MountError {
     /// The mount point is not a directory.
     #[error("{}: not a directory", .0.display())]
     NotDirectory(PathBuf),
-    /// An earlier mount is still there, but the process that served it has ended.
-    #[error("{dir}: a mount left over from a killed process (Transport endpoint is not connected); run `mooseng umount {dir}`", dir = .0.display())]
+    /// The process that served a mount there has ended, and this process may not remove that mount.
+    #[error("{dir}: a mount left over from a killed process (Transport endpoint is not connected); run `umount -l {dir}` as root", dir = .0.display())]
     LeftOver(PathBuf),
-    /// Another filesystem is mounted there.
+    /// A running MooseNG mount is there, or one of the kernel's own filesystems.
     #[error("{}: busy: {} is mounted there", .0.display(), .1)]
     Busy(PathBuf, String),
     /// `/dev/fuse` cannot be opened.
@@ -141,63 +137,6 @@ impl Drop for Mounted {
     }
 }
 
-/// Checks whether `dir` can be mounted on. Returns its absolute path without symbolic links. Needs no cluster, so a
-/// program can call this before it connects.
-pub fn check_mount_point(dir: &Path) -> Result<PathBuf, MountError> {
-    let absolute = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-    let real = match std::fs::canonicalize(dir) {
-        Ok(real) => real,
-        Err(e) if e.raw_os_error() == Some(libc::ENOTCONN) => {
-            return Err(MountError::LeftOver(absolute));
-        }
-        Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            return Err(MountError::Missing(absolute));
-        }
-        Err(e) => return Err(MountError::Failed(absolute, e.to_string())),
-    };
-    let failed = |e: io::Error| MountError::Failed(real.clone(), e.to_string());
-    if let Some(MountEntry { kind, .. }) = mountinfo::at(&real).map_err(failed)? {
-        return Err(if is_dead(&real) {
-            MountError::LeftOver(real)
-        } else {
-            MountError::Busy(real, kind)
-        });
-    }
-    let metadata = std::fs::metadata(&real).map_err(failed)?;
-    if !metadata.is_dir() {
-        return Err(MountError::NotDirectory(real));
-    }
-    check_rights()?;
-    Ok(real)
-}
-
-/// Whether the process that served the mount at `dir` has ended.
-///
-/// While a mount waits for its masters, a process that calls stat(2) on it hangs and cannot be killed. So a child
-/// process calls it first. If the child gets an answer, so will this process. If there is none within 1 s, the mount
-/// waits, so its process is alive.
-pub fn is_dead(dir: &Path) -> bool {
-    let mut stat = Command::new("stat");
-    stat.arg("--").arg(dir).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    if let Ok(mut child) = stat.spawn() {
-        let deadline = Instant::now() + Duration::from_secs(1);
-        while matches!(child.try_wait(), Ok(None)) {
-            if Instant::now() > deadline {
-                return false;
-            }
-            std::thread::sleep(Duration::from_millis(2));
-        }
-    }
-    std::fs::metadata(dir).is_err_and(|error| error.kind() == io::ErrorKind::NotConnected)
-}
-
-fn check_rights() -> Result<(), MountError> {
-    OpenOptions::new().read(true).write(true).open("/dev/fuse").map_err(MountError::NoDevice)?;
-    let root = rustix::process::geteuid().is_root();
-    let helper = || Command::new("fusermount3").arg("-V").output().is_ok();
-    if root || helper() { Ok(()) } else { Err(MountError::NoRights) }
-}
-
 /// Mounts `client`. Threads of the mount read the kernel's requests; work that must wait runs on `runtime`.
 pub fn mount(
     client: Arc<Client>,
@@ -213,6 +152,7 @@ pub fn mount(
     options.one_user = client.grant().all_as.is_some();
     let source = options.source.clone().unwrap_or_else(|| config.masters.join(","));
     let dir = check_mount_point(&config.dir)?;
+    clear_dead(&dir)?;
     let reserved = attach::reserve(&dir);
     // Another process may have mounted here before this one locked the directory, so the check is repeated.
     let dir = check_mount_point(&dir)?;
@@ -231,13 +171,18 @@ pub fn mount(
         locks,
         client,
         granted: OnceLock::new(),
+        kernel: notifier.clone(),
+        orphans: Default::default(),
+        place: OnceLock::new(),
+        refusal: Default::default(),
     });
-    let filesystem = MooseFilesystem::new(shared, runtime);
+    let filesystem = MooseFilesystem::new(shared.clone(), runtime);
     let (device, place) = attach::attach(&dir, &source, &options).map_err(|e| match e.kind() {
         io::ErrorKind::PermissionDenied => MountError::NoRights,
         _ => failed(e),
     })?;
     drop(reserved);
+    let _ = shared.place.set(place.clone());
     // If a later step fails, dropping this value unmounts.
     let mut mounted = Mounted { place, thread: None, ended: None };
     // The kernel already checks which users may access the mount. With another value, fuser would check the user of
@@ -301,49 +246,4 @@ pub fn remount(dir: &Path, options: &[String]) -> Result<(), MountError> {
         rustix::io::Errno::PERM => MountError::NoRights,
         e => failed(e.into()),
     })
-}
-
-/// Unmounts the mount at `dir` (absolute, without symbolic links). Fails if this is no MooseNG mount. With `lazy` the
-/// mount disappears from the directory tree at once, even if files are open or its process has ended.
-pub fn unmount(dir: &Path, lazy: bool) -> io::Result<()> {
-    let (root, _) = open_mooseng(dir)?;
-    let outcome = if lazy {
-        attach::detach(&root)
-    } else {
-        // An open descriptor keeps the mount busy.
-        drop(root);
-        rustix::mount::unmount(dir, UnmountFlags::NOFOLLOW)
-    };
-    match outcome {
-        Err(rustix::io::Errno::PERM) => attach::unmount_by_helper(dir, lazy),
-        outcome => outcome.map_err(io::Error::from),
-    }
-}
-
-/// Opens the root of the mount at `dir`. Fails if this is no MooseNG mount.
-fn open_mooseng(dir: &Path) -> io::Result<(OwnedFd, MountEntry)> {
-    let root = attach::open(dir)?;
-    match mountinfo::of(&root)? {
-        Some(entry) if entry.point != dir => Err(io::Error::other("nothing is mounted there")),
-        Some(entry) if entry.kind == KIND => Ok((root, entry)),
-        Some(MountEntry { kind, .. }) => {
-            Err(io::Error::other(format!("{kind} is mounted there, not MooseNG")))
-        }
-        None => Err(io::Error::other("not in the mount table")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn errors_name_the_mount_point_and_the_reason() {
-        let missing = check_mount_point(Path::new("/no/such/place")).unwrap_err();
-        assert_eq!(missing.to_string(), "/no/such/place: no such directory");
-        let busy = check_mount_point(Path::new("/proc")).unwrap_err();
-        assert_eq!(busy.to_string(), "/proc: busy: proc is mounted there");
-        let file = check_mount_point(Path::new("/bin/sh")).unwrap_err();
-        assert!(matches!(file, MountError::NotDirectory(_)), "{file}");
-    }
 }

@@ -13,6 +13,8 @@ pub struct MountEntry {
     pub id: u64,
     /// `major:minor` of the superblock, the name of its `/sys/class/bdi` entry.
     pub device: String,
+    /// Whether the mount shows the root of its file system. A bind mount may show another directory.
+    pub is_whole: bool,
     /// The mount point.
     pub point: PathBuf,
     /// Type of the file system, e.g. `fuse.mooseng`.
@@ -57,6 +59,7 @@ fn parse_line(line: &[u8]) -> Option<MountEntry> {
     Some(MountEntry {
         id: text(fields.first())?.parse().ok()?,
         device: text(fields.get(2))?,
+        is_whole: *fields.get(3)? == b"/",
         point: PathBuf::from(OsString::from_vec(unescape(fields.get(4)?))),
         kind: text(fields.get(dash + 1))?,
         source: text(fields.get(dash + 2))?,

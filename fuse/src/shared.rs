@@ -1,11 +1,18 @@
 //! The state that all requests of a mount share, and functions that translate the client's results to replies.
 
+use crate::answering::{self, Orphans, Outcome};
+use crate::attach::Place;
 use crate::convert::{Root, errno, file_attr, open_flags};
+use crate::notifier::KernelNotifier;
+use crate::syncing::Refusal;
+use bytes::Bytes;
 use fuser::{FileHandle, Generation, ReplyAttr, ReplyCreate, ReplyData, ReplyEmpty};
 use fuser::{ReplyEntry, ReplyOpen, ReplyWrite, ReplyXattr};
 use mooseng::client::Client;
 use mooseng::client::kernel::{Cacheable, Call, Frontend, Opened};
 use mooseng::errno::Errno;
+use mooseng::ids::InodeId;
+use mooseng::seam::Mutex;
 use std::sync::{Arc, OnceLock};
 
 /// Inode ids are never reused, so one generation is enough.
@@ -21,6 +28,12 @@ pub(crate) struct Shared {
     pub(crate) about: String,
     /// Whether the masters keep this mount's locks on files.
     pub(crate) locks: bool,
+    pub(crate) kernel: Arc<KernelNotifier>,
+    pub(crate) orphans: Orphans,
+    /// Where the filesystem is mounted, as soon as it is.
+    pub(crate) place: OnceLock<Place>,
+    /// Set for a moment after umount(8) has found that not all is durable.
+    pub(crate) refusal: Mutex<Option<Refusal>>,
 }
 
 /// The result of [`crate::init::negotiate`].
@@ -55,27 +68,35 @@ impl Shared {
         })
         .to_string()
     }
+}
 
-    /// Answers a request with the client's result, if the kernel needs to know only whether it succeeded.
-    pub(crate) fn empty(&self, reply: ReplyEmpty, call: Call, outcome: Result<(), Errno>) {
-        done(reply, self.frontend.settle(call, outcome));
+impl Outcome for () {}
+impl Outcome for Cacheable {}
+impl Outcome for usize {}
+impl Outcome for u64 {}
+impl Outcome for Bytes {}
+impl Outcome for Vec<Bytes> {}
+
+impl Outcome for Opened {
+    fn opened(&self, call: Call) -> Option<answering::Opened> {
+        Some(answering::Opened::File(call.ino, self.handle))
     }
+}
 
-    /// Answers a request for an attribute's value or for the list of names with the client's result. With `size` 0 the
-    /// kernel requests only the length.
-    pub(crate) fn xattr(
-        &self,
-        reply: ReplyXattr,
-        call: Call,
-        size: u32,
-        outcome: Result<&[u8], Errno>,
-    ) {
-        match self.frontend.settle(call, outcome) {
-            Ok(value) if size == 0 => reply.size(value.len() as u32),
-            Ok(value) if value.len() <= size as usize => reply.data(value),
-            Ok(_) => reply.error(errno(Errno::ERANGE)),
-            Err(error) => reply.error(errno(error)),
-        }
+impl Outcome for (Cacheable, Opened) {
+    fn opened(&self, _: Call) -> Option<answering::Opened> {
+        Some(answering::Opened::File(InodeId(self.0.attr.inode), self.1.handle))
+    }
+}
+
+/// Answers a request for an attribute's value or for the list of names. The number is the room that the kernel has, in
+/// bytes. With 0 it requests only the length.
+pub(crate) fn xattr((reply, size): (ReplyXattr, u32), outcome: Result<Bytes, Errno>) {
+    match outcome {
+        Ok(value) if size == 0 => reply.size(value.len() as u32),
+        Ok(value) if value.len() <= size as usize => reply.data(&value),
+        Ok(_) => reply.error(errno(Errno::ERANGE)),
+        Err(error) => reply.error(errno(error)),
     }
 }
 
@@ -125,10 +146,11 @@ pub(crate) fn written(reply: ReplyWrite, outcome: Result<usize, Errno>) {
 }
 
 /// Answers a read. fuser takes one slice for each reply, so several pieces are joined.
-pub(crate) fn pieces(reply: ReplyData, pieces: &[bytes::Bytes]) {
-    match pieces {
-        [] => reply.data(&[]),
-        [one] => reply.data(one),
-        several => reply.data(&several.concat()),
+pub(crate) fn pieces(reply: ReplyData, outcome: Result<Vec<Bytes>, Errno>) {
+    match outcome.as_deref() {
+        Ok([]) => reply.data(&[]),
+        Ok([one]) => reply.data(one),
+        Ok(several) => reply.data(&several.concat()),
+        Err(error) => reply.error(errno(*error)),
     }
 }

@@ -7,6 +7,11 @@ pub const MOUNT: &str = "mooseng.mount";
 pub const STATS: &str = "mooseng.stats";
 /// Write any value to make the mount drop its caches, except uncommitted bytes. The kernel's caches stay.
 pub const DROP_CACHES: &str = "mooseng.drop_caches";
+/// Read it to make all changes of the mount durable. The value is empty, or says what is not durable. For a name in
+/// `system.` the kernel checks no permissions, for which it might have to wait for the masters.
+pub(crate) const SYNC: &str = "system.mooseng.sync";
+/// A name that every version refuses at once, without asking the masters.
+pub(crate) const REFUSED: &str = "system.posix_acl_";
 
 /// Write the name of a storage class to choose it for the file or directory.
 pub const CLASS: &str = "mooseng.class";
@@ -20,6 +25,7 @@ pub(crate) enum Name {
     Mount,
     Stats,
     DropCaches,
+    Sync,
     Class,
     Classes,
     Extents(u64),
@@ -49,6 +55,7 @@ pub(crate) fn parse(name: &[u8]) -> Option<Name> {
         _ if name == MOUNT.as_bytes() => Some(Name::Mount),
         _ if name == STATS.as_bytes() => Some(Name::Stats),
         _ if name == DROP_CACHES.as_bytes() => Some(Name::DropCaches),
+        _ if name == SYNC.as_bytes() => Some(Name::Sync),
         _ if name.starts_with(b"mooseng.") => Some(Name::Unknown),
         _ if name.starts_with(b"system.posix_acl_") => Some(Name::Acl),
         _ if NAMESPACES.contains(&name) => Some(Name::Bare),

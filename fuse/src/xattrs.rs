@@ -1,9 +1,9 @@
 //! Requests about extended attributes. The client has those of files; the mount itself answers those that
 //! [`virtual_xattr`] names.
 
-use crate::attributes::{CAP_SYS_ADMIN, capable};
+use crate::callers::{CAP_SYS_ADMIN, capable};
 use crate::filesystem::{MooseFilesystem, bytes};
-use crate::shared::Shared;
+use crate::shared::{done, xattr};
 use crate::virtual_xattr::{self, Name};
 use bytes::Bytes;
 use fuser::*;
@@ -28,8 +28,8 @@ impl MooseFilesystem {
             }
             Some(Name::Class) => {
                 let class = String::from_utf8_lossy(value).into_owned();
-                return self.spawn_for(call, |shared| async move {
-                    shared.empty(reply, call, shared.client.set_class(call.ino, &class).await);
+                return self.spawn_for(call, (reply, done), move |shared| async move {
+                    shared.frontend.settle(call, shared.client.set_class(call.ino, &class).await)
                 });
             }
             Some(Name::Acl | Name::Foreign) => return reply.error(Errno::EOPNOTSUPP),
@@ -38,50 +38,49 @@ impl MooseFilesystem {
             None => {}
         }
         let (name, value) = (bytes(name), Bytes::copy_from_slice(value));
-        self.spawn_for(call, |shared| async move {
+        self.spawn_for(call, (reply, done), move |shared| async move {
             let outcome = shared.client.setxattr(call.ino, &name, &value, flags as u32).await;
-            shared.empty(reply, call, outcome);
+            shared.frontend.settle(call, outcome)
         });
     }
 
     pub(crate) fn get_xattr(&self, call: Call, name: &OsStr, size: u32, reply: ReplyXattr) {
         // The error if the file has no attribute of this name.
         let mut absent = Failure::ENODATA;
+        let at_once =
+            |reply, outcome| xattr((reply, size), self.shared.frontend.settle(call, outcome));
         match virtual_xattr::parse(name.as_bytes()) {
-            Some(Name::Mount) => {
-                return self.shared.xattr(reply, call, size, Ok(self.shared.about.as_bytes()));
+            Some(Name::Mount) => return at_once(reply, Ok(self.shared.about.clone().into())),
+            Some(Name::Sync) => {
+                return self.spawn(call, ((reply, size), xattr), move |shared| async move {
+                    Ok(shared.sync_report().await.into())
+                });
             }
             Some(Name::Classes) => return self.describe(call, None, size, reply),
             Some(Name::Extents(from)) => return self.describe(call, Some(from), size, reply),
-            Some(Name::Stats) => {
-                return self.shared.xattr(reply, call, size, Ok(self.shared.stats().as_bytes()));
-            }
+            Some(Name::Stats) => return at_once(reply, Ok(self.shared.stats().into())),
             Some(Name::Acl) => return reply.error(Errno::EOPNOTSUPP),
             Some(Name::Bare) => return reply.error(Errno::EINVAL),
             Some(Name::Foreign) => absent = Failure::EOPNOTSUPP,
             Some(_) => return reply.error(Errno::ENODATA),
             None => {}
         }
-        let answer = move |shared: &Shared, reply: ReplyXattr, outcome: Result<Bytes, Failure>| {
-            let outcome = outcome.map_err(|error| replace_enodata(error, absent));
-            shared.xattr(reply, call, size, outcome.as_deref().map_err(|error| *error));
-        };
         if !self.shared.frontend.is_squashed(call)
             && let Some(known) = self.shared.client.getxattr_cached(call.ino, name.as_bytes())
         {
             self.inline();
-            return answer(&self.shared, reply, known);
+            return at_once(reply, known.map_err(|error| replace_enodata(error, absent)));
         }
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
+        self.spawn_for(call, ((reply, size), xattr), move |shared| async move {
             let outcome = shared.client.getxattr(call.ino, &name).await;
-            answer(&shared, reply, outcome);
+            shared.frontend.settle(call, outcome.map_err(|error| replace_enodata(error, absent)))
         });
     }
 
     /// Answers with the extents from an offset on, or without one with the storage classes.
     fn describe(&self, call: Call, from: Option<u64>, size: u32, reply: ReplyXattr) {
-        self.spawn_for(call, |shared| async move {
+        self.spawn_for(call, ((reply, size), xattr), move |shared| async move {
             let answer = match from {
                 Some(from) => {
                     shared
@@ -91,13 +90,13 @@ impl MooseFilesystem {
                 }
                 None => shared.client.list_classes().await,
             };
-            let answer = answer.map(|answer| prost::Message::encode_to_vec(&answer));
-            shared.xattr(reply, call, size, answer.as_deref().map_err(|error| *error));
+            let answer = answer.map(|answer| prost::Message::encode_to_vec(&answer).into());
+            shared.frontend.settle(call, answer)
         });
     }
 
     pub(crate) fn list_xattrs(&self, call: Call, size: u32, reply: ReplyXattr) {
-        self.spawn_for(call, |shared| async move {
+        self.spawn_for(call, ((reply, size), xattr), move |shared| async move {
             // As on a local filesystem, only callers with CAP_SYS_ADMIN see the names of `trusted.` attributes.
             let outcome = shared.client.listxattr(call.ino).await.map(|mut names| {
                 let trusted = |name: &Bytes| name.starts_with(b"trusted.");
@@ -109,9 +108,9 @@ impl MooseFilesystem {
                     list.extend_from_slice(&name);
                     list.push(0);
                 }
-                list
+                list.into()
             });
-            shared.xattr(reply, call, size, outcome.as_deref().map_err(|error| *error));
+            shared.frontend.settle(call, outcome)
         });
     }
 
@@ -126,10 +125,10 @@ impl MooseFilesystem {
             None => {}
         }
         let name = bytes(name);
-        self.spawn_for(call, |shared| async move {
+        self.spawn_for(call, (reply, done), move |shared| async move {
             let outcome = shared.client.removexattr(call.ino, &name).await;
             let outcome = outcome.map_err(|error| replace_enodata(error, absent));
-            shared.empty(reply, call, outcome);
+            shared.frontend.settle(call, outcome)
         });
     }
 }

@@ -263,6 +263,7 @@ impl Meta {
             inode.changed.notify_waiters();
             self.losses.add(inode.id);
         }
+        self.dirty.untold.lock().changes += 1;
         self.dirty.lose();
     }
 }

@@ -24,6 +24,17 @@ pub struct Dirty {
     pub lost: AtomicU64,
     /// How often written bytes were lost, whether the file was open or not, or changes that were answered early.
     losses: AtomicU64,
+    /// Losses that the next sync of the whole mount reports.
+    pub untold: Mutex<Untold>,
+}
+
+/// What was lost although its system calls had succeeded.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Untold {
+    /// Bytes of files that were closed without waiting.
+    pub bytes: u64,
+    /// Operations that were answered early.
+    pub changes: u64,
 }
 
 impl Dirty {
@@ -107,6 +118,9 @@ impl Meta {
         let Some(file) = &mut state.file else { return };
         let bytes = file.dirty_bytes();
         file.untold |= file.opens == 0 && file.closed > file.committed;
+        if file.closed > file.committed {
+            self.dirty.untold.lock().bytes += bytes as u64;
+        }
         file.dirty.take();
         file.flights.clear();
         file.dirty_since = None;

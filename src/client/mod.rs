@@ -55,6 +55,7 @@ mod reports;
 mod resize;
 mod rights;
 mod session;
+mod syncing;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
 mod types;
@@ -67,6 +68,7 @@ pub use attempts::{Attempt, Way};
 pub use listing::{ListedEntry, OpenDir};
 pub use locks::{LockFound, LockRequest};
 pub use rights::as_user;
+pub use syncing::NotDurable;
 pub use types::*;
 
 use crate::admission::{Admission, Keeper, Keeping, NotAdmitted, Process};

@@ -6,12 +6,11 @@ use clap::Parser;
 use rustix::thread::LinkNameSpaceType;
 use std::fs::File;
 use std::os::fd::AsFd;
-use std::path::Path;
 use std::process::ExitCode;
 
 /// Wrong command line or configuration.
 const EX_USAGE: u8 = 1;
-/// Nothing was mounted.
+/// The mount or unmount has failed.
 const EX_FAIL: u8 = 32;
 
 /// Options that mount(8) leaves out of the list that it passes, because they are its defaults. All others are in that
@@ -48,15 +47,13 @@ struct Cli {
     kind: Option<String>,
 }
 
-/// Whether mount(8) started this program. It does so through links that are named after the filesystem types.
-pub(super) fn is_caller() -> bool {
-    let name = std::env::args_os().next().unwrap_or_default();
-    let name = Path::new(&name).file_name().unwrap_or_default();
-    name == "mount.mooseng" || name == "mount.fuse.mooseng"
+pub(super) fn main() -> ExitCode {
+    helper("mount.mooseng", run)
 }
 
-pub(super) fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+/// Runs a helper of mount(8) or umount(8), and gives the exit codes that these expect.
+pub(super) fn helper<C: Parser>(name: &str, run: impl FnOnce(C) -> Result<u8, Fail>) -> ExitCode {
+    let cli = match C::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
             let _ = error.print();
@@ -64,7 +61,7 @@ pub(super) fn main() -> ExitCode {
         }
     };
     let code = run(cli).unwrap_or_else(|fail| {
-        eprintln!("mount.mooseng: {fail}");
+        eprintln!("{name}: {fail}");
         fail.code()
     });
     ExitCode::from(match code {
@@ -75,9 +72,7 @@ pub(super) fn main() -> ExitCode {
 }
 
 fn run(cli: Cli) -> Result<u8, Fail> {
-    if let Some(namespace) = &cli.namespace {
-        enter(namespace).map_err(|e| Fail::new(format!("namespace {namespace}: {e}")))?;
-    }
+    enter(cli.namespace.as_deref())?;
     let mut options = super::split(&[DEFAULTS.to_owned()]);
     options.extend(super::split(&cli.options));
     if cli.sloppy {
@@ -99,12 +94,15 @@ fn run(cli: Cli) -> Result<u8, Fail> {
     }
 }
 
-/// Moves this thread into the mount namespace. The program has no other threads yet, and later ones inherit it.
-fn enter(namespace: &str) -> std::io::Result<()> {
+/// Moves this thread into the mount namespace, if one is named. The program has no other threads yet, and later ones
+/// inherit it.
+pub(super) fn enter(namespace: Option<&str>) -> Result<(), Fail> {
+    let Some(namespace) = namespace else { return Ok(()) };
     let file = match namespace.parse::<u32>() {
-        Ok(pid) => File::open(format!("/proc/{pid}/ns/mnt"))?,
-        Err(_) => File::open(namespace)?,
+        Ok(pid) => File::open(format!("/proc/{pid}/ns/mnt")),
+        Err(_) => File::open(namespace),
     };
     let kind = Some(LinkNameSpaceType::Mount);
-    Ok(rustix::thread::move_into_link_name_space(file.as_fd(), kind)?)
+    file.and_then(|file| Ok(rustix::thread::move_into_link_name_space(file.as_fd(), kind)?))
+        .map_err(|e| Fail::new(format!("namespace {namespace}: {e}")))
 }

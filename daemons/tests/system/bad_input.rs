@@ -273,7 +273,7 @@ fn a_chunkserver_refuses_a_missing_an_emptied_and_a_foreign_disk() {
 }
 
 #[test]
-fn a_busy_or_dead_mount_is_refused_and_umount_removes_it() {
+fn a_busy_mount_is_refused_and_umount_removes_a_dead_one() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("points", Options::new(1, 2));
@@ -291,12 +291,6 @@ fn a_busy_or_dead_mount_is_refused_and_umount_removes_it() {
     let mut mount = mount;
     mount.daemon.take().unwrap().kill();
     assert!(mounted(&dir), "the killed process must leave its mount");
-    // The mount counts as left over as soon as the kernel has closed the dead process's descriptors.
-    let line = common::until("the mount counts as left over", 10, || {
-        let line = one_line("mooseng-mount", &[&masters, &text(&dir)], 1);
-        line.contains("left over from a killed process").then_some(line)
-    });
-    assert!(line.contains(&format!("mooseng umount {}", text(&dir))), "{line}");
     ok("mooseng", &["umount", &text(&dir)]);
     assert!(!mounted(&dir));
     // Without --foreground, the command returns when the mount is up.

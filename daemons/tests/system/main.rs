@@ -30,3 +30,4 @@ mod regions;
 mod released;
 mod rot;
 mod stored;
+mod unmounting;

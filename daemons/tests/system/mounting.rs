@@ -39,6 +39,54 @@ fn a_mount_is_used_as_any_other() {
     mount_8_and_fstab_work(&cluster);
 }
 
+#[test]
+fn a_mount_point_may_be_one_already() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("covering", Options::new(1, 2));
+    let script = r#"
+        exec 2>&1
+        trap 'umount -l bound auto dead 2>/dev/null || true' EXIT
+        types() { grep " $PWD/$1 " /proc/self/mounts | cut -d' ' -f3 | xargs; }
+        mkdir volume bound auto dead
+
+        mount --bind volume bound
+        "$BIN-mount" "$MASTERS" bound
+        echo here >bound/file
+        "$BIN" umount bound
+        test ! -e bound/file
+
+        # As under systemd, the mount's program is in the automounter's process group.
+        if grep -qw autofs /proc/filesystems; then
+            mkfifo pipe
+            exec 5<>pipe
+            mount -t autofs -o fd=5,minproto=5,maxproto=5,direct none auto
+            "$BIN-mount" "$MASTERS" auto
+            test "$(types auto) $(cat auto/file)" = "autofs fuse.mooseng here"
+            "$BIN" umount auto
+            test "$(types auto)" = autofs
+        else
+            echo "skipped: this kernel has no autofs"
+        fi
+
+        "$BIN-mount" -f "$MASTERS" dead &
+        for try in $(seq 600); do test -e dead/file && break; sleep 0.05; done
+        exec 6<dead/file
+        kill -9 $!
+        wait $! || true
+        "$BIN-mount" "$MASTERS" dead 6<&-
+        test "$(types dead) $(cat dead/file)" = "fuse.mooseng here"
+        echo all of it
+    "#;
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-exc", script]).current_dir(cluster.temp.dir("points"));
+    command.env("MASTERS", cluster.masters_flag()).env("BIN", program("mooseng"));
+    let output = command.stdin(Stdio::null()).output().unwrap();
+    let said = text(&output.stdout);
+    said.lines().filter(|line| line.starts_with("skipped")).for_each(|line| println!("{line}"));
+    assert!(output.status.success() && said.contains("\nall of it\n"), "{said}");
+}
+
 fn the_next_mount_stays_when_files_of_the_old_one_are_closed(cluster: &Cluster) {
     let mut old = cluster.mount("place");
     fs::write(old.path("file"), b"kept").unwrap();

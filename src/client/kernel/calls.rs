@@ -35,7 +35,7 @@ pub struct Caller {
 pub struct Call {
     pub caller: Caller,
     /// The request.
-    pub(super) kind: Kind,
+    pub kind: Kind,
     /// The inode that the request is about; for a lookup, the directory.
     pub ino: InodeId,
     /// The open file that the call changes attributes through.

@@ -1,0 +1,191 @@
+//! Runs the work for requests that must wait, and lets killed programs end meanwhile.
+//!
+//! The kernel keeps even a killed program until its request is answered. So such a request gets EINTR, which no program
+//! sees. Its work is not cancelled, because the masters may have applied a part of it: it runs on as an *orphan*.
+
+use crate::callers;
+use crate::filesystem::MooseFilesystem;
+use crate::shared::Shared;
+use mooseng::client::kernel::{Call, KernelCache, Request as Kind};
+use mooseng::client::{Handle, as_user};
+use mooseng::errno::Errno;
+use mooseng::ids::InodeId;
+use mooseng::seam;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// While a request waits, the mount checks this often whether its program was killed. The kernel's FUSE_INTERRUPT
+/// cannot replace that: it comes only for the first signal, and not for the closes of a program that is exiting.
+const KILL_CHECKED: Duration = Duration::from_millis(500);
+
+/// The result of a request's work.
+pub(crate) trait Outcome: Send + 'static {
+    /// What the kernel would have closed later, had it got this result.
+    fn opened(&self, _: Call) -> Option<Opened> {
+        None
+    }
+}
+
+/// A file or directory that the client has opened for the kernel.
+pub(crate) enum Opened {
+    File(InodeId, Handle),
+    Directory(u64),
+}
+
+#[derive(Clone, Copy)]
+struct Orphan {
+    /// Rises with each new orphan.
+    number: u64,
+    call: Call,
+}
+
+/// The requests of killed programs whose work still runs.
+#[derive(Default)]
+pub(crate) struct Orphans {
+    /// The last number that was given, and the orphans.
+    list: watch::Sender<(u64, Vec<Orphan>)>,
+    /// Whether the list has an orphan. Requests read this without taking a lock.
+    any: AtomicBool,
+}
+
+impl Orphans {
+    fn add(&self, call: Call) -> u64 {
+        let mut number = 0;
+        self.list.send_modify(|(last, list)| {
+            *last += 1;
+            number = *last;
+            list.push(Orphan { number, call });
+            self.any.store(true, Ordering::Release);
+        });
+        number
+    }
+
+    fn remove(&self, number: u64) {
+        self.list.send_modify(|(_, list)| {
+            list.retain(|orphan| orphan.number != number);
+            self.any.store(!list.is_empty(), Ordering::Release);
+        });
+    }
+
+    /// The number of the newest orphan that passes the test.
+    fn newest(&self, test: impl Fn(Call) -> bool) -> Option<u64> {
+        if !self.any.load(Ordering::Acquire) {
+            return None;
+        }
+        let found = self.list.borrow().1.iter().rfind(|orphan| test(orphan.call)).copied();
+        found.map(|orphan| orphan.number)
+    }
+
+    /// The orphan that must end before this request begins. The kernel no longer keeps the two apart, so a killed
+    /// program's write, truncation or unlock could otherwise undo that of a later program.
+    pub(crate) fn before(&self, call: Call) -> Option<u64> {
+        self.newest(|other| other.ino == call.ino && is_ordered(other) && is_ordered(call))
+    }
+
+    async fn ended(&self, number: u64) {
+        let mut list = self.list.subscribe();
+        let _ = list.wait_for(|(_, list)| list.iter().all(|orphan| orphan.number != number)).await;
+    }
+
+    /// Returns when the thread of this request has been killed.
+    async fn killed(&self, call: Call) {
+        let thread = call.caller.thread;
+        // A killed program closes its files one by one, and should not wait anew for each.
+        let mut is_suspect = self.newest(|other| other.caller.thread == thread).is_some();
+        loop {
+            if !std::mem::take(&mut is_suspect) {
+                tokio::time::sleep(KILL_CHECKED).await;
+            }
+            if seam::blocking(move || callers::is_killed(thread)).await {
+                return;
+            }
+        }
+    }
+}
+
+/// Whether the request may change a file's content or locks. `Other` includes fallocate(2).
+fn is_ordered(call: Call) -> bool {
+    use Kind::{Flush, Lock, Other, Release, Setattr, Write};
+    matches!(call.kind, Write | Setattr | Other | Lock | Flush | Release)
+}
+
+/// The call for a request that the kernel makes by itself. The thread that it names does not wait for the answer.
+pub(crate) fn of_kernel(mut call: Call) -> Call {
+    call.caller.thread = 0;
+    call
+}
+
+impl MooseFilesystem {
+    /// Runs the work for a request on this thread until it first waits, then on the runtime. So a call to another
+    /// machine is sent before any other thread must wake up. `send` answers the kernel with the result.
+    ///
+    /// The number of these tasks is not limited here: the kernel limits its open requests, and the work of an orphan
+    /// ends at the client's deadlines.
+    pub(crate) fn spawn<R: Send + 'static, T: Outcome, F>(
+        &self,
+        call: Call,
+        (reply, send): (R, impl FnOnce(R, Result<T, Errno>) + Send + 'static),
+        work: impl FnOnce(Arc<Shared>) -> F + Send + 'static,
+    ) where
+        F: Future<Output = Result<T, Errno>> + Send + 'static,
+    {
+        let shared = self.shared.clone();
+        let answer = async move {
+            let mut work = pin!(async {
+                if let Some(orphan) = shared.orphans.before(call) {
+                    shared.orphans.ended(orphan).await;
+                }
+                work(shared.clone()).await
+            });
+            tokio::select! {
+                biased;
+                outcome = &mut work => return send(reply, outcome),
+                () = shared.orphans.killed(call), if call.caller.thread != 0 => {}
+            }
+            let number = shared.orphans.add(call);
+            send(reply, Err(Errno::EINTR));
+            let opened = work.await.ok().and_then(|outcome| outcome.opened(call));
+            shared.orphans.remove(number);
+            Box::pin(shared.clear_up(call, opened)).await;
+        };
+        let _runtime = self.runtime.enter();
+        // With one type for all requests, tokio's code for tasks is compiled only once.
+        let answer: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(answer);
+        seam::spawn_eager(answer);
+    }
+
+    /// [`MooseFilesystem::spawn`] for a request that needs permissions. Those through an open file need none.
+    pub(crate) fn spawn_for<R: Send + 'static, T: Outcome, F>(
+        &self,
+        call: Call,
+        reply: (R, impl FnOnce(R, Result<T, Errno>) + Send + 'static),
+        work: impl FnOnce(Arc<Shared>) -> F + Send + 'static,
+    ) where
+        F: Future<Output = Result<T, Errno>> + Send + 'static,
+    {
+        self.spawn(call, reply, move |shared| as_user(call.caller.user, work(shared)));
+    }
+}
+
+impl Shared {
+    /// An orphan has ended. The client believes that the kernel has applied its result, so the kernel must drop what
+    /// it has cached of the inode.
+    async fn clear_up(&self, call: Call, opened: Option<Opened>) {
+        if matches!(call.kind, Kind::Write | Kind::Setattr | Kind::Other | Kind::Open | Kind::Lock)
+        {
+            self.kernel.drop_pages(call.ino, 0).await;
+        }
+        match opened {
+            Some(Opened::File(ino, handle)) => {
+                let mut call = call;
+                call.ino = ino;
+                self.frontend.release(call, handle).await;
+            }
+            Some(Opened::Directory(handle)) => self.frontend.close_directory(call, handle),
+            None => {}
+        }
+    }
+}
