@@ -176,7 +176,7 @@ impl Shared {
     async fn clear_up(&self, call: Call, opened: Option<Opened>) {
         if matches!(call.kind, Kind::Write | Kind::Setattr | Kind::Other | Kind::Open | Kind::Lock)
         {
-            self.kernel.drop_pages(call.ino, 0).await;
+            self.kernel.drop_pages(call.ino, 0..u64::MAX).await;
         }
         match opened {
             Some(Opened::File(ino, handle)) => {
