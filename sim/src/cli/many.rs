@@ -3,13 +3,55 @@
 use mooseng_sim::harness::bank::Asserts;
 use mooseng_sim::harness::{
     Scenario, bank as harness_bank, campaign, changes as harness_changes,
-    classes as harness_classes, files,
+    classes as harness_classes, files, rotation,
 };
 use mooseng_sim::scenarios;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-pub fn sweep(
+/// Settings of a sweep.
+#[derive(clap::Args)]
+pub struct SweepArgs {
+    /// The scenario.
+    #[arg(required_unless_present = "all")]
+    scenario: Option<String>,
+    /// The seeds as a range without its end: 1..1000 runs the seeds 1 to 999.
+    #[arg(long, value_parser = super::seeds, required_unless_present = "all")]
+    seeds: Option<Range<u64>>,
+    /// The directory for the results so far; a later call continues the sweep. With --all it gets the failed runs.
+    #[arg(long, required_unless_present = "all")]
+    state: Option<PathBuf>,
+    /// Run the other seeds too after one has failed, as --all always does.
+    #[arg(long)]
+    keep_going: bool,
+    /// Run fresh seeds of every scenario, and give each scenario the same time.
+    #[arg(long, conflicts_with_all = ["scenario", "seeds"])]
+    all: bool,
+    /// For how long --all begins new seeds.
+    #[arg(long, value_parser = minutes, default_value = "20", conflicts_with = "scenario")]
+    minutes: Duration,
+    /// The first seed of --all, instead of one that the clock chooses.
+    #[arg(long, value_name = "SEED", conflicts_with = "scenario")]
+    from: Option<u64>,
+}
+
+fn minutes(text: &str) -> Result<Duration, String> {
+    let minutes = text.parse::<f64>().ok().filter(|minutes| *minutes > 0.0);
+    let time = minutes.and_then(|minutes| Duration::try_from_secs_f64(minutes * 60.0).ok());
+    time.ok_or_else(|| format!("{text:?} is not a number of minutes such as 20 or 0.5"))
+}
+
+pub fn sweep(args: &SweepArgs) -> Result<i32, String> {
+    if let (Some(name), Some(seeds), Some(dir)) = (&args.scenario, &args.seeds, &args.state) {
+        return sweep_one(super::find(name)?, seeds.clone(), dir, args.keep_going);
+    }
+    let done = rotation::sweep(scenarios::ALL, args.minutes, args.from, args.state.as_deref());
+    print!("{}", done.summary());
+    Ok(done.exit_code())
+}
+
+fn sweep_one(
     scenario: &Scenario,
     seeds: Range<u64>,
     dir: &Path,

@@ -54,20 +54,8 @@ enum Command {
         #[arg(long)]
         quiet: bool,
     },
-    /// Runs many seeds. A later call with the same directory continues the sweep.
-    Sweep {
-        /// The scenario.
-        scenario: String,
-        /// The seeds as a range without its end: 1..1000 runs the seeds 1 to 999.
-        #[arg(long, value_parser = seeds)]
-        seeds: Range<u64>,
-        /// The directory for the results so far.
-        #[arg(long)]
-        state: PathBuf,
-        /// Run the other seeds too after one has failed.
-        #[arg(long)]
-        keep_going: bool,
-    },
+    /// Runs many seeds of one scenario, or with --all fresh seeds of every scenario for a given time.
+    Sweep(many::SweepArgs),
     /// Hunts each planted bug and counts the seeds that it takes to catch it.
     Bank(many::BankArgs),
     /// Tries which mechanical changes of the sources the general scenarios miss.
@@ -159,9 +147,7 @@ impl Args {
                 one::run(&which.how.job(&which.scenario), quiet, operations, save.as_deref())
             }
             Command::Replay { file, times, quiet } => one::replay(&file, times, quiet),
-            Command::Sweep { scenario, seeds, state, keep_going } => {
-                many::sweep(find(&scenario)?, seeds, &state, keep_going)
-            }
+            Command::Sweep(args) => many::sweep(&args),
             Command::Bank(args) => many::bank(&args),
             Command::Changes(args) => many::changes(&args),
             Command::Classes(args) => many::classes(&args),

@@ -232,7 +232,8 @@ fn report(job: &Job, failure: &Failure, dir: &Path) {
     println!("  mooseng-sim minimise {scenario} --seed {seed}");
 }
 
-fn failed_path(dir: &Path, job: &Job) -> PathBuf {
+/// The file that keeps a failed run for `replay`.
+pub(super) fn failed_path(dir: &Path, job: &Job) -> PathBuf {
     dir.join(&job.scenario).join(format!("failed-{}.json", job.seed))
 }
 

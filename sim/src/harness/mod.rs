@@ -14,6 +14,7 @@ mod panics;
 pub mod patched;
 mod pool;
 mod recipe;
+pub mod rotation;
 mod run;
 mod share;
 mod sweep;
