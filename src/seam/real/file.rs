@@ -188,15 +188,17 @@ impl DiskFile for RealFile {
         // SAFETY: mapped bytes must not change or be cut off while the mapping lives. `DiskFile::map` requires that
         // of its callers: they map only replica data, which is never rewritten, and a file that readers may hold is
         // removed, never truncated.
-        let mapping: Mmap = unsafe { MmapOptions::new().offset(offset).len(len).map(&self.fd)? };
-        match mapping.advise(Advice::PopulateRead) {
-            Ok(()) => {}
-            // Linux before 5.14 does not know this advice. The pages are then loaded one by one.
-            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {}
-            // A page cannot be read. Without this check, reading the mapping would raise a signal later.
-            Err(_) => return Err(io::Error::from_raw_os_error(libc::EIO)),
+        let mapping = unsafe { MmapOptions::new().offset(offset).len(len).map(&self.fd) };
+        let loaded = |mapping: &Mmap| mapping.advise(Advice::PopulateRead).is_ok();
+        if let Some(mapping) = mapping.ok().filter(loaded) {
+            return Ok(Bytes::from_owner(mapping));
         }
-        Ok(Bytes::from_owner(mapping))
+        // A page cannot be read, or the kernel cannot load the pages of a mapping (Linux before 5.14), or the file
+        // system cannot map. A bad sector in a mapping would raise SIGBUS, whereas a copy gets the error.
+        let mut copy = vec![0; len];
+        let got = self.read_at(offset, &mut copy)?;
+        copy.truncate(got);
+        Ok(copy.into())
     }
 
     fn read_resident(&self, offset: u64, len: usize) -> Option<Bytes> {
@@ -209,5 +211,42 @@ impl DiskFile for RealFile {
         }
         buf.truncate(got);
         Some(Bytes::from(buf))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// From now on madvise fails with EINVAL in this thread, as MADV_POPULATE_READ does before Linux 5.14. Returns
+    /// `false` if the kernel has no seccomp.
+    fn forget_madvise() -> bool {
+        let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
+        let mut steps = [
+            step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+            step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, libc::SYS_madvise as u32),
+            step(libc::BPF_RET, 0, libc::SECCOMP_RET_ERRNO | libc::EINVAL as u32),
+            step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
+        ];
+        let filter = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
+        // SAFETY: the kernel copies the filter, which lives until the calls return.
+        unsafe {
+            libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0
+                && libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &filter) == 0
+        }
+    }
+
+    #[test]
+    fn pages_that_the_kernel_cannot_load_ahead_are_copied() {
+        let fd = rustix::fs::memfd_create("replica", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
+        let file = RealFile::new(fd, true);
+        file.write_at(0, &[7; 16 << 10]).unwrap();
+        let read = || forget_madvise().then(|| file.map(4096, 8192).unwrap());
+        let Some(bytes) = std::thread::scope(|scope| scope.spawn(read).join().unwrap()) else {
+            return println!("skipped: this kernel has no seccomp");
+        };
+        // Like a bad sector, a page beyond the end raises SIGBUS in a mapping.
+        file.set_len(0).unwrap();
+        assert_eq!(bytes, [7; 8192][..]);
     }
 }
