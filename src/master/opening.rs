@@ -4,13 +4,13 @@
 use super::Shared;
 use super::leader::confirm_lead;
 use super::rpc::{Answer, must_lead, refusal};
-use super::{authority, gate, servers, space};
+use super::{authority, gate, policies, servers, space};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, ServerId};
 use crate::namespace;
 use crate::namespace::tables::Classes;
 use crate::pb;
-use crate::placement::{NoRoom, Regions, ServerView};
+use crate::placement::{Domains, NoRoom, Regions, ServerView};
 use crate::seam::{self, Mono};
 use crate::tables::Read;
 use crate::trust::ticket::Right;
@@ -86,10 +86,8 @@ pub(super) async fn open_chunk(
         reply.seal_after_ms =
             u32::try_from(shared.limits.copy_seal.as_millis()).unwrap_or(u32::MAX);
     }
-    let mut soft = shared.soft();
-    if policy != pb::Policy::default() {
-        soft.due.add(chunk.id);
-    }
+    policies::opened(shared, &chunk, &policy).map_err(|error| shared.broken(&error))?;
+    let soft = shared.soft();
     for server in reply.chunk.iter_mut().flat_map(|c| &mut c.servers) {
         let id = ServerId(server.server);
         server.alive = soft.alive(id, &shared.limits);
@@ -106,8 +104,8 @@ fn choose(
     policy: &pb::Policy,
 ) -> Result<Result<Vec<ServerId>, NoRoom>, Refusal> {
     let views = servers::views(shared).map_err(|error| shared.broken(&error))?;
-    let (regions, layout) =
-        (Regions { policy, servers: &views }, request.layout.unwrap_or_default());
+    let regions = Regions { policy, servers: &views, domains: &Domains::of(&views) };
+    let layout = request.layout.unwrap_or_default();
     let avoid: Vec<ServerId> = request.avoid.iter().map(|s| ServerId(*s)).collect();
     // A repeated request has the same seed, so that the same servers are chosen.
     let seed = request.session.rotate_left(32) ^ request.request;

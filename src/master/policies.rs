@@ -1,5 +1,5 @@
-//! The policies of the classes, and the leader's search for chunks that are not as their policy wants them (rules R1
-//! and R3).
+//! The policies of the classes, and the leader's search for chunks that are not as their policy wants them (rules A10,
+//! R1 and R3).
 //!
 //! A new chunk is due from its opening on. All others are found by an *audit*, which reads the rows of all chunks. The
 //! leader audits when classes or servers have changed, and while chunks are left unsettled.
@@ -7,9 +7,9 @@
 use super::admin::each_row;
 use super::{Shared, servers};
 use crate::ids::{ChunkId, ServerId};
-use crate::namespace::tables::{Chunks, Classes};
+use crate::namespace::tables::{self, Chunks, Classes};
 use crate::pb::{self, Policy};
-use crate::placement::{Regions, Repair, ServerView};
+use crate::placement::{Domains, Regions, Repair, ServerView};
 use crate::seam;
 use crate::tables::{Read, TableError, View};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,16 +26,20 @@ const PAUSE_FACTOR: u32 = 20;
 
 type Servers = BTreeMap<ServerId, ServerView>;
 
-/// The policies of all classes.
+/// The policies of all classes, and the failure domains of all servers.
 #[derive(Default, PartialEq)]
 pub(super) struct Policies {
     by_class: BTreeMap<u32, Policy>,
     none: Policy,
+    domains: Domains,
 }
 
 impl Policies {
     pub(super) fn read(view: &View) -> Result<Policies, TableError> {
-        let mut all = Policies::default();
+        let rows: Vec<_> =
+            view.range::<tables::Servers>(&ServerId(0), None).collect::<Result<_, _>>()?;
+        let domains = Domains::new(rows.iter().map(|(server, row)| (*server, &row.labels[..])));
+        let mut all = Policies { domains, ..Policies::default() };
         for row in view.range::<Classes>(&0, None) {
             let (_, class) = row?;
             all.by_class.extend(class.policy.map(|policy| (class.id, policy)));
@@ -44,7 +48,8 @@ impl Policies {
     }
 
     pub(super) fn of<'a>(&'a self, class: u32, servers: &'a Servers) -> Regions<'a> {
-        Regions { policy: self.by_class.get(&class).unwrap_or(&self.none), servers }
+        let policy = self.by_class.get(&class).unwrap_or(&self.none);
+        Regions { policy, servers, domains: &self.domains }
     }
 }
 
@@ -124,6 +129,21 @@ impl Due {
     }
 }
 
+/// Makes a new chunk due if its class has a policy, or if it is crowded because servers were silent or full.
+pub(super) fn opened(
+    shared: &Shared,
+    chunk: &pb::Chunk,
+    policy: &Policy,
+) -> Result<(), TableError> {
+    // The servers are read after the commit. An audit for a change before it may have missed the chunk.
+    let servers = &servers::views(shared)?;
+    let regions = Regions { policy, servers, domains: &Domains::of(servers) };
+    if *policy != Policy::default() || regions.is_below_policy(chunk) {
+        shared.soft().due.add(chunk.id);
+    }
+    Ok(())
+}
+
 /// Runs for as long as the master does.
 pub(super) async fn run(shared: &Shared) {
     let (mut pause, mut audited) = (AUDIT_PAUSE, None);
@@ -151,9 +171,9 @@ async fn audit_if_needed(shared: &Shared, audited: &mut Option<Assumed>) -> Resu
         let lags = due.lag.0.values().any(|region| region.behind_bytes > 0);
         !std::mem::replace(&mut due.is_all, true) || !due.chunks.is_empty() || lags
     };
-    // Copies may be left of a policy that was taken away, but only where servers have regions.
-    let has_regions = servers.values().any(|server| !pb::region_of(&server.labels).is_empty());
-    if has_regions && (is_due || audited.as_ref() != Some(&present)) {
+    // Copies may be left of a policy that was taken away, but only where servers have labels.
+    let has_labels = servers.values().any(|server| !server.labels.is_empty());
+    if has_labels && (is_due || audited.as_ref() != Some(&present)) {
         audit(shared, &view, &present.0, &servers).await?;
     }
     *audited = Some(present);

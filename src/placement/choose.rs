@@ -1,8 +1,8 @@
 //! Chooses the servers for the shards of a chunk.
 
+use super::domains::Domains;
 use crate::guard;
 use crate::ids::ServerId;
-use std::collections::BTreeSet;
 
 /// A chunkserver as placement sees it.
 #[derive(Clone, Debug)]
@@ -40,11 +40,9 @@ pub fn has_room(room_bytes: u64) -> bool {
     room_bytes > RESERVE_BYTES
 }
 
-/// Divides a server's weight for each failure domain that it shares with a chosen server.
-const SHARED_LABEL_DIVISOR: u64 = 4096;
-
-/// Picks distinct servers for a chunk of `data` + `parity` shards, none of them in `avoid`. The choice is random,
-/// weighted by free space, and spreads the shards over failure domains. The same arguments give the same answer.
+/// Picks distinct servers for a chunk of `data` + `parity` shards, none of them in `avoid`. Each shard goes to one of
+/// the servers that share the fewest failure domains with the shards before it: at random, weighted by free space. The
+/// same arguments give the same answer.
 ///
 /// Only a replicated chunk (`data == 1`) may get fewer than `data + parity` servers, but at least two if it asks for
 /// two copies or more. Repair adds the other copies later.
@@ -55,7 +53,7 @@ pub fn choose(
     avoid: &[ServerId],
     seed: u64,
 ) -> Result<Vec<ServerId>, NoRoom> {
-    spread(candidates, (data, parity, 0), avoid, BTreeSet::new(), seed)
+    spread(candidates, (data, parity, 0), avoid, &[], seed)
 }
 
 /// Picks one more server for a chunk that has shards on the servers `beside`: another server, in another failure domain
@@ -66,52 +64,43 @@ pub fn choose_one(
     length: u64,
     seed: u64,
 ) -> Result<ServerId, NoRoom> {
-    let near = candidates.iter().filter(|c| beside.contains(&c.server));
-    let used = near.flat_map(|c| c.labels.iter().map(String::as_str)).collect();
-    spread(candidates, (1, 0, length), beside, used, seed).map(|chosen| chosen[0])
+    spread(candidates, (1, 0, length), beside, beside, seed).map(|chosen| chosen[0])
 }
 
-/// Picks distinct servers for `data + parity` shards of `length` bytes. `used` has the failure domains in which the
-/// chunk has a shard already.
-fn spread<'a>(
-    candidates: &'a [Candidate],
+impl Candidate {
+    /// Whether the server can take a shard of `length` bytes now.
+    pub(super) fn can_take(&self, length: u64) -> bool {
+        self.alive && !self.draining && self.room_bytes > RESERVE_BYTES.saturating_add(length)
+    }
+}
+
+/// Picks distinct servers for `data + parity` shards of `length` bytes, of a chunk that has shards on `beside` already.
+fn spread(
+    candidates: &[Candidate],
     (data, parity, length): (usize, usize, u64),
     avoid: &[ServerId],
-    mut used: BTreeSet<&'a str>,
+    beside: &[ServerId],
     seed: u64,
 ) -> Result<Vec<ServerId>, NoRoom> {
     let wanted = data + parity;
     let needed = if data == 1 { wanted.min(2) } else { wanted };
-    let mut pool: Vec<&Candidate> = candidates
-        .iter()
-        .filter(|c| c.alive && !c.draining && c.room_bytes > RESERVE_BYTES.saturating_add(length))
-        .filter(|c| !avoid.contains(&c.server))
-        .collect();
+    let mut pool: Vec<&Candidate> =
+        candidates.iter().filter(|c| c.can_take(length) && !avoid.contains(&c.server)).collect();
     if pool.len() < needed {
         return Err(NoRoom { usable: pool.len(), needed });
     }
-    let mut random = seed;
-    let mut chosen = Vec::with_capacity(wanted);
-    while chosen.len() < wanted && !pool.is_empty() {
-        let weights: Vec<u64> = pool.iter().map(|c| weight(c, &used)).collect();
-        let at = pick(&weights, split_mix(&mut random));
-        let candidate = pool.swap_remove(at);
-        // `swap_remove` changes the order of the servers, on which the next choice depends.
-        pool.sort_by_key(|c| c.server);
-        used.extend(candidate.labels.iter().map(String::as_str));
-        chosen.push(candidate.server);
+    let domains = Domains::new(candidates.iter().map(|c| (c.server, &c.labels[..])));
+    let (mut random, mut placed) = (seed, beside.to_vec());
+    while placed.len() < beside.len() + wanted && !pool.is_empty() {
+        let shared: Vec<usize> = pool.iter().map(|c| domains.shared(c.server, &placed)).collect();
+        let least = shared.iter().min().copied().unwrap_or(0);
+        let weight = |(c, shared): (&&Candidate, usize)| {
+            if guard!(M35, shared > least) { 0 } else { (c.free_bytes >> 8).max(1) }
+        };
+        let weights: Vec<u64> = pool.iter().zip(shared).map(weight).collect();
+        placed.push(pool.remove(pick(&weights, split_mix(&mut random))).server);
     }
-    Ok(chosen)
-}
-
-fn weight(candidate: &Candidate, used: &BTreeSet<&str>) -> u64 {
-    let mut weight = (candidate.free_bytes >> 8).max(1);
-    for label in &candidate.labels {
-        if guard!(M35, used.contains(label.as_str())) {
-            weight = (weight / SHARED_LABEL_DIVISOR).max(1);
-        }
-    }
-    weight
+    Ok(placed.split_off(beside.len()))
 }
 
 /// A random index, each with a probability in proportion to its weight. `random` is evenly distributed.
@@ -198,7 +187,7 @@ mod tests {
                 got.iter().all(|s| s.0 <= 4) || got.iter().all(|s| s.0 > 4)
             })
             .count();
-        assert!(shared < 10, "{shared} of 1000 chunks have both copies in one rack");
+        assert_eq!(shared, 0, "chunks have both copies in one rack");
 
         let uneven = [server(1, 90 << 30, ""), server(2, 10 << 30, "")];
         let mut counts: BTreeMap<ServerId, u32> = BTreeMap::new();

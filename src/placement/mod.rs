@@ -3,9 +3,11 @@
 
 mod choose;
 mod copies;
+mod domains;
 mod regions;
 mod repair;
 
 pub use choose::{Candidate, NoRoom, choose, choose_one, has_room};
+pub use domains::Domains;
 pub use regions::Regions;
 pub use repair::{Health, Repair, ServerView, distinct, health, plan};

@@ -1,7 +1,9 @@
-//! In which regions the shards of a chunk lie (rule R1). This narrows the choices of `choose` and `repair`.
+//! In which regions the shards of a chunk lie (rule R1). This narrows the choices of `choose` and `repair`, and moves
+//! shards that lie in the wrong region or crowd a failure domain (rule A10).
 
 use super::choose::{Candidate, NoRoom, choose, choose_one};
-use super::repair::{Repair, ServerView, beside, distinct, good_replicas, plan, sources};
+use super::domains::Domains;
+use super::repair::{Repair, ServerView, beside, distinct, other_shards, plan, sources};
 use crate::erasure::Layout;
 use crate::guard;
 use crate::ids::{Generation, ReplicaKey, ServerId};
@@ -14,6 +16,8 @@ pub struct Regions<'a> {
     pub policy: &'a Policy,
     /// All servers.
     pub servers: &'a BTreeMap<ServerId, ServerView>,
+    /// Their failure domains.
+    pub domains: &'a Domains,
 }
 
 pub(super) fn servers_of<'a>(replicas: impl IntoIterator<Item = &'a pb::Replica>) -> Vec<ServerId> {
@@ -45,12 +49,21 @@ impl Regions<'_> {
         placed.iter().rev().copied().find(|server| !is_allowed(self.region(*server)))
     }
 
-    /// Whether a shard of the chunk lies against the policy.
+    /// Whether a shard of the chunk lies in a region against the policy.
+    pub fn is_misplaced(&self, chunk: &pb::Chunk) -> bool {
+        let data = chunk.layout.unwrap_or_default().data;
+        self.misplaced(&servers_of(&chunk.replicas), data).is_some()
+    }
+
+    /// Whether the chunk is misplaced or crowded. Servers that are silent, dead or full count as places for its shards,
+    /// because they may return or get room; those that are being emptied or are removed do not.
     pub fn is_below_policy(&self, chunk: &pb::Chunk) -> bool {
+        let counts = |server| {
+            let state = self.servers.get(&server).map(|view| view.state);
+            matches!(state, Some(pb::ServerState::Active | pb::ServerState::Dead))
+        };
         chunk.state() != pb::ChunkState::Deleting
-            && self
-                .misplaced(&servers_of(&chunk.replicas), chunk.layout.unwrap_or_default().data)
-                .is_some()
+            && (self.is_misplaced(chunk) || self.domains.crowded(chunk, counts).is_some())
     }
 
     /// All servers, of which only those that pass `test` can be chosen.
@@ -111,14 +124,17 @@ impl Regions<'_> {
         Ok(placed)
     }
 
-    /// [`plan`] with a target that fits the policy. A chunk that has all its shards moves one that is misplaced, and
-    /// then gets its copies.
+    /// [`plan`] with a target that fits the policy. A chunk that has all its shards moves one that is misplaced, then
+    /// gets its copies, and then spreads over failure domains.
     pub fn plan(&self, chunk: &pb::Chunk, bad: &BTreeSet<ReplicaKey>, seed: u64) -> Repair {
         if let Some(copy) = self.heir(chunk, bad) {
             return Repair::Promote(copy);
         }
         match self.plan_set(chunk, bad, seed) {
-            Repair::Nothing => self.plan_copies(chunk, bad, seed).unwrap_or(Repair::Nothing),
+            Repair::Nothing => self
+                .plan_copies(chunk, bad, seed)
+                .or_else(|| self.spread(chunk, bad, seed))
+                .unwrap_or(Repair::Nothing),
             Repair::Blocked => self.make_way(chunk, bad, seed).unwrap_or(Repair::Blocked),
             step => step,
         }
@@ -139,7 +155,7 @@ impl Regions<'_> {
                     sources: self.nearest(chunk, sources, target),
                 }
             }
-            Repair::Nothing if self.is_below_policy(chunk) => {
+            Repair::Nothing if chunk.state() != pb::ChunkState::Deleting => {
                 self.move_one(chunk, bad, seed).unwrap_or(Repair::Nothing)
             }
             other => other,
@@ -150,7 +166,38 @@ impl Regions<'_> {
         let data = chunk.layout?.data;
         let from = self.misplaced(&servers_of(&chunk.replicas), data)?;
         let moved = chunk.replicas.iter().find(|replica| replica.server == from.get())?;
-        let target = self.target(chunk, bad, moved.shard, seed)?;
+        self.moving(chunk, bad, moved, self.target(chunk, bad, moved.shard, seed)?)
+    }
+
+    /// The move that spreads a crowded chunk best, of those that servers can take now.
+    fn spread(&self, chunk: &pb::Chunk, bad: &BTreeSet<ReplicaKey>, seed: u64) -> Option<Repair> {
+        if chunk.state() == pb::ChunkState::Deleting {
+            return None;
+        }
+        let length = Layout::try_from(&chunk.layout?).ok()?.shard_len(chunk.committed_len);
+        let can_take = |server| {
+            self.servers.get(&server).is_some_and(|it| it.candidate(server).can_take(length))
+        };
+        let moved = self.domains.crowded(chunk, can_take)?;
+        let others = other_shards(chunk, self.servers, bad, moved.shard);
+        let (from, taken) = (ServerId(moved.server), servers_of(chunk.stored()));
+        // A shard that shares its server may leave its region, if no server there can take it.
+        let target = [false, true].into_iter().find_map(|anywhere| {
+            let candidates = self.candidates(|server| {
+                (anywhere || self.region(server) == self.region(from)) && !taken.contains(&server)
+            });
+            choose_one(&candidates, &others, length, seed).ok()
+        })?;
+        self.moving(chunk, bad, moved, target)
+    }
+
+    fn moving(
+        &self,
+        chunk: &pb::Chunk,
+        bad: &BTreeSet<ReplicaKey>,
+        moved: &pb::Replica,
+        target: ServerId,
+    ) -> Option<Repair> {
         if chunk.state() == pb::ChunkState::Open {
             return Some(Repair::SealInTime);
         }
@@ -170,9 +217,7 @@ impl Regions<'_> {
     ) -> Option<ServerId> {
         let layout = chunk.layout?;
         let length = Layout::try_from(&layout).ok()?.shard_len(chunk.committed_len);
-        let placed = servers_of(
-            good_replicas(chunk, self.servers, bad).filter(|replica| replica.shard != shard),
-        );
+        let placed = other_shards(chunk, self.servers, bad, shard);
         let before = chunk
             .replicas
             .iter()

@@ -135,13 +135,17 @@ pub fn plan(
     }
     let layout = chunk.layout.unwrap_or_default();
     let Some(sources) = sources(chunk, servers, bad) else { return Repair::Blocked };
-    let candidates: Vec<Candidate> =
-        servers.iter().map(|(server, view)| view.candidate(*server)).collect();
     let length = Layout::try_from(&layout).map_or(0, |l| l.shard_len(chunk.committed_len));
     // The first missing shard that some server can take. Which servers can take a shard differs from shard to shard.
     let placed = missing_shards(chunk, servers, bad).into_iter().find_map(|shard| {
-        let beside = beside(chunk, servers, bad, shard);
-        choose_one(&candidates, &beside, length, seed).ok().map(|target| (shard, target))
+        let taken = beside(chunk, servers, bad, shard);
+        let all = servers.iter().map(|(server, view)| view.candidate(*server));
+        let candidates: Vec<Candidate> = all
+            .map(|one| Candidate { alive: one.alive && !taken.contains(&one.server), ..one })
+            .collect();
+        choose_one(&candidates, &other_shards(chunk, servers, bad, shard), length, seed)
+            .ok()
+            .map(|target| (shard, target))
     });
     let Some((shard, target)) = placed else { return Repair::Blocked };
     if open {
@@ -175,6 +179,17 @@ pub(super) fn beside(
     let others = chunk.replicas.iter().filter(|r| r.shard != shard);
     let good = good_replicas(chunk, servers, bad);
     others.chain(good).chain(&chunk.copies).map(|r| ServerId(r.server)).collect()
+}
+
+/// The servers with good replicas of the other shards, whose failure domains this shard should avoid.
+pub(super) fn other_shards(
+    chunk: &pb::Chunk,
+    servers: &BTreeMap<ServerId, ServerView>,
+    bad: &BTreeSet<ReplicaKey>,
+    shard: u32,
+) -> Vec<ServerId> {
+    let others = good_replicas(chunk, servers, bad).filter(|replica| replica.shard != shard);
+    others.map(|replica| ServerId(replica.server)).collect()
 }
 
 pub(super) fn good_replicas<'a>(

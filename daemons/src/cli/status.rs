@@ -30,7 +30,10 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
         status.sessions
     );
     if status.below_policy > 0 {
-        say!("{} chunks are not in the regions that their class asks for", status.below_policy);
+        say!(
+            "{} chunks are below policy: too many shards in one failure domain, or in the wrong region",
+            status.below_policy
+        );
     }
     for region in status.regions.iter().filter(|region| region.behind_bytes > 0) {
         say!("the copies in {} are behind by {}", region.name, behind(region));

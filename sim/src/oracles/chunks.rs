@@ -6,6 +6,7 @@
 //! - Shards of sealed chunks end at the committed length and are marked as sealed.
 //! - Copies are equal up to the committed length; parity shards are the encoding of the data shards.
 //! - Each copy in another region is equal to its twin.
+//! - The shards lie evenly in the racks (`domains`).
 //! - Extents refer only to committed ranges.
 //! - No repair has left an unfinished replica behind.
 //! - Servers have holes only where the masters have committed them. According to the masters' tables every server has
@@ -103,6 +104,7 @@ fn look(world: &World, leader: &RaftNode) -> Result<(), Broken> {
         }
     }
     check_holes(&view)?;
+    super::domains::crowded(&view).pop().map_or(Ok(()), |why| Err(Broken::Degraded(why)))?;
     garbage::look(&view, &working).map_err(Broken::Degraded)?;
     for row in view.range::<Extents>(&(InodeId(0), 0), None) {
         let ((inode, at), extent) = row.expect("tables");

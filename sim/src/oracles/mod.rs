@@ -9,6 +9,7 @@
 //! | O4 | one state hash per applied index, on all masters and after restarts | `state_hash` |
 //! | O5 | the invariants of Raft | `raft` |
 //! | O6 | every chunk has all its shards, valid and equal, and no garbage is left over | `chunks`, `garbage` |
+//! | | the shards of every chunk lie evenly in the racks | `domains` |
 //! | O7 | soon after healing everything works again; every error has a cause | `liveness`, `errors` |
 //! | | no call waits too long for another mount | `waits` |
 //! | O11 | a failed write-back is reported once to each open file description | `reporting` |
@@ -50,6 +51,7 @@
 
 pub mod ages;
 pub mod chunks;
+pub mod domains;
 pub mod early;
 pub mod errors;
 pub mod garbage;

@@ -1,6 +1,6 @@
 //! [`super::cluster_chaos`] with more than crashes. Disks fail, fill up, rot, return wrong data or are lost. Frames
 //! vanish, and clients are frozen until their sessions have expired. Masters and chunkservers join, or come back with
-//! an empty disk.
+//! an empty disk. In a third of the runs the chunkservers stand in racks.
 //!
 //! Checked: all that `cluster_chaos` checks, and O6 with every rotten shard repaired. The faults stay within the budget
 //! of `world::damage`, so that no data is lost for good. Not checked: damage beyond that budget (`beyond_budget`).
@@ -22,6 +22,7 @@ pub const SCENARIO: Scenario = Scenario {
         stats::FSYNCS,
         "blocks checked",
         "O6 chunks checked",
+        "O6 racks checked",
         "damage: black hole",
         "damage: half open",
         "damage: fsync fails",
@@ -61,5 +62,6 @@ pub(super) fn options(seed: u64) -> Options {
     let chunkservers = drawn.chunkservers.max(drawn.data + parity + 1);
     let damage = DamageOptions::draw(seed, (drawn.data, parity));
     let chaos_ms = drawn.chaos_ms * 2;
-    Options { parity, chunkservers, damage, chaos_ms, tiny: true, ..drawn }
+    let racks = *crate::rng::Rng::new(seed).fork("racks").pick(&[0, 0, 0, 0, 2, 3]);
+    Options { racks, parity, chunkservers, damage, chaos_ms, tiny: true, ..drawn }
 }

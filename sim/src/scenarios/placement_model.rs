@@ -1,7 +1,7 @@
 //! The masters' decisions where to put shards and what to repair, for random servers and chunks. There is no cluster.
 //!
 //! Checked (O8), against plain restatements of the rules: shards go to distinct servers that are alive and have room,
-//! and two of them rarely share a failure domain. Health counts only good replicas. A shard is rebuilt from good ones,
+//! and as few of them as possible share a failure domain, also after moves. Health counts only good replicas. A shard is rebuilt from good ones,
 //! on a server that has room and no other shard of the chunk. An open chunk is sealed at once only if it has lost a
 //! shard. Not checked: whether a leader makes these decisions in time.
 
@@ -11,7 +11,7 @@ use crate::rng::Rng;
 use crate::stats;
 use mooseng::ids::{ReplicaKey, ServerId};
 use mooseng::pb;
-use mooseng::placement::{Candidate, Repair, ServerView, choose, health, plan};
+use mooseng::placement::{Candidate, Domains, Regions, Repair, ServerView, choose, health, plan};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub const SCENARIO: Scenario = Scenario {
     about: "placement and repair decisions against plain restatements",
     seeds: 5,
     limit: Duration::from_secs(60),
-    must_count: &["choices", "rebuilds planned", "bad replicas"],
+    must_count: &["choices", "rebuilds planned", "bad replicas", "shards moved apart"],
     run: |seed| Box::pin(run(seed)),
 };
 
@@ -31,7 +31,53 @@ async fn run(seed: u64) {
     or_fail(repaired_chunks_are_spread(&mut rng));
     for _ in 0..200 {
         or_fail(random_chunk(&mut rng));
+        or_fail(crowded_chunks_are_spread(&mut rng));
     }
+}
+
+/// Eight servers stand in rooms, racks and hosts, and some lack labels. A chunk lies anywhere on them. Moves must end,
+/// at a placement that is as good as the best of all; the chunk is below policy exactly until then. A new chunk gets
+/// such a placement at once.
+fn crowded_chunks_are_spread(rng: &mut Rng) -> Result<(), String> {
+    let mut servers = servers(rng);
+    for view in servers.values_mut() {
+        let host = rng.below(8);
+        let labels = [("room", host / 4), ("rack", host / 2), ("host", host)];
+        let labels = labels.iter().take(*rng.pick(&[0, 1, 2, 3, 3, 3]));
+        view.labels = labels.map(|(name, number)| format!("{name}={number}")).collect();
+        (view.state, view.alive, view.room_bytes) = (pb::ServerState::Active, true, 1 << 34);
+    }
+    let shared = |homes: &[u64]| {
+        let labels: Vec<_> = homes.iter().flat_map(|id| &servers[&ServerId(*id)].labels).collect();
+        (0..labels.len()).map(|at| labels[..at].iter().filter(|l| **l == labels[at]).count()).sum()
+    };
+    let (data, parity) = *rng.pick(&[(1, 1), (1, 2), (2, 1), (4, 2)]);
+    let mut chunk = anywhere(rng, data, parity);
+    let sets = (0..256_u32).filter(|set| set.count_ones() == data + parity);
+    let members = |set: u32| (1..=8).filter(|id| set >> (id - 1) & 1 == 1).collect::<Vec<u64>>();
+    let best: usize = sets.map(|set| shared(&members(set))).min().expect("eight servers suffice");
+    let (policy, domains) = (pb::Policy::default(), Domains::of(&servers));
+    let regions = Regions { policy: &policy, servers: &servers, domains: &domains };
+    let new = regions.choose(pb::Layout { data, parity }, "", &[], rng.u64());
+    let new: Vec<u64> = new.map_err(|error| error.to_string())?.iter().map(|id| id.0).collect();
+    if shared(&new) != best {
+        return Err(format!("a new chunk is crowded on {new:?} of {servers:?}"));
+    }
+    for _ in 0..=2 * (data + parity) {
+        let homes: Vec<u64> = chunk.replicas.iter().map(|replica| replica.server).collect();
+        let is_best = shared(&homes) == best;
+        match (regions.plan(&chunk, &BTreeSet::new(), rng.u64()), regions.is_below_policy(&chunk)) {
+            (Repair::Nothing, false) if is_best => return Ok(()),
+            (Repair::Rebuild { shard, target, .. }, true)
+                if !is_best && !homes.contains(&target.0) =>
+            {
+                stats::count("shards moved apart");
+                chunk.replicas[shard as usize].server = target.0;
+            }
+            other => return Err(format!("{other:?} for a chunk on {homes:?} of {servers:?}")),
+        }
+    }
+    Err(format!("the moves do not end: {chunk:?} on {servers:?}"))
 }
 
 /// There are six failure domains of two servers each, and chunks have three shards. At most one chunk in fifty may have
@@ -123,10 +169,8 @@ fn servers(rng: &mut Rng) -> BTreeMap<ServerId, ServerView> {
     (1..=8).map(|id| (ServerId(id), view())).collect()
 }
 
-/// Checks the decisions for a random chunk on random servers, first while it is sealed, then while it is open.
-fn random_chunk(rng: &mut Rng) -> Result<(), String> {
-    let servers = servers(rng);
-    let (data, parity) = *rng.pick(&[(1, 1), (1, 2), (2, 1), (4, 2)]);
+/// A sealed chunk on random ones of eight servers.
+fn anywhere(rng: &mut Rng, data: u32, parity: u32) -> pb::Chunk {
     let mut homes: Vec<u64> = (1..=8).collect();
     rng.shuffle(&mut homes);
     let replicas = (0..data + parity).map(|shard| {
@@ -142,6 +186,14 @@ fn random_chunk(rng: &mut Rng) -> Result<(), String> {
         ..pb::Chunk::default()
     };
     chunk.set_state(pb::ChunkState::Sealed);
+    chunk
+}
+
+/// Checks the decisions for a random chunk on random servers, first while it is sealed, then while it is open.
+fn random_chunk(rng: &mut Rng) -> Result<(), String> {
+    let servers = servers(rng);
+    let (data, parity) = *rng.pick(&[(1, 1), (1, 2), (2, 1), (4, 2)]);
+    let mut chunk = anywhere(rng, data, parity);
     let bad: BTreeSet<ReplicaKey> =
         chunk.replicas.iter().filter(|_| rng.chance(1, 6)).map(pb::Replica::key).collect();
     stats::add("bad replicas", bad.len() as u64);

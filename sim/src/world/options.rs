@@ -21,6 +21,9 @@ pub struct Options {
     /// Disks of each chunkserver.
     #[serde(default = "one")]
     pub server_disks: u32,
+    /// Racks, in which the chunkservers stand in turn; 0 if they have no such label.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub racks: u32,
     /// Clients.
     pub clients: u32,
     /// Data shards of the storage class that files use; 1 for copies.
@@ -199,6 +202,7 @@ impl Options {
             masters: *rng.pick(&[1, 3, 3, 3, 5]),
             chunkservers: Options::servers(seed, rng.range(3, 8) as u32),
             server_disks: 1,
+            racks: 0,
             clients: rng.range(1, 4) as u32,
             data: 1,
             parity: rng.range(0, 3) as u32,

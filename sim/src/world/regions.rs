@@ -109,8 +109,11 @@ impl super::Options {
         self
     }
 
-    /// The labels of a machine: its region, if the run has any.
+    /// The labels of a machine: its region and a chunkserver's rack, if the run has any.
     pub fn labels(&self, machine: &str) -> Vec<String> {
-        Vec::from_iter(self.net.regions.map(|_| format!("region={}", REGIONS[region_of(machine)])))
+        let region = self.net.regions.map(|_| format!("region={}", REGIONS[region_of(machine)]));
+        let number = machine.strip_prefix('s').and_then(|number| number.parse::<u32>().ok());
+        let rack = number.and_then(|number| number.checked_rem(self.racks));
+        region.into_iter().chain(rack.map(|rack| format!("rack={rack}"))).collect()
     }
 }

@@ -7,7 +7,7 @@ use crate::ids::{NodeId, ServerId};
 use crate::namespace::tables::{Classes, RegionSettings};
 use crate::namespace::{RULES_COPIES, RULES_REGIONS};
 use crate::pb::{self, region_of, regions_cmd::Kind};
-use crate::placement::{Regions, ServerView};
+use crate::placement::{Domains, Regions, ServerView};
 use crate::tables::{Read, View};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
@@ -47,7 +47,10 @@ pub(super) fn vet_policy(
     }
     vet_copies(servers, layout, policy)?;
     let (pb::Layout { data, parity }, home) = (layout, &policy.home);
-    let (fit, width) = (Regions { policy, servers }.capacity(parity), data + parity);
+    let (fit, width) = (
+        Regions { policy, servers, domains: &Domains::of(servers) }.capacity(parity),
+        data + parity,
+    );
     match policy.survive_region {
         _ if fit >= width as usize => Ok(()),
         false if home.is_empty() => Ok(()),
@@ -73,8 +76,10 @@ fn vet_copies(servers: &Servers, layout: pb::Layout, policy: &pb::Policy) -> Res
             return Err(Failure::new(Code::InvalidArgument, text));
         }
         let there = pb::Policy { home: region.clone(), ..Default::default() };
-        let (has, pb::Layout { data, parity }) =
-            (Regions { policy: &there, servers }.capacity(0), layout);
+        let (has, pb::Layout { data, parity }) = (
+            Regions { policy: &there, servers, domains: &Domains::of(servers) }.capacity(0),
+            layout,
+        );
         if has < data as usize {
             return Err(not_now(format!(
                 "a copy of {data}+{parity} needs {data} chunkservers, region {region} has {has}: add some, or choose a narrower class"
