@@ -47,6 +47,10 @@ pub(crate) fn bytes(name: &OsStr) -> Bytes {
 
 impl Filesystem for MooseFilesystem {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
+        // Linux got this flag together with the coherence of direct I/O and cached pages.
+        if config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP) {
+            self.shared.frontend.allow_direct_io();
+        }
         let _ = self.shared.granted.set(init::negotiate(config, self.shared.locks));
         Ok(())
     }
@@ -63,8 +67,8 @@ impl Filesystem for MooseFilesystem {
         });
     }
 
-    fn forget(&self, _: &Request, ino: INodeNo, _nlookup: u64) {
-        self.shared.frontend.forget(self.shared.root.inner(ino));
+    fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
+        self.shared.frontend.forget(self.shared.root.inner(ino), lookups);
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {

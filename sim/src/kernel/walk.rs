@@ -70,7 +70,7 @@ impl Kernel {
     fn forget_unused(&self) {
         if self.rng.lock().chance(1, 4) {
             for (ino, lookups) in self.cache.shrink() {
-                self.frontend.returns(ino, lookups);
+                self.frontend.forget(ino, lookups);
             }
         }
     }
@@ -172,7 +172,7 @@ impl Kernel {
             other => {
                 // The kernel does not use this answer, although it may have the inode under another name, or open.
                 if let Ok(found) = other {
-                    self.frontend.returns(InodeId(found.attr.inode), 1);
+                    self.frontend.forget(InodeId(found.attr.inode), 1);
                 }
                 self.cache.drop_entry(dir.ino, name, inode.ino);
                 None

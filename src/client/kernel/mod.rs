@@ -96,17 +96,12 @@ impl Frontend {
     }
 
     /// The kernel returns `lookups` of the answers that have named an inode. It may keep the inode all the same.
-    pub fn returns(&self, ino: InodeId, lookups: u64) {
+    pub fn forget(&self, ino: InodeId, lookups: u64) {
         self.counters.count(Request::Forget);
         self.view.forget(ino, lookups, |ino| self.opens(ino).all > 0);
     }
 
-    /// The kernel returns all answers that have named an inode.
-    pub fn forget(&self, ino: InodeId) {
-        self.returns(ino, u64::MAX);
-    }
-
-    /// Counts an answer that names an inode, for [`Frontend::returns`].
+    /// Counts an answer that names an inode, for [`Frontend::forget`].
     fn names(&self, ino: InodeId) {
         let (limits, is_open) = (&self.client.limits, |ino| self.opens(ino).all > 0);
         let (records_max, age_min) = (limits.inodes_cached_max * 3 / 4, limits.name_use_max());
