@@ -25,6 +25,8 @@ mod locks;
 mod main_job;
 mod mounting;
 mod order;
+mod pages;
+mod programs;
 mod races;
 mod regions;
 mod released;

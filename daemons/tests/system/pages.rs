@@ -1,0 +1,98 @@
+//! Mappings and descriptors of one file agree, whichever way the descriptors take through the kernel. Kernels differ in
+//! that: `.ci/old-kernel pages::` runs these tests on an old one.
+
+use crate::common::cluster::{Cluster, Mount, Options};
+use crate::common::{need_fuse, pause, turn};
+use memmap2::{Mmap, MmapMut};
+use std::fs::{self, File, FileTimes, OpenOptions};
+use std::io::Write;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+#[test]
+fn mappings_and_descriptors_agree() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("pages", Options::new(1, 2));
+    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    for writer_first in [false, true] {
+        a_store_takes_no_synced_write_back(&here, &there, writer_first);
+    }
+    every_readable_descriptor_can_be_mapped(&make(&here, "flags"));
+    a_write_shows_although_its_time_is_set_back(&make(&here, "time"));
+    a_file_that_is_renamed_over_a_cached_name_is_read_anew(&here, &there);
+}
+
+fn make(mount: &Mount, name: &str) -> PathBuf {
+    let mut file = File::create(mount.path(name)).unwrap();
+    file.write_all(&[b'a'; 8192]).unwrap();
+    file.sync_all().unwrap();
+    mount.path(name)
+}
+
+fn writer(path: &Path) -> File {
+    OpenOptions::new().write(true).open(path).unwrap()
+}
+
+fn byte(file: &File, at: u64) -> u8 {
+    let mut found = [0];
+    file.read_exact_at(&mut found, at).unwrap();
+    found[0]
+}
+
+fn a_store_takes_no_synced_write_back(here: &Mount, there: &Mount, writer_first: bool) {
+    let name = format!("stored-{writer_first}");
+    let path = make(here, &name);
+    let first = writer_first.then(|| writer(&path));
+    let mapped = OpenOptions::new().read(true).write(true).open(&path).unwrap();
+    let writer = first.unwrap_or_else(|| writer(&path));
+    // SAFETY: no reference into the mapping lives across a write.
+    let mut map = unsafe { MmapMut::map_mut(&mapped) }.unwrap();
+    map[1] = b'D';
+    writer.write_all_at(b"B", 100).unwrap();
+    writer.sync_all().unwrap();
+    assert_eq!((map[1], map[100]), (b'D', b'B'), "in the mapping");
+    map[0] = b'M';
+    map.flush().unwrap();
+    let stored = fs::read(there.path(&name)).unwrap();
+    assert_eq!((stored[0], stored[1], stored[100]), (b'M', b'D', b'B'), "on another mount");
+}
+
+fn every_readable_descriptor_can_be_mapped(path: &Path) {
+    for flag in [libc::O_APPEND, libc::O_DIRECT] {
+        let file = OpenOptions::new().read(true).write(true).custom_flags(flag).open(path).unwrap();
+        // SAFETY: the file does not change meanwhile.
+        assert_eq!(unsafe { Mmap::map(&file) }.unwrap()[5], b'a');
+    }
+}
+
+/// The kernel drops pages by itself only if mtime changes.
+fn set_time_back(file: &File, change: impl FnOnce()) {
+    let old = file.metadata().unwrap().modified().unwrap();
+    change();
+    file.set_times(FileTimes::new().set_modified(old)).unwrap();
+}
+
+fn a_write_shows_although_its_time_is_set_back(path: &Path) {
+    let (writer, reader) = (writer(path), File::open(path).unwrap());
+    assert_eq!(byte(&reader, 100), b'a');
+    set_time_back(&writer, || writer.write_all_at(b"B", 100).unwrap());
+    assert_eq!(byte(&reader, 100), b'B');
+}
+
+/// The kernel sends FORGET for the open file when it finds it under the other name.
+fn a_file_that_is_renamed_over_a_cached_name_is_read_anew(here: &Mount, there: &Mount) {
+    let reader = File::open(make(here, "first")).unwrap();
+    make(here, "second");
+    assert_eq!(byte(&reader, 100), b'a');
+    fs::rename(there.path("first"), there.path("second")).unwrap();
+    // Longer than a mount caches names and attributes.
+    pause(1_200);
+    fs::metadata(here.path("second")).unwrap();
+    assert_eq!(byte(&reader, 100), b'a');
+    let writer = writer(&there.path("second"));
+    set_time_back(&writer, || writer.write_all_at(b"B", 100).unwrap());
+    drop(writer);
+    pause(1_200);
+    assert_eq!(byte(&reader, 100), b'B');
+}

@@ -1,0 +1,58 @@
+//! Real programs on real mounts. Each test has two scripts: the first works in a directory of one mount, and the second
+//! looks at the result through another mount. Both must print what they print in a local directory.
+//!
+//! A test whose program is not installed says that it was skipped. `.ci/run` installs all of them.
+
+mod archives;
+mod databases;
+mod git;
+
+use crate::common::cluster::{Cluster, Options};
+use crate::common::{need_fuse, noise, text, turn};
+use std::io::Write;
+use std::path::Path;
+use std::process::Command;
+
+/// A use of one program. The scripts are for bash, and find 300,000 random bytes in the file `$NOISE`.
+struct Use {
+    name: &'static str,
+    /// A command that succeeds if the program is installed.
+    probe: &'static str,
+    works: &'static str,
+    looks: &'static str,
+}
+
+impl Use {
+    /// Compares the mounts with a local directory. Returns what the scripts have printed, unless the test is skipped.
+    fn compare(&self) -> Option<String> {
+        if !Command::new("bash").args(["-c", self.probe]).output().unwrap().status.success() {
+            // The test harness hides what `eprintln!` prints in a test that passes.
+            writeln!(std::io::stderr(), "SKIPPED: {} is not installed", self.name).unwrap();
+            return None;
+        }
+        let _turn = turn();
+        need_fuse();
+        let cluster = Cluster::start(self.name, Options::new(1, 2));
+        let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+        let (home, local) = (cluster.temp.dir("home"), cluster.temp.dir("local"));
+        std::fs::write(home.join("noise"), noise(1, 300_000)).unwrap();
+        std::fs::create_dir(here.path("work")).unwrap();
+        let run = |first: &Path, second: &Path| {
+            script(self.works, first, &home) + &script(self.looks, second, &home)
+        };
+        let expected = run(&local, &local);
+        assert_eq!(run(&here.path("work"), &there.path("work")), expected);
+        Some(expected)
+    }
+}
+
+/// Runs a script that must succeed, and returns its standard output.
+fn script(lines: &str, dir: &Path, home: &Path) -> String {
+    let mut bash = Command::new("bash");
+    bash.args(["-euo", "pipefail", "-c", lines]).current_dir(dir);
+    bash.env("HOME", home).env("NOISE", home.join("noise")).env("LC_ALL", "C");
+    let output = bash.output().unwrap();
+    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    assert!(output.status.success(), "in {}: {lines}\n{out}{err}", dir.display());
+    out
+}
