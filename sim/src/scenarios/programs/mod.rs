@@ -146,6 +146,9 @@ async fn race(machine: Machine, early: Early) -> Vec<Arc<Kernel>> {
     let own = cost::mount(&machine, rng.fork("own mount")).await;
     let mut programs = draw_programs(&kernels, &mut rng).await;
     programs.push(Box::pin(cost::program(own.clone())));
+    // A busy kernel would drop the expired names that this program needs.
+    let quiet = cost::mount(&machine, rng.fork("quiet mount")).await;
+    programs.push(Box::pin(pages::program(quiet.clone(), kernels[0].clone())));
     join_all(programs).await;
     agree(&kernels).await;
     if !machine.world().options.tiny {
@@ -156,7 +159,7 @@ async fn race(machine: Machine, early: Early) -> Vec<Arc<Kernel>> {
     if machine.rng("outage").chance(1, OUTAGE_ONE_IN) {
         outage::strike(&machine, &kernels[0]).await;
     }
-    kernels.push(own);
+    kernels.extend([own, quiet]);
     kernels
 }
 
@@ -200,7 +203,6 @@ async fn draw_programs(kernels: &[Arc<Kernel>], rng: &mut Rng) -> Vec<Program> {
     let [making, using] = [making, using].map(|mount| kernels[mount].clone());
     programs.push(Box::pin(anew::program(making, using, rng.fork("anew"))));
     programs.push(Box::pin(alone::program(rng.pick(kernels).clone())));
-    programs.push(Box::pin(pages::program(kernels[0].clone(), kernels[kernels.len() - 1].clone())));
     programs
 }
 
