@@ -48,7 +48,7 @@ impl State {
         let Some(hold) = self.hold.as_ref().filter(|hold| !hold.leaving) else { return false };
         // Check the kind, because `self.file` is also set for a directory that was open for a while.
         let is_file = self.attr.is_some_and(|attr| attr.kind() == FileKind::Regular);
-        let closed = is_file && self.file.as_ref().is_some_and(|file| file.opens == 0);
+        let closed = is_file && self.file.as_ref().is_none_or(|file| file.opens == 0);
         let kept = match (crowded, closed) {
             (false, _) => IDLE_KEPT,
             (true, true) => CROWDED_CLOSED_KEPT,

@@ -1,33 +1,35 @@
-//! Inline pieces of closed files, kept in memory for the next reader. Their memory is bounded, because a mount that has
-//! written many small files would otherwise keep the content of each one whose inode is cached.
+//! Inline pieces and other extents of closed files, kept in memory for the next reader. Their memory is bounded, because
+//! they take several times as much as the attributes of a cached inode.
 
-use super::inode::{FileData, Inode};
+use super::inode::{FileData, Inode, Pin};
 use crate::seam::Mutex;
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
-/// Memory that an entry takes beside the pieces: its weak reference keeps the inode's allocation.
-const ENTRY_BYTES: u64 = size_of::<Inode>() as u64;
+/// Memory that a file takes beside its extents: its state, and the first node of its map of extents.
+const ENTRY_BYTES: u64 = size_of::<FileData>() as u64 + 10 * EXTENT_BYTES;
+/// Memory that an extent takes beside its inline piece.
+const EXTENT_BYTES: u64 = 64;
 
 /// The closed files in the order in which they got an entry. Entries are numbered from 0.
 #[derive(Debug, Default)]
 struct Queue {
-    /// The oldest entry is first. Each has the number of inline bytes that the file had when it was last closed.
+    /// The oldest entry is first. Each has the memory that the file's extents took when it was last closed.
     inodes: VecDeque<(Weak<Inode>, u64)>,
     /// The number of the oldest entry. All entries with lower numbers were removed.
     oldest: u64,
-    /// Memory of all entries with their inline bytes.
+    /// Memory of all entries with their extents.
     bytes: u64,
 }
 
 impl Queue {
-    /// Counts `bytes` inline bytes for an inode. `entry` is the number of its entry, if it ever had one.
+    /// Counts `bytes` for an inode. `entry` is the number of its entry, if it ever had one.
     fn count(&mut self, inode: &Arc<Inode>, entry: &mut Option<u64>, bytes: u64) {
         let at = entry.and_then(|number| number.checked_sub(self.oldest));
         if let Some((_, counted)) = at.and_then(|at| self.inodes.get_mut(at as usize)) {
             self.bytes = self.bytes - *counted + bytes;
             *counted = bytes;
-        } else if bytes > 0 {
+        } else {
             *entry = Some(self.oldest + self.inodes.len() as u64);
             self.inodes.push_back((Arc::downgrade(inode), bytes));
             self.bytes += ENTRY_BYTES + bytes;
@@ -42,7 +44,7 @@ impl Queue {
     }
 }
 
-/// The closed files whose inline pieces are in memory.
+/// The closed files whose extents are in memory.
 #[derive(Debug)]
 pub struct InlineKept {
     queue: Mutex<Queue>,
@@ -55,34 +57,45 @@ impl InlineKept {
         InlineKept { queue: Mutex::default(), bytes_max: bytes_max as u64 }
     }
 
-    /// Counts the inline bytes of an inode that was just closed, or written back since. If there are too many in all,
-    /// the files with the oldest entries lose their pieces.
+    /// Counts the extents of an inode that was just closed, or written back since. If they take too much in all, the
+    /// files with the oldest entries lose theirs.
     pub fn closed(&self, inode: &Arc<Inode>) {
         let mut surplus = Vec::new();
         {
             let mut state = inode.lock();
             let Some(file) = state.file.as_mut().filter(|file| file.opens == 0) else { return };
+            file.flights.shrink_to_fit();
+            let further = file.extents.entries().saturating_sub(1) as u64;
+            let bytes = file.extents.inline_bytes() + further * EXTENT_BYTES;
             let mut queue = self.queue.lock();
-            queue.count(inode, &mut file.inline_entry, file.extents.inline_bytes());
+            queue.count(inode, &mut file.inline_entry, bytes);
             while queue.bytes > self.bytes_max {
                 let Some(oldest) = queue.pop() else { break };
                 surplus.extend(oldest.upgrade());
             }
         }
-        for inode in surplus {
-            if let Some(file) = &mut inode.lock().file {
-                forget(file);
-            }
-        }
+        surplus.iter().for_each(forget);
     }
 }
 
-/// Forgets a file's pieces. If the file is open or dirty again, it keeps them, and gets a new entry when it is closed.
-fn forget(file: &mut FileData) {
-    if file.opens == 0 && !file.is_dirty() {
-        crate::mark!("inline pieces forgotten by the client");
-        let change = file.extents.change;
-        file.extents.reset(change);
+/// Forgets a file's extents. If the file is open or dirty again, it keeps them, and gets a new entry when it is closed.
+fn forget(inode: &Arc<Inode>) {
+    let mut state = inode.lock();
+    // The table, the list of leases and the caller refer to the inode. Any other task may count on the file's state.
+    let is_unused = Arc::strong_count(inode) <= 2 + usize::from(state.hold.is_some());
+    let Some(file) = state.file.as_mut().filter(|file| file.opens == 0 && !file.is_dirty()) else {
+        return;
+    };
+    crate::mark!("inline pieces forgotten by the client");
+    let change = file.extents.change;
+    file.extents.reset(change);
+    if is_unused
+        && file.pin == Pin::None
+        && file.lost.is_none()
+        && !file.untold
+        && file.cut.is_none()
+    {
+        state.file = None;
     }
 }
 
@@ -155,5 +168,23 @@ mod tests {
             kept.closed(&inode);
         }
         assert_eq!(kept.queue.lock().inodes.len(), 10);
+    }
+
+    #[test]
+    fn only_the_newest_closed_files_keep_their_state() {
+        let (table, kept) = (Table::new(1000), kept(10, 0));
+        for id in 1..=100 {
+            let inode = table.get_or_new(InodeId(id));
+            inode.lock().file().extents.set(0, 9, Source::Chunk(crate::ids::ChunkId(id), 0));
+            inode.lock().file().untold = id == 1;
+            kept.closed(&inode);
+        }
+        let has_state = |id: &u64| table.get_or_new(InodeId(*id)).lock().file.is_some();
+        let left: Vec<u64> = (1..=100).filter(has_state).collect();
+        assert_eq!(
+            left,
+            Vec::from_iter([1].into_iter().chain(91..=100)),
+            "a loss is not forgotten"
+        );
     }
 }

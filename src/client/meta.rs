@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Inline pieces of closed files may take so many times less memory than cached chunk bytes.
-const INLINE_SHARE: usize = 8;
+/// The extents of closed files may take so many times less memory than cached chunk bytes.
+const INLINE_SHARE: usize = 4;
 /// Most directory entries that the client asks for at a time.
 const PAGE_ENTRIES: usize = 1024;
 
@@ -31,7 +31,7 @@ pub struct Meta {
     names: AtomicUsize,
     /// Uncommitted bytes of all files.
     pub dirty: Dirty,
-    /// Closed files with inline pieces in memory.
+    /// Closed files with extents in memory.
     pub inline_kept: InlineKept,
     /// This mount's locks on files.
     pub locks: HeldLocks,
