@@ -1,7 +1,9 @@
-//! Every bound and default. Const asserts state how they relate.
+//! Every bound and default. The module `checks` states how they relate.
 //!
 //! Daemons run with [`Limits::production`]. With [`Limits::tiny`] a short simulation reaches rare states: full
 //! segments, checkpoints, sealed chunks, forgotten replies.
+
+mod checks;
 
 use std::time::Duration;
 
@@ -139,7 +141,7 @@ pub struct Limits {
     pub repairs_at_once: usize,
     /// A client seals a chunk after this time if its class has copies in other regions.
     pub copy_seal: Duration,
-    /// Most bytes of one append call.
+    /// Most bytes that a client sends in one append call. A chunkserver takes the appends of clients with any setting.
     pub append_bytes_max: usize,
     /// Requests that may wait for one disk of a chunkserver; more are refused as busy.
     pub store_queue_max: usize,
@@ -236,9 +238,10 @@ impl Limits {
     }
 
     /// For how long a mount may use a name after it has asked the masters for it. A kernel counts the time to live from
-    /// the moment when it gets the name, which is a little later.
+    /// the moment when it gets the name, which is a little later. Other mounts may have the default, whatever this
+    /// process has.
     pub fn name_use_max(&self) -> Duration {
-        self.attr_ttl * 2
+        self.attr_ttl.max(Limits::production().attr_ttl) * 2
     }
 
     /// How old the state may be from which a follower answers a mount. The rest of `attr_ttl` is left for caching.
@@ -403,41 +406,3 @@ impl Limits {
         }
     }
 }
-
-const _: () = {
-    let sets = [Limits::production(), Limits::tiny()];
-    let mut i = 0;
-    while i < sets.len() {
-        let l = &sets[i];
-        assert!(l.heartbeat.as_millis() * 3 <= l.election_min.as_millis());
-        assert!(l.election_min.as_millis() < l.election_max.as_millis());
-        // A session outlives three Watches in a row whose answers are lost.
-        let unanswered = l.keepalive.as_millis() + WATCH_ANSWER_TIME.as_millis();
-        assert!(unanswered * 4 <= l.session_ttl.as_millis());
-        assert!(l.server_heartbeat.as_millis() * 3 <= l.server_suspect.as_millis());
-        assert!(l.server_suspect.as_millis() < l.server_dead.as_millis());
-        assert!(l.chunk_bytes <= CHUNK_BYTES_MAX && l.chunk_bytes.is_multiple_of(CELL_BYTES));
-        assert!(
-            l.inline_bytes_max <= BLOCK_BYTES && l.inline_bytes_max <= l.inline_total_bytes_max
-        );
-        assert!(
-            l.append_bytes_max <= REQUEST_PAYLOAD_BYTES_MAX && l.append_bytes_max <= l.chunk_bytes
-        );
-        assert!(l.receive_bytes_max >= REQUEST_BODY_BYTES_MAX + REQUEST_PAYLOAD_BYTES_MAX);
-        // The entries in one call to a follower may exceed their limit by the last entry, which may be one proposal of
-        // the greatest length.
-        assert!(l.entry_bytes_max * 2 + REQUEST_BODY_BYTES_MAX <= REQUEST_PAYLOAD_BYTES_MAX);
-        assert!(l.append_bytes_max.is_multiple_of(BLOCK_BYTES));
-        assert!(l.append_bytes_max <= l.store_queue_bytes_max);
-        assert!(l.chunk_write_deadline.as_millis() < l.disk_silence_max.as_millis());
-        assert!(l.rebuild_piece_bytes.is_multiple_of(BLOCK_BYTES));
-        assert!(l.rebuild_piece_bytes <= FRAME_PAYLOAD_BYTES_MAX);
-        assert!(l.report_page > 0 && l.open_replicas_max > 0 && l.rebuilds_at_once > 0);
-        assert!(l.entry_bytes_max as u64 <= l.wal_segment_bytes);
-        assert!(l.overlay_bytes_checkpoint < l.overlay_bytes_max);
-        assert!(l.batch_ops_max <= l.replies_kept);
-        assert!(l.ping_after.as_millis() * 2 <= l.silence_max.as_millis());
-        assert!(l.ping_after.as_millis() * 20 <= l.connection_idle_max.as_millis());
-        i += 1;
-    }
-};

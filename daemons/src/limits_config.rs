@@ -1,7 +1,7 @@
 //! `[limits]`: the bounds that a configuration may change.
 
 use crate::fail::Fail;
-use mooseng::limits::{CELL_BYTES, CHUNK_BYTES_MAX, Limits, REQUEST_PAYLOAD_BYTES_MAX};
+use mooseng::limits::Limits;
 use serde::Deserialize;
 use std::time::Duration;
 
@@ -28,6 +28,16 @@ macro_rules! limits {
                     })?;
                 })*
                 Ok(())
+            }
+
+            /// The settings for which `limits` has another value: name, configured value, value in use.
+            fn overruled(&self, limits: &Limits) -> Vec<(&'static str, u64, u64)> {
+                let all = [
+                    $((stringify!($time), self.$time, limits.$time_field.as_millis() as u64),)*
+                    $((stringify!($number), self.$number, limits.$number as u64),)*
+                ];
+                let given = all.into_iter().filter_map(|(name, set, used)| Some((name, set?, used)));
+                given.filter(|(_, set, used)| set != used).collect()
             }
         }
     };
@@ -77,41 +87,27 @@ limits! {
 }
 
 impl LimitsConfig {
-    /// Changes `limits` as configured. Fails if the result is a combination that cannot work.
+    /// Changes `limits` as configured, and warns of each setting that was moved to the nearest value that works. Fails
+    /// if the settings contradict each other.
     pub fn apply(&self, limits: &mut Limits) -> Result<(), Fail> {
         self.copy_into(limits)?;
-        let l = &*limits;
-        let rules = [
-            (l.heartbeat * 3 <= l.election_min, "heartbeat_ms * 3 <= election_min_ms"),
-            (l.vouch_period * 2 <= l.ticket_period, "ticket_period_ms >= 10000"),
-            (l.election_min < l.election_max, "election_min_ms < election_max_ms"),
-            (l.keepalive * 4 <= l.session_ttl, "keepalive_ms * 4 <= session_ttl_ms"),
-            (
-                l.server_heartbeat * 3 <= l.server_suspect,
-                "server_heartbeat_ms * 3 <= server_suspect_ms",
-            ),
-            (l.server_suspect < l.server_dead, "server_suspect_ms < server_dead_ms"),
-            (
-                l.chunk_bytes <= CHUNK_BYTES_MAX
-                    && l.chunk_bytes > 0
-                    && l.chunk_bytes.is_multiple_of(CELL_BYTES),
-                "chunk_bytes is a multiple of 65536, at most 67108864",
-            ),
-            (
-                l.append_bytes_max > 0
-                    && l.append_bytes_max <= l.chunk_bytes.min(REQUEST_PAYLOAD_BYTES_MAX)
-                    && l.append_bytes_max.is_multiple_of(4096),
-                "append_bytes_max is a multiple of 4096, at most chunk_bytes and 4194304",
-            ),
-            (
-                l.overlay_bytes_checkpoint < l.overlay_bytes_max,
-                "overlay_bytes_checkpoint < overlay_bytes_max",
-            ),
-        ];
-        match rules.iter().find(|(holds, _)| !holds) {
-            Some((_, rule)) => Err(Fail::usage(format!("[limits] breaks this condition: {rule}"))),
-            None => Ok(()),
+        limits.fit();
+        limits.check().map_err(|rule| {
+            Fail::usage(format!(
+                "[limits] breaks this condition: {rule}; change the settings so that it holds"
+            ))
+        })?;
+        for (name, set, used) in self.overruled(limits) {
+            let line = format!(
+                "[limits] {name} = {set} is outside of the range that works: {used} is used"
+            );
+            if tracing::dispatcher::has_been_set() {
+                tracing::warn!("{line}");
+            } else {
+                eprintln!("note: {line}");
+            }
         }
+        Ok(())
     }
 
     /// The production limits with the configured changes.
@@ -137,5 +133,23 @@ mod tests {
         assert!(line.contains("server_suspect_ms < server_dead_ms"), "{line}");
         let good = LimitsConfig { server_dead_ms: Some(5000), ..LimitsConfig::default() };
         assert_eq!(good.limits().unwrap().server_dead, Duration::from_secs(5));
+    }
+
+    #[test]
+    fn settings_move_into_their_ranges_and_take_dependent_limits_along() {
+        let config = LimitsConfig {
+            chunk_bytes: Some(65536),
+            repairs_at_once: Some(0),
+            server_dead_ms: Some(u64::MAX),
+            ..LimitsConfig::default()
+        };
+        let limits = config.limits().unwrap();
+        assert_eq!((limits.append_bytes_max, limits.dirty_bytes_max), (65536, 8 * 65536));
+        let year = 365 * 24 * 3_600_000;
+        let moved = [("server_dead_ms", u64::MAX, year), ("repairs_at_once", 0, 1)];
+        assert_eq!(config.overruled(&limits), moved);
+        let zero = LimitsConfig { operation_deadline_ms: Some(0), ..LimitsConfig::default() };
+        let line = zero.limits().unwrap_err().to_string();
+        assert!(line.contains("operation_deadline_ms is not 0"), "{line}");
     }
 }

@@ -145,11 +145,6 @@ async fn append(shared: &Shared, peer: &Peer, request: Incoming) -> Result<Outgo
     // Frees the memory of the body while the append waits for its disk.
     drop(body);
     let bytes = payload.len();
-    if bytes > shared.limits.append_bytes_max {
-        let most = shared.limits.append_bytes_max;
-        let what = format!("an append of {bytes} bytes is too long, at most {most} are allowed");
-        return Err(Refusal::new(RefusalCode::BadRequest, what));
-    }
     let (offset, create) = (question.offset, question.create);
     let append = Append::checked(id, offset, payload, question.crcs, create)?;
     let length = shared.append(append, question.sync, &memory).await?;

@@ -53,8 +53,8 @@ async fn damaged_and_invalid_requests_are_refused() {
     let answer = call::<calls::Read>(&pool, &node.address, unnamed, Bytes::new()).await;
     assert_eq!(answer.err(), Some(RefusalCode::BadRequest));
     let long = vec![0; config(&[]).limits.append_bytes_max + BLOCK_BYTES];
-    let answer = append(&pool, &node.address, id, 0, &long, false).await;
-    assert_eq!(answer, Err(RefusalCode::BadRequest));
+    let answer = append(&pool, &node.address, copy_id(77), 0, &long, false).await;
+    assert!(answer.is_ok(), "a client may have a larger setting than this server: {answer:?}");
     let answer = call::<calls::Heartbeat>(&pool, &node.address, Default::default(), Bytes::new());
     assert_eq!(answer.await.err(), Some(RefusalCode::BadRequest), "not a master");
     node.server.stop().await;
