@@ -13,6 +13,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 /// Longer than the kernel uses attributes without asking the mount.
@@ -320,6 +321,56 @@ fn a_mount_says_what_it_waits_for() {
     assert!(daemon.running());
     daemon.signal(Signal::TERM);
     until("the process ends", 10, || (!daemon.running()).then_some(()));
+}
+
+/// Mounts in a new PID namespace, as in a container. The kernel gives all callers of this mount the thread id 0.
+pub fn mount_in_container(cluster: &Cluster, name: &str) -> Mount {
+    let dir = cluster.temp.dir(name);
+    let mut command = Command::new("unshare");
+    command.args(["--pid", "--fork", "--kill-child"]).arg(program("mooseng-mount"));
+    command.arg(cluster.masters_flag()).arg(&dir).arg("--foreground");
+    let daemon = Daemon::start(name, &mut command, &cluster.temp.path().join("container.log"));
+    until("the mount is up", 30, || mounted(&dir).then_some(()));
+    Mount { dir, daemon: Some(daemon) }
+}
+
+#[test]
+fn a_mount_in_a_container_follows_a_file_that_is_replaced() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("container", Options::new(1, 2));
+    let (writer, inside) = (cluster.mount("writer"), mount_in_container(&cluster, "inside"));
+    let (last, replaced) = (common::knob("MOOSENG_REPLACEMENTS", 200), AtomicU64::new(0));
+    let replace = |version: u64| {
+        fs::write(writer.path("new"), version.to_string()).unwrap();
+        fs::rename(writer.path("new"), writer.path("file")).unwrap();
+        replaced.store(version, SeqCst);
+    };
+    replace(0);
+    let read = || {
+        while let at_least = replaced.load(SeqCst)
+            && at_least < last
+        {
+            let found: u64 = fs::read_to_string(inside.path("file")).unwrap().parse().unwrap();
+            assert!(found >= at_least, "version {found} is read after {at_least} was written");
+        }
+    };
+    std::thread::scope(|scope| {
+        (0..6).for_each(|_| drop(scope.spawn(read)));
+        (1..=last).for_each(replace);
+    });
+
+    // The kernel repeats these calls without a lookup that finds their inode.
+    let removed = File::open(inside.path("file")).unwrap();
+    fs::remove_file(inside.path("file")).unwrap();
+    fs::create_dir(inside.path("dir")).unwrap();
+    let dir = File::open(inside.path("dir")).unwrap();
+    until("the directory is removed", 5, || fs::remove_dir(writer.path("dir")).ok());
+    std::thread::sleep(PAST_TTL / 2);
+    let again = fs::read_to_string(format!("/proc/self/fd/{}", removed.as_raw_fd()));
+    assert_eq!(again.unwrap(), last.to_string());
+    let error = fs::create_dir(format!("/proc/self/fd/{}/below", dir.as_raw_fd())).unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::NotFound);
 }
 
 /// Mounts the cluster with more arguments for `mooseng-mount`.

@@ -5,6 +5,8 @@
 //! depends on the system call and on the attempt (`src/client/attempts.rs` has the rules). This module keeps track of
 //! both. Every error of the client passes through it on its way to the kernel.
 
+mod unnumbered;
+
 use super::Frontend;
 use super::requests::Request as Kind;
 use super::view::ALWAYS;
@@ -15,6 +17,7 @@ use crate::seam::{Mono, Mutex, MutexGuard, now};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+use unnumbered::Unnumbered;
 
 /// The client does not always see how a second attempt ends. After this time the attempt counts as ended.
 const SECOND_ATTEMPT_MAX: Duration = Duration::from_secs(10);
@@ -24,7 +27,8 @@ const ENTRIES_BEFORE_CLEANUP: usize = 256;
 /// The thread that makes a system call.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
-    /// Id of the thread. Both attempts come from the same thread.
+    /// Id of the thread. Both attempts come from the same thread. It is 0 for all threads outside the mount's PID
+    /// namespace, and for requests of the kernel itself.
     pub thread: u32,
     /// Id of its user.
     pub user: u32,
@@ -58,7 +62,10 @@ impl Frontend {
     /// Counts a request about this inode, and finds out which attempt of a system call it belongs to.
     pub fn begin(&self, caller: Caller, kind: Kind, ino: InodeId) -> Call {
         self.counters.count(kind);
-        let attempt = self.callers.attempt(caller.thread, kind, ino);
+        let attempt = match caller.thread {
+            0 => self.callers.unnumbered.attempt(kind, ino),
+            thread => self.callers.attempt(thread, kind, ino),
+        };
         let asks = matches!(kind, Kind::Lookup | Kind::Getattr | Kind::Readdirplus);
         let asked = if asks { self.view.moment() } else { ALWAYS };
         Call { caller, kind, ino, handle: None, attempt, asked }
@@ -91,6 +98,7 @@ impl Frontend {
         let thread = call.caller.thread;
         tracing::trace!(?call, %error, %answer, "request of the kernel failed");
         match answer {
+            Errno::ESTALE if thread == 0 => self.callers.unnumbered.expect_repeat(call.ino),
             Errno::ESTALE => self.callers.expect_repeat(thread, call.kind),
             Errno::ENOENT if call.kind == Kind::Lookup => {
                 self.callers.found_nothing(thread, call.ino);
@@ -141,12 +149,6 @@ fn accepts_absent_name(kind: Kind) -> bool {
     way(kind) == Way::Name && !matches!(kind, Kind::Unlink | Kind::Rmdir)
 }
 
-/// Whether the request may come from another thread than the last one with the same number. The kernel gives the number
-/// 0 to all threads in PID namespaces that the mount cannot see, and to its own requests, such as those after a close.
-fn may_be_of_another(caller: u32, kind: Kind) -> bool {
-    caller == 0 && way(kind) == Way::Descriptor
-}
-
 /// A system call that the kernel repeats.
 struct Retry {
     /// The request that got ESTALE.
@@ -162,6 +164,8 @@ pub struct Callers {
     retries: Mutex<BTreeMap<u32, Retry>>,
     /// Length of `retries`, which is nearly always 0. Requests read it without taking the lock.
     count: AtomicUsize,
+    /// The same for threads with the number 0.
+    pub(super) unnumbered: Unnumbered,
 }
 
 impl Callers {
@@ -176,9 +180,6 @@ impl Callers {
     /// The attempt that a new request about `ino` belongs to.
     fn attempt(&self, caller: u32, kind: Kind, ino: InodeId) -> Attempt {
         if !self.any_retries() {
-            return Attempt::First;
-        }
-        if may_be_of_another(caller, kind) {
             return Attempt::First;
         }
         let mut all = self.retries();
@@ -222,7 +223,7 @@ impl Callers {
     /// A request of the caller gets its final answer. This ends the system call, unless the kernel may send more
     /// requests for it.
     fn ended(&self, caller: u32, kind: Kind) {
-        if !self.any_retries() || may_be_of_another(caller, kind) {
+        if !self.any_retries() {
             return;
         }
         let mut all = self.retries();
@@ -255,12 +256,9 @@ mod tests {
     }
 
     #[test]
-    fn a_close_in_the_background_does_not_end_the_call_of_a_thread_without_number() {
+    fn a_close_ends_the_call_of_its_thread() {
         let callers = Callers::default();
         let attempt = |caller, kind| callers.attempt(caller, kind, InodeId(1));
-        callers.expect_repeat(0, Kind::Open);
-        assert_eq!(attempt(0, Kind::Release), Attempt::First);
-        assert_eq!(attempt(0, Kind::Open), Attempt::Second);
         callers.expect_repeat(7, Kind::Open);
         assert_eq!(attempt(7, Kind::Release), Attempt::First);
         assert_eq!(attempt(7, Kind::Open), Attempt::First, "the thread has begun another call");

@@ -39,7 +39,11 @@ impl Frontend {
         } else if call.attempt == Attempt::Second {
             // In the first attempt, cached names led this call to a removed file or directory. So the masters are
             // asked.
-            self.client.lookup_now(parent, name).await
+            let lookup = self.client.lookup_now(parent, name);
+            match call.caller.thread {
+                0 => self.callers.unnumbered.look_up(lookup).await,
+                _ => lookup.await,
+            }
         } else {
             self.client.lookup(parent, name).await
         };
@@ -178,6 +182,9 @@ impl Frontend {
 
     /// How long the kernel may cache the attributes of an inode, and with `parent` also its name in this directory.
     pub(super) fn ttl_of(&self, parent: Option<InodeId>, ino: InodeId) -> Duration {
+        if parent.is_some() && self.callers.unnumbered.is_uncacheable(ino) {
+            return Duration::ZERO;
+        }
         self.ttl.min(self.client.usable_for(parent, ino))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{Cacheable, Call, Frontend};
 use crate::client::handles::bypasses_pages;
-use crate::client::{Handle, NewFile};
+use crate::client::{Attempt, Handle, NewFile};
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use std::sync::atomic::Ordering;
@@ -32,7 +32,11 @@ impl Frontend {
     /// Opens a file. The client gets the file's attributes from the masters. If the kernel has older ones, they are
     /// invalidated first. This takes no lock of the inode or its pages, so it cannot wait for the open that is being
     /// answered.
-    pub async fn open(&self, call: Call, flags: i32) -> Result<Opened, Errno> {
+    pub async fn open(&self, mut call: Call, flags: i32) -> Result<Opened, Errno> {
+        let may_repeat = call.caller.thread == 0 && call.attempt == Attempt::First;
+        if may_repeat && self.callers.unnumbered.reopens(call.ino).await {
+            call.attempt = Attempt::Second;
+        }
         let opened = self.client.open_by_path(call.ino, flags, call.attempt).await;
         let handle = self.settle(call, opened)?;
         let losses = self.client.losses();
