@@ -217,6 +217,9 @@ pub struct Limits {
     pub drain_max: Duration,
     /// Whether two processes on one machine go on over a Unix socket after their TLS handshake.
     pub local_sockets: bool,
+    /// Whether a master takes every connection of root or its own user on its machine for an administrator's, without
+    /// proof that the caller can read its directory. A port forwarder then lends these rights to all its callers.
+    pub trust_local_users: bool,
     /// Whether log, snapshots and copies are compressed on their way to and from other regions.
     pub compression: bool,
 
@@ -343,6 +346,7 @@ impl Limits {
             handler_grace: Duration::from_secs(10),
             drain_max: Duration::from_millis(500),
             local_sockets: true,
+            trust_local_users: false,
             compression: true,
             ticket_period: Duration::from_secs(600),
             vouch_period: Duration::from_secs(5),

@@ -81,6 +81,7 @@ limits! {
         inodes_held_max,
         connections_max,
         local_sockets,
+        trust_local_users,
         leader_lease,
         compression,
     }
