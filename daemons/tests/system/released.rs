@@ -34,7 +34,7 @@ fn the_commands_of_version_0_1_0_run_unchanged() {
 }
 
 /// Moves this thread into a new network whose loopback interface has the addresses 10.0.0.1 to 10.0.0.10.
-fn own_network() {
+pub fn own_network() {
     // SAFETY: the call takes no pointer, and the thread keeps its descriptors.
     assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNET) }, 0, "this test needs root");
     let socket = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();

@@ -1,11 +1,13 @@
 //! This version opens the data of released versions, and nothing is missing.
 //!
-//! `data/VERSION.tar.gz` has the data directories of a master (`m`) and a chunkserver (`c`) of that version, with
-//! small log segments. [`has_all_files`] checks the files in them.
+//! `data/VERSION.tar.*` has data directories of that version, with small log segments. [`has_all_files`] checks the
+//! files in them. Version 0.1.0 has a master (`m`) and a chunkserver (`c`). Version 0.2.0 (commit 7cbee66, rules 3) has
+//! three masters, of which the last was killed, two chunkservers, the export `home`, a mount that was admitted like it,
+//! and their credentials. These keys belong to no other cluster.
 
-use crate::common::cluster::mounted;
+use crate::common::cluster::{Mount, count, mounted};
 use crate::common::{
-    Daemon, TempDir, free_ports, json, need_fuse, ok, program, turn, until, xattr,
+    Daemon, TempDir, free_ports, json, need_fuse, ok, program, text, turn, until, xattr,
 };
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -16,11 +18,7 @@ use std::process::Command;
 fn data_of_version_0_1_0_opens_whole() {
     let _turn = turn();
     need_fuse();
-    let temp = TempDir::new("stored");
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/data/0.1.0.tar.gz");
-    let mut tar = Command::new("tar");
-    tar.arg("-xzf").arg(archive).arg("-C").arg(temp.path());
-    assert!(tar.status().unwrap().success(), "{tar:?}");
+    let temp = unpack("0.1.0.tar.gz");
     let port = free_ports(3);
     // The second start also reads what this version has written.
     for start in 0..2 {
@@ -33,6 +31,88 @@ fn data_of_version_0_1_0_opens_whole() {
         fs::write(dir.join("new"), "written by this version").unwrap();
         cluster.stop();
     }
+}
+
+#[test]
+fn data_of_version_0_2_0_opens_whole() {
+    let _turn = turn();
+    need_fuse();
+    if Command::new("xz").arg("--version").output().is_err() {
+        return eprintln!("skipped: xz is not installed");
+    }
+    // The stored group has fixed addresses.
+    let run = || {
+        crate::released::own_network();
+        let temp = unpack("0.2.0.tar.xz");
+        let _daemons = start_group(&temp);
+        let all = mount(&temp, "all", "127.0.0.1:9420");
+        has_all_files(&all.dir);
+        fs::write(all.path("new"), [b'n'; 20_000]).unwrap();
+        all.unmount();
+        let mounts = ["home", "like"].map(|name| mount(&temp, name, &format!("{name}.credential")));
+        for mount in &mounts {
+            assert_eq!(fs::read(mount.path("file")).unwrap(), [b'h'; 20_000]);
+            assert!(fs::read(mount.path("secret")).is_err(), "root is squashed");
+        }
+        // That version has stored a copy of the export for the mount that was admitted like it.
+        admin(&temp, "export set home --ro");
+        assert_eq!(count(&admin(&temp, "export list"), |export| export["read_only"] == true), 2);
+        admin(&temp, "export remove home");
+        assert_eq!(count(&admin(&temp, "export list"), |_| true), 0);
+        until("the copy's mount is refused", 10, || fs::read(mounts[1].path("file")).err());
+    };
+    std::thread::spawn(run).join().unwrap();
+}
+
+fn unpack(archive: &str) -> TempDir {
+    let temp = TempDir::new("stored");
+    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/data");
+    let mut tar = Command::new("tar");
+    tar.arg("-xf").arg(data.join(archive)).arg("-C").arg(temp.path());
+    assert!(tar.status().unwrap().success(), "{tar:?}");
+    temp
+}
+
+/// A program in the unpacked directory of version 0.2.0, with the administrator's credential.
+fn command(temp: &TempDir, name: &str, words: &str) -> Command {
+    let mut command = Command::new(program(name));
+    command.current_dir(temp.path()).args(words.split(' '));
+    command.env("MOOSENG_CREDENTIALS", "admin").env("MOOSENG_LIMITS__WAL_SEGMENT_BYTES", "65536");
+    command
+}
+
+fn start(temp: &TempDir, name: &str, program: &str, words: &str) -> Daemon {
+    let log = temp.path().join(format!("{name}.log"));
+    Daemon::start(name, &mut command(temp, program, words), &log)
+}
+
+fn admin(temp: &TempDir, words: &str) -> serde_json::Value {
+    let output = command(temp, "mooseng", words).arg("--json").output().unwrap();
+    assert!(output.status.success(), "{words}: {}", text(&output.stderr));
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+/// Starts the daemons of version 0.2.0's directories, and waits until they serve and follow the newest rules.
+fn start_group(temp: &TempDir) -> Vec<Daemon> {
+    let ports = [("m1", 9420), ("m2", 9430), ("m3", 9440), ("c1", 9451), ("c2", 9452)];
+    let daemons = ports.map(|(name, port)| {
+        let program = if port < 9450 { "mooseng-master" } else { "mooseng-chunkserver" };
+        start(temp, name, program, &format!("--data {name} --listen 127.0.0.1:{port}"))
+    });
+    let raised = format!("all masters know rules {}", mooseng::limits::RULES);
+    until(&raised, 30, || daemons.iter().find(|daemon| daemon.log().contains(&raised)));
+    until("the chunkservers serve", 30, || {
+        (count(&admin(temp, "status")["servers"], |server| server["alive"] == true) == 2)
+            .then_some(())
+    });
+    daemons.into()
+}
+
+fn mount(temp: &TempDir, name: &str, source: &str) -> Mount {
+    let dir = temp.dir(name);
+    let daemon = Some(start(temp, name, "mooseng-mount", &format!("-f {source} {name}")));
+    until("the mount is up", 30, || mounted(&dir).then_some(()));
+    Mount { dir, daemon }
 }
 
 fn has_all_files(mount: &Path) {

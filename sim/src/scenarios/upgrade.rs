@@ -1,5 +1,5 @@
-//! Masters are upgraded one at a time, under load, from version 0.1.0, which has no numbered rules. After that one of
-//! them is started with the old program again.
+//! Masters are upgraded one at a time, under load: on even seeds from version 0.1.0, which has no numbered rules, on
+//! odd ones from the rules before the newest. After that one of them is started with the old program again.
 //!
 //! Checked: the leader raises the rules when the last master knows them, and not before (rule V1). All masters have the
 //! same tables after each log entry (O4). Every answer is the model's (O1). Files hold what was written (O3). The old
@@ -53,7 +53,8 @@ async fn run(seed: u64) {
     let Day { world, cluster, steps } = &day;
     let (namespace, _log) = Namespace::watch(world, cluster);
     let machines: Vec<String> = (1..=masters).map(|number| format!("m{number}")).collect();
-    machines.iter().for_each(|name| cluster.install(name, 0));
+    let old = if seed.is_multiple_of(2) { 0 } else { RULES - 1 };
+    machines.iter().for_each(|name| cluster.install(name, old));
     day.form().await;
     let ended = Arc::new(AtomicU32::new(0));
     for number in 1..=MOUNTS {
@@ -61,10 +62,10 @@ async fn run(seed: u64) {
         day.program(number, move |machine| uses_files(machine, number, ended.clone()));
     }
     let mut rng = world.rng("order");
-    upgrade_all(&day, machines, &mut rng).await;
+    upgrade_all(&day, machines, old, &mut rng).await;
     rules_are_raised(&day).await;
     tokio::time::sleep(Duration::from_millis(rng.range(500, 3_000))).await;
-    goes_back(&day, &mut rng).await;
+    goes_back(&day, old, &mut rng).await;
     steps.reach(OVER);
     let done = || match ended.load(Ordering::Relaxed) {
         MOUNTS => Ok(()),
@@ -75,12 +76,12 @@ async fn run(seed: u64) {
     namespace.check();
 }
 
-/// Upgrades the masters one after another, in random order.
-async fn upgrade_all(day: &Day, mut machines: Vec<String>, rng: &mut Rng) {
+/// Upgrades the masters from the rules `old` one after another, in random order.
+async fn upgrade_all(day: &Day, mut machines: Vec<String>, old: u32, rng: &mut Rng) {
     while !machines.is_empty() {
         let name = machines.remove(rng.below(machines.len() as u64) as usize);
         tokio::time::sleep(Duration::from_millis(rng.range(200, 3_000))).await;
-        if rules(day) > 0 {
+        if rules(day) > old {
             violation("V1", format!("the rules are raised, although {name} does not know them"));
         }
         restart(day, &name, RULES).await;
@@ -112,10 +113,10 @@ async fn restart(day: &Day, name: &str, rules: u32) {
 }
 
 /// Starts one master with the old program again, which refuses the new tables. The other masters go on.
-async fn goes_back(day: &Day, rng: &mut Rng) {
+async fn goes_back(day: &Day, old: u32, rng: &mut Rng) {
     let Day { world, cluster, .. } = day;
     let name = rng.pick(&world.names(Role::Master)).clone();
-    restart(day, &name, 0).await;
+    restart(day, &name, old).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
     cluster.has_quorum(world, Duration::from_secs(5)).await;
     if cluster.get(&name).is_some() {
