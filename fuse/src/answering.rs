@@ -6,8 +6,8 @@
 use crate::callers;
 use crate::filesystem::MooseFilesystem;
 use crate::shared::Shared;
+use mooseng::client::Handle;
 use mooseng::client::kernel::{Call, KernelCache, Request as Kind};
-use mooseng::client::{Handle, as_user};
 use mooseng::errno::Errno;
 use mooseng::ids::InodeId;
 use mooseng::seam;
@@ -166,7 +166,7 @@ impl MooseFilesystem {
     ) where
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
-        self.spawn(call, reply, move |shared| as_user(call.caller.user, work(shared)));
+        self.spawn(call, reply, move |shared| call.caller.runs(callers::groups, work(shared)));
     }
 }
 

@@ -58,6 +58,19 @@ pub(crate) fn capable(caller: Caller, capability: u32) -> bool {
     effective.map_or(caller.user == 0, |set| set & (1 << capability) != 0)
 }
 
+/// The groups by which the kernel judges the thread's access to files. `None` if this process cannot see the thread, or
+/// if the thread acts under other ids than its own, as those of an NFS server do.
+pub(crate) fn groups(caller: Caller) -> Option<Vec<u32>> {
+    let status = read(caller.thread, "status")?;
+    let numbers = |name: &str| -> Option<Vec<u32>> {
+        field(&status, name)?.split_whitespace().map(|word| word.parse().ok()).collect()
+    };
+    // Of the four ids in a line, the last one counts for files.
+    let mut groups = numbers("Groups:")?;
+    groups.push(*numbers("Gid:")?.last()?);
+    (numbers("Uid:")?.last() == Some(&caller.user)).then_some(groups)
+}
+
 /// Whether a signal has killed the thread, so that it never returns from its system call. False if this process cannot
 /// see the thread.
 ///

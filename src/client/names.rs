@@ -112,6 +112,7 @@ impl Client {
             gid: new.gid,
             rdev: 0,
         };
+        self.permit_name(parent, None, false).await?;
         let node = self.owned(node);
         if let Some((inode, attr)) = self.create_early(parent, name, node, &[]) {
             return Ok((attr, self.handles.open(inode, new.flags, seam::now())));
@@ -186,6 +187,7 @@ impl Client {
         new: NewNode,
         target: &[u8],
     ) -> Result<Attr, Errno> {
+        self.permit_name(parent, None, false).await?;
         let new = self.owned(new);
         if let Some((_, attr)) = self.create_early(parent, name, new, target) {
             return Ok(attr);
@@ -196,6 +198,7 @@ impl Client {
 
     /// Gives an inode another name. Data that was written to it is committed first (rule B5).
     pub async fn link(&self, ino: InodeId, parent: InodeId, name: &[u8]) -> Result<Attr, Errno> {
+        self.permit_link(ino, parent).await?;
         if let Some(inode) = self.meta.table.get(ino) {
             self.commit_early(&inode);
         }
@@ -210,6 +213,7 @@ impl Client {
 
     /// Removes a name, but not that of a directory. A file that is open on this mount stays readable and writable.
     pub async fn unlink(&self, parent: InodeId, name: &[u8]) -> Result<(), Errno> {
+        self.permit_name(parent, Some(name), false).await?;
         if self.unlink_early(parent, name).is_some() {
             return Ok(());
         }
@@ -225,6 +229,7 @@ impl Client {
 
     /// Removes an empty directory.
     pub async fn rmdir(&self, parent: InodeId, name: &[u8]) -> Result<(), Errno> {
+        self.permit_name(parent, Some(name), false).await?;
         if self.rmdir_early(parent, name).is_some() {
             return Ok(());
         }
@@ -243,6 +248,8 @@ impl Client {
         new_name: &[u8],
         flags: u32,
     ) -> Result<(), Errno> {
+        self.permit_name(parent, Some(name), parent != new_parent).await?;
+        self.permit_name(new_parent, Some(new_name), parent != new_parent).await?;
         let early = || {
             let replaces = match flags {
                 0 => true,

@@ -177,6 +177,7 @@ impl Client {
     }
 
     async fn change_xattr(&self, ino: InodeId, op: Op) -> Result<(), Errno> {
+        self.permit(ino, crate::namespace::rights::WRITE).await?;
         // Keeps the inode cached until the answer is there. It tells whether the inode still has a name; otherwise the
         // kernel must repeat the call (see `was_in_vain`).
         let inode = self.meta.table.get_or_new(ino);

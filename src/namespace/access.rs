@@ -2,6 +2,7 @@
 //! secrets arrive inside the commands.
 
 use super::RULES_ACCESS;
+use super::rights::RULES_GUARDS;
 use super::state::{Outcome, State};
 use super::tables::{Authority, Cluster, Exports, Gate, Masters, Parties, Servers, Sessions};
 use crate::errno::Errno;
@@ -13,6 +14,16 @@ use bytes::Bytes;
 
 /// Most valid tokens; beyond that the oldest ends.
 const TOKENS_MAX: usize = 256;
+
+impl pb::ExportRow {
+    /// Whether the export may be a copy that `mooseng admit --like` has made under rules 2 or 3. Such a row does not
+    /// name its original. It is named after its key, and unlike that of a plain `mooseng admit` it has a grant.
+    pub fn is_copy(&self) -> bool {
+        !self.key.is_empty()
+            && self.grant.is_some()
+            && self.name.ends_with(&format!("-{}", crate::trust::short(&self.key)))
+    }
+}
 
 impl State<'_> {
     pub fn access(&mut self, cmd: &pb::AccessCmd) -> Outcome<()> {
@@ -147,6 +158,13 @@ impl State<'_> {
                 self.bind(party.clone(), &mut row.key)?;
                 Ok(self.db.put::<Servers>(&ServerId(server), &row)?)
             }
+            // A key must not wait for a later export of the same name.
+            (NodeRole::Client, _)
+                if self.rules >= RULES_GUARDS
+                    && !self.db.contains::<Exports>(&party.export.clone().into_bytes())? =>
+            {
+                Err(Errno::ENOENT.into())
+            }
             _ => self.put_party(party),
         }
     }
@@ -208,6 +226,16 @@ impl State<'_> {
         let export = self.db.get::<Exports>(&key)?.ok_or(Errno::ENOENT)?;
         if guard!(OLDKEY, !export.key.is_empty()) {
             self.revoke(&export.key)?;
+        }
+        if guard!(LIKEKEY, self.rules >= RULES_GUARDS) {
+            // An administrator has admitted each of these rows, so one command may read all of them.
+            let all: Vec<_> =
+                self.db.range::<Parties>(&Vec::new(), None).collect::<Result<_, _>>()?;
+            for (_, party) in
+                all.iter().filter(|(_, party)| party.export == name && party.key != export.key)
+            {
+                self.revoke(&party.key)?;
+            }
         }
         self.db.delete::<Exports>(&key)?;
         self.end_sessions(|session| session.export == name)

@@ -171,14 +171,14 @@ pub(super) async fn export(common: &Common, command: ExportCommand) -> Result<()
         ExportCommand::Set { name, rights } => {
             let masters = common.connect()?;
             let pb::AccessReply { exports, volumes, .. } = masters.list_access().await?;
-            let old = exports.into_iter().find(|export| export.name == name);
+            let old = exports.iter().find(|export| export.name == name).cloned();
             let mut new = old.clone().ok_or_else(|| {
                 Fail::new(format!("there is no export {name}: see `mooseng export list`"))
             })?;
             rights.apply(&mut new)?;
-            masters
-                .access(Kind::SetExport(pb::PutExportCmd { export: Some(new.clone()), old }))
-                .await?;
+            let command = pb::PutExportCmd { export: Some(new.clone()), old };
+            let changed = masters.access(Kind::SetExport(command)).await?.exports;
+            note_copies(&name, &exports, &changed, "changed");
             out::result(
                 common.json,
                 &export_json(&new, &volumes),
@@ -187,7 +187,10 @@ pub(super) async fn export(common: &Common, command: ExportCommand) -> Result<()
         }
         ExportCommand::Remove { name, now } => {
             let request = pb::RemoveExportRequest { name: name.clone(), now };
-            common.connect()?.access(Kind::RemoveExport(request)).await?;
+            let masters = common.connect()?;
+            let before = masters.list_access().await?.exports;
+            let removed = masters.access(Kind::RemoveExport(request)).await?.exports;
+            note_copies(&name, &before, &removed, "removed");
             out::result(
                 common.json,
                 &json!({ "name": name }),
@@ -196,6 +199,26 @@ pub(super) async fn export(common: &Common, command: ExportCommand) -> Result<()
         }
     }
     Ok(())
+}
+
+/// Says what has become of the exports that an older `mooseng admit --like` may have copied from the export `name`.
+/// `all` are the exports before the command, `reached` the copies that the masters have changed or removed too.
+fn note_copies(name: &str, all: &[pb::ExportRow], reached: &[pb::ExportRow], verb: &str) {
+    let volume = |export: &pb::ExportRow| export.grant.unwrap_or_default().volume;
+    let Some(original) = all.iter().find(|export| export.name == name && !export.is_copy()) else {
+        return;
+    };
+    for copy in all.iter().filter(|copy| copy.is_copy() && volume(copy) == volume(original)) {
+        let other = &copy.name;
+        if reached.iter().any(|export| export.name == *other) {
+            eprintln!("note: export {other} had the same rights as {name}, and is {verb} too");
+        } else {
+            eprintln!(
+                "note: export {other} is not {verb}; if its mount was admitted with --like {name}, \
+                 run `mooseng export remove {other}`"
+            );
+        }
+    }
 }
 
 async fn create(common: &Common, args: CreateArgs) -> Result<(), Fail> {

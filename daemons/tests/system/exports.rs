@@ -1,24 +1,32 @@
 //! Volumes and exports on real mounts.
 
-use crate::common::cluster::{Cluster, Mount, Options};
+use crate::common::cluster::{Cluster, Mount, Options, mounted};
+use crate::common::identity::{credential, pool};
 use crate::common::{noise, one_line, text, turn, unprivileged, until};
+use mooseng::pb::{self, query::Query, query_result::Result as Found};
+use mooseng::wire::calls;
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::time::Duration;
 
 /// Runs a line of shell in a mount as this user. Returns its output, or its errors if it fails.
 fn shell(mount: &Mount, uid: u32, line: &str) -> Result<String, String> {
+    run_in(Command::new("sh").uid(uid).gid(uid), mount, line)
+}
+
+/// [`shell`] for uid 1000 with the capabilities that let a thread pass every check of files, in these groups.
+fn capable(mount: &Mount, groups: &str, line: &str) -> Result<String, String> {
+    let all = "+dac_override,+dac_read_search,+fowner,+chown";
+    let flags = format!("--reuid 1000 {groups} --inh-caps {all} --ambient-caps {all} sh");
+    run_in(Command::new("setpriv").args(flags.split(' ')), mount, line)
+}
+
+fn run_in(sh: &mut Command, mount: &Mount, line: &str) -> Result<String, String> {
     let line = format!("cd '{}' || cat '{0}'; {line}", mount.dir.display());
-    let output = Command::new("sh")
-        .args(["-ec", &line])
-        .uid(uid)
-        .gid(uid)
-        .current_dir("/")
-        .env("LC_ALL", "C")
-        .output()
-        .unwrap();
+    let output = sh.args(["-ec", &line]).current_dir("/").env("LC_ALL", "C").output().unwrap();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
@@ -169,4 +177,111 @@ fn a_mount_follows_the_changes_of_its_export() {
     becomes("export set near --from 10.0.0.0/8", &open, "cat file", "Permission denied");
     becomes("export set near --from any", &open, "cat file", "");
     becomes("export remove keyed", &keyed, "touch other", "Permission denied");
+}
+
+#[test]
+fn no_capability_and_no_group_0_opens_the_files_of_root() {
+    let _turn = turn();
+    if Command::new("setpriv").arg("--version").output().is_err() {
+        return eprintln!("skipped: setpriv is not installed");
+    }
+    let cluster = Cluster::start("capable", Options::new(1, 2));
+    cluster.admin("volume create /home");
+    let all = cluster.mount("all");
+    let files = "cd home; chmod 1777 .; for f in secret public staff wheel drop; do echo $f > $f; done
+        chmod 660 secret staff wheel; chmod 622 drop; chown 0:50 staff; chown 1001:0 wheel
+        mkdir -m 770 closed team; mkdir open; touch closed/x open/x team/x; chown 0:50 team; sync .";
+    shell(&all, 0, files).unwrap();
+    let home = cluster.mount_with("home", &[&cluster.export("home", "--volume /home")]);
+    // Users that have the rights fill the caches, and make the mount ask for leases.
+    let (member, stranger) = ("--regid 1000 --groups 50", "--regid 0 --groups 0,51");
+    let work = "cat staff; echo more >> drop; ls team open; touch a b c team/a team/b; rm a team/a";
+    capable(&home, member, work).unwrap();
+    shell(&home, 1001, "cat wheel public").unwrap();
+    let denied = "cat secret;cat staff;cat wheel;cat drop;echo >> public;echo >> wheel;ls closed;ls team;\
+        stat closed/x;touch open/new;touch team/new;mkdir team/dir;rm -f open/x;rm -f team/b;\
+        mv b open;mv team/b taken;truncate -s0 public";
+    let not_permitted = "rm -f public;mv public mine;chmod 666 secret;chmod 666 wheel;\
+        chown 1000 secret;ln secret link;ln staff link;touch -d 2001-01-01 drop";
+    for (lines, why) in [(denied, "Permission denied"), (not_permitted, "not permitted")] {
+        for line in lines.split(';') {
+            let outcome = capable(&home, stranger, line);
+            assert!(outcome.as_ref().is_err_and(|said| said.contains(why)), "{line}: {outcome:?}");
+        }
+    }
+    let made = capable(&home, stranger, "cat public; touch new; sync new; stat -c %u:%g new");
+    assert_eq!(made.unwrap(), "public\n1000:65534\n");
+    assert_eq!(fs::read(all.path("home/drop")).unwrap(), b"drop\nmore\n");
+}
+
+#[test]
+fn tickets_are_only_for_files_that_the_export_may_read() {
+    let _turn = turn();
+    let cluster = Cluster::start("tickets", Options::new(1, 2));
+    let files = [("secret", 600, 0), ("drop", 622, 0), ("own", 600, 1000), ("public", 644, 0)];
+    for (name, mode, uid) in files {
+        // Each session has chunks of its own.
+        let mount = cluster.mount(name);
+        shell(&mount, 0, &format!("seq 30000 > {name}; chmod {mode} {name}; chown {uid} {name}"))
+            .unwrap();
+        mount.unmount();
+    }
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    for (export, flags, readable) in [
+        ("guest", "--volume / --all-as 7:7", &["public"][..]),
+        ("users", "--volume /", &["own", "public"]),
+        ("root", "--volume / --root --ro", &["secret", "drop", "own", "public"]),
+    ] {
+        let (pool, master) =
+            (pool(&credential(cluster.export(export, flags)), 0), cluster.master_address(0));
+        let gives_tickets = |query: Query| {
+            let request = pb::QueryRequest { queries: vec![query.into()], ..Default::default() };
+            let call =
+                pool.call::<calls::Query>(&master, &request, Vec::new(), Duration::from_secs(10));
+            match runtime.block_on(call).unwrap().0.results.remove(0).result {
+                Some(Found::Extents(found)) => !found.chunks.is_empty(),
+                Some(Found::Chunks(found)) => !found.chunks.is_empty(),
+                _ => false,
+            }
+        };
+        for (name, ..) in files {
+            let info = cluster.admin(&format!("file info /{name}"));
+            let (inode, chunk) =
+                (info["inode"].as_u64().unwrap(), info["chunks"][0]["id"].as_u64().unwrap());
+            let by_file =
+                Query::Extents(pb::ExtentsQuery { inode, limit: 9, ..Default::default() });
+            for query in [by_file, Query::Chunks(pb::ChunksQuery { chunks: vec![chunk] })] {
+                assert_eq!(
+                    gives_tickets(query.clone()),
+                    readable.contains(&name),
+                    "{export}, {name}: {query:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_mount_that_is_admitted_like_an_export_shares_its_fate() {
+    let _turn = turn();
+    let cluster = Cluster::start("like", Options::new(1, 2));
+    cluster.admin("volume create /home --owner 65534:65534");
+    cluster.export("home", "--volume /home");
+    let (dir, mut command) = (cluster.temp.dir("mount"), cluster.stranger("mooseng-mount"));
+    let daemon =
+        cluster.run_beside("mount", command.args(["-f", &cluster.masters_flag()]).arg(&dir));
+    cluster.admin(&format!("admit --yes --like home {}", daemon.code()));
+    let mount = Mount { dir, daemon: Some(daemon) };
+    until("the mount is up", 30, || mounted(&mount.dir).then_some(()));
+    shell(&mount, 0, "echo text > file; sync file").unwrap();
+    assert_eq!(cluster.admin("export list").as_array().unwrap().len(), 1);
+    let is_refused = |line: &str, why: &str| {
+        until(why, 10, || shell(&mount, 0, line).err().filter(|said| said.contains(why)))
+    };
+    cluster.admin("export set home --ro");
+    is_refused("echo >> file", "Read-only");
+    cluster.admin("export remove home");
+    cluster.admin("export create home --volume /home --open --from 10.0.0.1");
+    assert!(!cluster.admin("ca list").to_string().contains("home"), "the key is revoked");
+    is_refused("cat file", "Permission denied");
 }

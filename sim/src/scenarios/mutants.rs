@@ -307,6 +307,12 @@ pub const ALL: &[Planted] = planted! {
         "the parent of an export's root is shown";
     ANYCHUNK in [rights 20]:
         "a mount gets tickets for chunks of another volume";
+    SECRETCHUNK in [rights 20]:
+        "a mount gets tickets for chunks of files that its export may not read";
+    CAPABLE in [rights 20]:
+        "where root is squashed, every other caller may use the inodes of root";
+    LIKEKEY in [rights 20]:
+        "a key that was admitted like an export outlasts its removal";
     CROSSING in [rights 20]:
         "a rename may leave its volume";
     MIXED in [rights 20]:

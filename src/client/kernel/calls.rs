@@ -71,9 +71,9 @@ impl Frontend {
         Call { caller, kind, ino, handle: None, attempt, asked }
     }
 
-    /// Whether the caller counts as another user, so that the kernel's check of its permissions does not suffice.
+    /// Whether the export may deny the caller a look into the inode although the kernel has allowed it.
     pub fn is_squashed(&self, call: Call) -> bool {
-        self.client.grant().user(call.caller.user == 0).is_some()
+        self.client.needs_permit(call.caller.user, call.ino)
     }
 
     /// Turns the client's result of a request into the one for the kernel. A success may become ESTALE, so that the

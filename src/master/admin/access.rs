@@ -45,8 +45,8 @@ pub(super) async fn carry_out(
         Kind::Admit(request) => return admission::admit_by_code(shared, request).await,
         Kind::CreateVolume(request) => return exports::create_volume(shared, request).await,
         Kind::CreateExport(request) => return exports::create(shared, request).await,
-        Kind::SetExport(command) => exports::set(shared, command).await?,
-        Kind::RemoveExport(request) => exports::remove(shared, request).await?,
+        Kind::SetExport(command) => return exports::set(shared, &view, command).await,
+        Kind::RemoveExport(request) => return exports::remove(shared, &view, request).await,
         Kind::Enforce(_) if is_enforced => {}
         Kind::Enforce(_) => enforce(shared).await?,
         Kind::Rotate(_) => settle_roster(shared, Change::Rotate).await?,
@@ -148,11 +148,12 @@ async fn revoke(shared: &Shared, view: &View, key: Bytes) -> Result<(), Failure>
         .map_err(|error| Failure::broken(shared, &error))?
         .unwrap_or_default();
     let in_roster = authority::read(shared)?.roster.is_some_and(|roster| roster.has_key(&key));
+    let export = view.get::<Exports>(&party.export.clone().into_bytes());
+    let export = export.map_err(|error| Failure::broken(shared, &error))?;
     match party.role() {
-        NodeRole::Client => Err(not_now(format!(
-            "this is the key of an export: run `mooseng export remove {}`",
-            party.export
-        ))),
+        NodeRole::Client if export.is_some_and(|export| export.key == key) => Err(not_now(
+            format!("this is the key of an export: run `mooseng export remove {}`", party.export),
+        )),
         _ if in_roster => Err(not_now(format!(
             "this is the key of a master: run `mooseng master remove m{}`",
             party.node

@@ -4,6 +4,7 @@ use super::super::{Shared, authority, gate};
 use super::ops::linearizable_view;
 use super::{Admin, Failure};
 use crate::ids::{NodeId, ServerId, SessionId};
+use crate::namespace::rights::RULES_GUARDS;
 use crate::namespace::tables::{
     Exports, MasterIncarnations, Masters, Parties, ServerUuids, Servers, SessionNonces, Sessions,
 };
@@ -78,7 +79,7 @@ pub(super) async fn decide(
     match caller {
         Some(known) if known.key == party.key && known.role == party.role => {}
         Some(known) if known.key == party.key => return Err(refused("the key has another role")),
-        Some(known) if known.role() == NodeRole::Tool => admit(shared, party, None).await?,
+        Some(known) if known.role() == NodeRole::Tool => admit(shared, party).await?,
         Some(known) if known.role() == NodeRole::Chunkserver && known.role == party.role => {
             if known.node == 0 {
                 return Err(Failure::new(Code::Unavailable, "the chunkserver must register first"));
@@ -100,10 +101,10 @@ pub(super) async fn decide(
                     request.role().word()
                 )));
             }
-            admit(shared, party, None).await?;
+            admit(shared, party).await?;
         }
         _ if request.export.is_empty() && (enrolment.local || past.is_listed) => {
-            admit(shared, party, None).await?
+            admit(shared, party).await?
         }
         _ => {
             let roster = authority.roster.unwrap_or_default();
@@ -206,19 +207,16 @@ fn open_export(
 }
 
 /// The export of a mount that is admitted alone. An administrator changes or removes it like any other.
-fn own_export(party: &pb::PartyRow, like: Option<pb::ExportRow>) -> pb::ExportRow {
+fn own_export(party: &pb::PartyRow) -> pb::ExportRow {
     let name = format!("{}-{}", party.address, trust::short(&party.key));
-    pb::ExportRow { name, key: party.key.clone(), ..like.unwrap_or_default() }
+    pb::ExportRow { name, key: party.key.clone(), ..Default::default() }
 }
 
-async fn admit(
-    shared: &Shared,
-    party: pb::PartyRow,
-    like: Option<pb::ExportRow>,
-) -> Result<(), Failure> {
+/// Admits a key. A mount that names no export gets one of its own.
+async fn admit(shared: &Shared, party: pb::PartyRow) -> Result<(), Failure> {
     let (role, key, address) = (party.role(), trust::short(&party.key), party.address.clone());
-    let command = if role == NodeRole::Client {
-        Kind::PutExport(pb::PutExportCmd { export: Some(own_export(&party, like)), old: None })
+    let command = if role == NodeRole::Client && party.export.is_empty() {
+        Kind::PutExport(pb::PutExportCmd { export: Some(own_export(&party)), old: None })
     } else {
         Kind::Admit(pb::AdmitCmd { party: Some(party), ..Default::default() })
     };
@@ -260,9 +258,15 @@ pub(super) async fn admit_by_code(
         );
         return Err(Failure::new(Code::InvalidArgument, text));
     }
-    let exports = Vec::from_iter(is_mount.then(|| own_export(&party, like.clone())));
+    if like.is_some() && shared.raft.rules() < RULES_GUARDS {
+        let text =
+            "--like: not all masters run this version: upgrade them, or remove those that are gone";
+        return Err(Failure::new(Code::FailedPrecondition, text));
+    }
+    let exports = Vec::from_iter(is_mount.then(|| like.unwrap_or_else(|| own_export(&party))));
+    let party = pb::PartyRow { export: request.like, ..party };
     if request.confirmed {
-        admit(shared, party.clone(), like).await?;
+        admit(shared, party.clone()).await?;
     }
     Ok(pb::AccessReply { parties: vec![party], exports, ..Default::default() })
 }

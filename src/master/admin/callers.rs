@@ -3,7 +3,9 @@
 use super::super::gate::{self, Pass, Standing};
 use super::super::{Shared, authority};
 use super::{Failure, ops};
-use crate::namespace::tables::Parties;
+use crate::ids::{InodeId, ROOT};
+use crate::namespace::rights::{READ, WRITE};
+use crate::namespace::tables::{Inodes, Parties};
 use crate::pb::{self, access_request::Kind, admin_answer::Answer, admin_call::Call};
 use crate::tables::Read;
 use crate::wire::{Peer, Refusal, RefusalCode};
@@ -95,12 +97,21 @@ impl Caller {
 /// Whether this is a command on an inode that the export's mounts may use in this way.
 fn is_for_mounts(shared: &Shared, export: &pb::ExportRow, call: &Call) -> Result<bool, Refusal> {
     let pass = Pass { grant: export.grant.unwrap_or_default(), ..Pass::default() };
-    match call {
-        Call::ListClasses(_) => Ok(true),
-        Call::FileInfo(request) if request.path.is_empty() => pass.sees(shared, request.base),
+    let (inode, wanted) = match call {
+        Call::ListClasses(_) => return Ok(true),
+        Call::FileInfo(request) if request.path.is_empty() => (request.base, READ),
         Call::SetClass(request) if request.path.is_empty() && !pass.grant.read_only => {
-            pass.sees(shared, request.base)
+            (request.base, WRITE)
         }
-        _ => Ok(false),
-    }
+        _ => return Ok(false),
+    };
+    // Base 0 stands for the root of the filesystem.
+    let row = shared.raft.view().get::<Inodes>(&InodeId(inode).max(ROOT));
+    let attr = row.map_err(|error| shared.broken(&error))?.and_then(|row| row.attr);
+    let is_refused = pass
+        .grant
+        .caller(false)
+        .zip(attr)
+        .is_some_and(|(user, attr)| user.may(&attr, wanted).is_err());
+    Ok(!is_refused && pass.sees(shared, inode)?)
 }

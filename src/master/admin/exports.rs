@@ -5,7 +5,7 @@ use super::ops::{self, Walk};
 use super::{Failure, access, admission};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, InodeId, ROOT, SessionId};
-use crate::namespace::tables::Volumes;
+use crate::namespace::tables::{Exports, Volumes};
 use crate::pb::{self, AccessReply, access_cmd::Kind, op::Op};
 use crate::tables::{Read, View};
 use crate::trust::fingerprint;
@@ -144,7 +144,23 @@ pub(super) async fn create(
     Ok(AccessReply { exports: vec![export], ..reply })
 }
 
-pub(super) async fn set(shared: &Arc<Shared>, command: pb::PutExportCmd) -> Result<(), Failure> {
+/// The copies that share the fate of this export: those with exactly its rights. See [`pb::ExportRow::is_copy`].
+fn copies(shared: &Shared, view: &View, name: &str) -> Result<Vec<pb::ExportRow>, Failure> {
+    let mut all = access::rows::<Exports>(shared, view, &Vec::new())?;
+    let original = all.iter().find(|export| export.name == name && !export.is_copy()).cloned();
+    let is_like = |copy: &pb::ExportRow| {
+        original.as_ref().is_some_and(|it| (it.grant, &it.from) == (copy.grant, &copy.from))
+    };
+    all.retain(|export| export.is_copy() && is_like(export));
+    Ok(all)
+}
+
+/// Changes an export. The reply lists the copies that have changed with it.
+pub(super) async fn set(
+    shared: &Arc<Shared>,
+    view: &View,
+    command: pb::PutExportCmd,
+) -> Result<AccessReply, Failure> {
     let (new, old) = (checked(command.export)?, command.old.unwrap_or_default());
     // A mount's root, and whether its kernel checks permissions, are fixed when it is mounted.
     let fixed = |export: &pb::ExportRow| {
@@ -156,18 +172,28 @@ pub(super) async fn set(shared: &Arc<Shared>, command: pb::PutExportCmd) -> Resu
                 .to_owned(),
         ));
     }
-    change(
-        shared,
-        &new.name.clone(),
-        Kind::PutExport(pb::PutExportCmd { export: Some(new), old: Some(old) }),
-    )
-    .await
+    // The copies come first, so that a call that is repeated after a failure still finds the remaining ones.
+    let mut exports = copies(shared, view, &new.name)?;
+    exports.retain(|copy| (copy.grant, &copy.from) == (old.grant, &old.from));
+    let put = |new, old| Kind::PutExport(pb::PutExportCmd { export: Some(new), old: Some(old) });
+    for copy in &exports {
+        let changed = pb::ExportRow { grant: new.grant, from: new.from.clone(), ..copy.clone() };
+        change(shared, &copy.name, put(changed, copy.clone())).await?;
+    }
+    change(shared, &new.name.clone(), put(new, old)).await?;
+    Ok(AccessReply { exports, ..Default::default() })
 }
 
+/// Removes an export. The reply lists the copies that were removed with it.
 pub(super) async fn remove(
     shared: &Arc<Shared>,
+    view: &View,
     request: pb::RemoveExportRequest,
-) -> Result<(), Failure> {
+) -> Result<AccessReply, Failure> {
+    let exports = copies(shared, view, &request.name)?;
+    for copy in &exports {
+        change(shared, &copy.name, Kind::RemoveExport(copy.name.clone())).await?;
+    }
     let removed = change(shared, &request.name, Kind::RemoveExport(request.name.clone())).await;
     // An earlier call may have removed the export and left the tickets.
     if request.now && matches!(removed, Ok(()) | Err(Failure { code: Code::NotFound, .. })) {
@@ -178,7 +204,7 @@ pub(super) async fn remove(
         .await?;
         authority::await_servers(shared).await?;
     }
-    removed
+    removed.map(|()| AccessReply { exports, ..Default::default() })
 }
 
 /// Commits a change of an export, and tells the mounts and chunkservers of the sessions that it has ended.
