@@ -2,6 +2,7 @@
 //! default port of the program that it is for.
 
 use crate::fail::Fail;
+use mooseng::wire::address::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, are_bounded, ip_of};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// Default port of a master for clients, chunkservers and other masters.
@@ -15,8 +16,6 @@ pub const METRICS_PORT: u16 = 9423;
 
 /// Longest name in the domain name system, bytes.
 const HOST_BYTES_MAX: usize = 253;
-/// Least number of decimal digits by which the last group of an IPv6 address without brackets counts as a port.
-const PORT_DIGITS_MIN: usize = 4;
 
 /// The addresses of masters in `texts` as `host:port`. Commas or blanks separate several in one text.
 pub fn masters<T: AsRef<str>>(texts: &[T]) -> Result<Vec<String>, Fail> {
@@ -28,6 +27,22 @@ pub fn list<T: AsRef<str>>(texts: &[T], port: u16) -> Result<Vec<String>, Fail> 
     let separator = |c: char| c == ',' || c.is_whitespace();
     let items = texts.iter().flat_map(|text| text.as_ref().split(separator));
     items.filter(|item| !item.is_empty()).map(|item| server_address(item, port)).collect()
+}
+
+/// The addresses in `text` by which others reach a daemon, as `host:port` separated by commas.
+pub fn advertised(text: &str, port: u16) -> Result<String, Fail> {
+    let all = text.split(',').map(|one| parse(one, port)).collect::<Result<Vec<_>, _>>()?;
+    if let Some(any) = all.iter().find(|one| ip_of(one).is_some_and(|ip| ip.is_unspecified())) {
+        return Err(Fail::usage(format!(
+            "other machines cannot dial {any}: advertise addresses of this machine, or none"
+        )));
+    }
+    if !are_bounded(&all) {
+        return Err(Fail::usage(format!(
+            "advertise at most {ADDRESSES_MAX} addresses, each of at most {ADDRESS_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(all.join(","))
 }
 
 /// The address of a server to connect to.
@@ -89,29 +104,33 @@ fn split(text: &str) -> Result<(String, Option<&str>), String> {
     }
 }
 
-/// Splits an IPv6 address without brackets, where a port looks like one more group. The last group counts as a port if
-/// an address stands before it, and if it has [`PORT_DIGITS_MIN`] digits or the whole text is no address: `::1:9420` is
-/// port 9420 of `::1`, but `fd00::1:2` is an address without a port.
+/// Splits an IPv6 address without brackets, where a port looks like one more group. A text that is an address as a
+/// whole has no port, with two exceptions: `::1:7000` is a port of loopback, and in `fd00::1:9420` the last group is one
+/// of the default ports.
 fn bare_ipv6(text: &str) -> Result<(String, Option<&str>), String> {
     let (host, port) = text.rsplit_once(':').unwrap_or_default();
-    let is_port = port.len() >= PORT_DIGITS_MIN && port.bytes().all(|b| b.is_ascii_digit());
+    let is_port = port.parse().is_ok_and(|port: u16| {
+        (MASTER_PORT..=METRICS_PORT).contains(&port) || (host == "::1" && port >= 1000)
+    });
     match ipv6(host) {
         Ok(host) if is_port || ipv6(text).is_err() => Ok((format!("[{host}]"), Some(port))),
         _ => Ok((format!("[{}]", ipv6(text)?), None)),
     }
 }
 
-/// Checks an IPv6 address. If it has a zone (`%2`), that must be the number of a network interface.
-fn ipv6(text: &str) -> Result<&str, String> {
+/// An IPv6 address in the one spelling that daemons advertise. If it has a zone (`%2`), that must be the number of a
+/// network interface.
+fn ipv6(text: &str) -> Result<String, String> {
     let (address, zone) = text.split_once('%').map_or((text, None), |(a, zone)| (a, Some(zone)));
-    if address.parse::<Ipv6Addr>().is_err() {
+    let Ok(address) = address.parse::<Ipv6Addr>() else {
         return Err(format!("`{address}` is not an IPv6 address"));
-    }
+    };
     match zone {
         Some(zone) if zone.parse::<u32>().is_err() => Err(format!(
             "write the number of the network interface instead of `{zone}` (`ip link` shows it)"
         )),
-        _ => Ok(text),
+        Some(zone) => Ok(format!("{address}%{zone}")),
+        None => Ok(address.to_string()),
     }
 }
 
@@ -167,6 +186,10 @@ mod tests {
             ("[::1]:7", "[::1]:7"),
             ("::1:9999", "[::1]:9999"),
             ("fd00::1:2", "[fd00::1:2]:9420"),
+            ("fd00::1:9422", "[fd00::1]:9422"),
+            ("fd00::5054:ff:fe12:3456", "[fd00::5054:ff:fe12:3456]:9420"),
+            ("fd00::1:1000", "[fd00::1:1000]:9420"),
+            ("[FD00:0::01]:7", "[fd00::1]:7"),
             ("2001:db8::1234", "[2001:db8::1234]:9420"),
             ("1:2:3:4:5:6:7:8:90", "[1:2:3:4:5:6:7:8]:90"),
             ("::ffff:10.0.0.1", "[::ffff:10.0.0.1]:9420"),
@@ -220,6 +243,14 @@ mod tests {
         let refused = masters(&["a,b:0"]).unwrap_err().to_string();
         assert!(refused.contains("no server can listen at port 0"), "{refused}");
         assert_eq!(parse("a:0", 5).unwrap(), "a:0", "a listener may take any free port");
+    }
+
+    #[test]
+    fn a_daemon_may_advertise_several_addresses() {
+        assert_eq!(advertised("a, fd00::1,b:7", 5).unwrap(), "a:5,[fd00::1]:5,b:7");
+        for bad in ["a,", "0.0.0.0", "a,::", "a,b,c,d,e,f,g,h,i"] {
+            assert_eq!(advertised(bad, 5).unwrap_err().code(), 2, "{bad}");
+        }
     }
 
     #[test]

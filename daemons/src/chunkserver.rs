@@ -19,7 +19,7 @@ struct Cli {
     /// Address for clients, masters and other chunkservers [default: port 9422 of all addresses]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// Address by which others reach this chunkserver [default: the listen address]
+    /// Addresses by which others reach this chunkserver, separated by commas [default: those at which it listens]
     #[arg(long, value_name = "ADDR")]
     advertise: Option<String>,
     /// Masters of the cluster, HOST or HOST:PORT, separated by commas

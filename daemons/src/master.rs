@@ -22,7 +22,7 @@ struct Cli {
     /// Address for clients, chunkservers and other masters [default: port 9420 of all addresses]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// Address by which others reach this master [default: the listen address]
+    /// Addresses by which others reach this master, separated by commas [default: those at which it listens]
     #[arg(long, value_name = "ADDR")]
     advertise: Option<String>,
     /// Address of the gRPC service [default: the port after --listen]
@@ -31,6 +31,9 @@ struct Cli {
     /// The word that `mooseng token master` prints, or addresses of the masters of the cluster to join
     #[arg(long, value_delimiter = ',', value_name = "TOKEN|ADDR")]
     join: Vec<String>,
+    /// Addresses to which other masters of its group have moved, separated by commas
+    #[arg(long, value_delimiter = ',', value_name = "ADDR")]
+    masters: Vec<String>,
     /// Where the master stands, such as region=eu; a mount is in the region of the master that answers fastest
     #[arg(long, value_delimiter = ',', value_name = "LABEL")]
     labels: Vec<String>,
@@ -69,7 +72,12 @@ fn run(cli: Cli) -> Result<(), Fail> {
         return Err(Fail::usage("no data directory: use --data DIR, or set data_dir in [node]"));
     };
     let metrics = nodes::metrics_address(&config)?;
-    let (admission, join) = credentials::joining("mooseng-master", &cli.join, &config)?;
+    let (admission, mut join) = credentials::joining("mooseng-master", &cli.join, &config)?;
+    let moved = config.masters_or(&cli.masters)?;
+    // Only --join makes a new master of an empty directory.
+    if dir.join("superblock").exists() {
+        join.splice(..0, moved);
+    }
     let (fatal, failed) = mpsc::channel(1);
     let plan = MasterPlan {
         dir,

@@ -135,15 +135,15 @@ pub fn listen_address(
     flag.or(config.node.listen.clone()).map_or_else(default, |typed| address::parse(&typed, port))
 }
 
-/// The address by which others reach this node, from the flag or the configuration; `None` if that is the listen
-/// address. An address without a port gets the port of `listen`.
+/// The addresses by which others reach this node, from the flag or the configuration, separated by commas; `None` if
+/// those are the ones at which it listens. An address without a port gets the port of `listen`.
 pub fn advertised(
     flag: Option<String>,
     config: &crate::config::Config,
     listen: &str,
 ) -> Result<Option<String>, Fail> {
     let typed = flag.or(config.node.advertise.clone()).filter(|typed| !typed.trim().is_empty());
-    typed.map(|typed| address::parse(&typed, address::port_of(listen))).transpose()
+    typed.map(|typed| address::advertised(&typed, address::port_of(listen))).transpose()
 }
 
 /// Where this daemon serves its counters; `None` if it does not serve them.

@@ -3,11 +3,11 @@
 use super::{Admission, NotAdmitted};
 use crate::ids::Uuid;
 use crate::limits::Limits;
-use crate::pb::{Credential, NodeRole};
+use crate::pb::{self, Credential, NodeRole};
 use crate::seam;
 use crate::trust::credential::Place;
 use crate::trust::{self, Stage, Trust, vouch};
-use crate::wire::{CallError, Identity, Pool};
+use crate::wire::{CallError, Identity, Pool, address};
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::sync::Arc;
@@ -94,6 +94,10 @@ impl Keeper {
             }
             (None, None) => Trust::new(Stage::Waiting, Credential::draw(role)),
         };
+        // A master may advertise a wrong address for a moment, while its machine's network comes up.
+        let mut listed = trust.addresses();
+        listed.retain(|address| !process.masters.contains(address));
+        process.masters.extend(listed);
         if admission.token.is_some() || !admission.export.is_empty() {
             trust.close();
         }
@@ -340,12 +344,31 @@ pub async fn refresh(
     let (own, heard) = (trust.credential(), trust.take_heard());
     let known = own.roster();
     let believes_any = own.role() == NodeRole::Master || !known.enforced;
-    let ask = |master| pool.vouch(master, limits.connect_deadline * 2);
-    let mut asked: FuturesUnordered<_> = masters.iter().map(String::as_str).map(ask).collect();
+    let ask =
+        |master: String| async move { pool.vouch(&master, limits.connect_deadline * 2).await };
+    let mut asked: FuturesUnordered<_> = masters.iter().cloned().map(ask).collect();
+    let mut tried = masters.to_vec();
     let (mut answers, mut errors) = (vouch::Answers::new(), Vec::new());
     while let Some(answer) = asked.next().await {
         match answer {
-            Ok((key, reply)) => answers.extend(reply.roster.map(|roster| (key, roster))),
+            Ok((key, pb::VouchReply { roster: Some(roster) })) => {
+                // One master is enough to find others that have moved. Only their keys count, wherever they answer.
+                let is_known =
+                    |master: &&pb::RosterMaster| known.has_key(&key) && known.has_key(&master.key);
+                for master in roster.masters.iter().filter(is_known).take(known.masters.len()) {
+                    let all = [std::slice::from_ref(&master.address), &master.others].concat();
+                    for address in all.into_iter().take(address::ADDRESSES_MAX) {
+                        let is_listed =
+                            known.masters.iter().any(|old| old.others.contains(&address));
+                        if !address.is_empty() && !is_listed && !tried.contains(&address) {
+                            tried.push(address.clone());
+                            asked.push(ask(address));
+                        }
+                    }
+                }
+                answers.insert(key, roster);
+            }
+            Ok(_) => {}
             Err(error) => errors.push(error),
         }
         if believes_any {
@@ -392,8 +415,8 @@ fn not_vouched(errors: &[CallError], asked: usize) -> NotAdmitted {
             ))
         }
         last => NotAdmitted::Unreachable(format!(
-            "no majority of the masters in the credential answers ({}); start them, or if they \
-             were replaced, get a new token or credential",
+            "no majority of the masters in the credential answers ({}); start them; if they \
+             have moved, name one's new address; if they were replaced, get a new token or credential",
             last.map_or("other keys answer".to_owned(), CallError::to_string)
         )),
     }

@@ -24,7 +24,9 @@ pub(super) struct Link {
     shared: Arc<Shared>,
     server: Arc<Server>,
     masters: Masters,
-    advertise: String,
+    own: address::Own,
+    /// The server's addresses at the last look; the masters give the first to programs that know only one.
+    addresses: Vec<String>,
     labels: Vec<String>,
     registered: bool,
     /// The report that is under way.
@@ -55,18 +57,13 @@ impl Link {
         server: Arc<Server>,
         masters: Masters,
     ) -> Link {
-        let advertise = match config.advertise.as_str() {
-            "" => address::to_advertise(
-                server.local_addr(),
-                &[shared.pool.trust().addresses(), config.masters.clone()].concat(),
-            ),
-            given => given.to_owned(),
-        };
+        let own = address::Own::new(&config.advertise, server.local_addr());
         Link {
             shared,
             server,
             masters,
-            advertise,
+            own,
+            addresses: Vec::new(),
             labels: config.labels.clone(),
             registered: false,
             report: None,
@@ -87,6 +84,7 @@ impl Link {
                 let _ = tokio::time::timeout(heartbeat, trust.usable()).await;
             }
             let begun = seam::now();
+            self.follow_addresses().await;
             if !self.registered {
                 self.register().await;
             } else if let Some(term) = self.heartbeat().await {
@@ -105,6 +103,23 @@ impl Link {
         }
     }
 
+    /// Looks at the machine's addresses. Returns whether they have changed; the server then registers again.
+    async fn follow_addresses(&mut self) -> bool {
+        let mut found = self.own.look(&self.masters.addresses(), None).await;
+        if found.is_empty() {
+            found.push(self.own.loopback());
+        }
+        if found == self.addresses {
+            return false;
+        }
+        if !self.addresses.is_empty() {
+            tracing::info!(addresses = ?found, "this chunkserver's addresses have changed");
+            self.shared.pool.renew_all();
+        }
+        (self.addresses, self.registered) = (found, false);
+        true
+    }
+
     /// Deadline of a registration, and of one page of a report.
     fn deadline(&self) -> Duration {
         self.shared.limits.server_heartbeat * 2
@@ -121,7 +136,8 @@ impl Link {
         let request = pb::RegisterRequest {
             uuid: self.shared.uuid.0.to_vec().into(),
             server: known.server.map_or(0, |server| server.0),
-            address: self.advertise.clone(),
+            address: self.addresses[0].clone(),
+            others: self.addresses[1..].to_vec(),
             labels: self.labels.clone(),
             incarnation: self.shared.incarnation.0,
             disks: self.shared.disks(),
@@ -131,7 +147,10 @@ impl Link {
         else {
             return;
         };
-        if let Err(error) = self.accept(known, &reply).await {
+        // The network may have come up during the call. Then a refusal is about an address that the server has left.
+        if let Err(error) = self.accept(known, &reply).await
+            && !self.follow_addresses().await
+        {
             let leader = self.masters.leader();
             let why = format!("registration with master {leader} failed: {error}");
             self.masters.refuse(why);
@@ -211,6 +230,7 @@ impl Link {
             highest_term: self.shared.terms.highest().get(),
             roster_version: self.shared.pool.trust().credential().roster().version,
             ticket_epoch: self.shared.tickets.epoch(),
+            addresses: self.addresses.clone(),
         };
         let reply = self.masters.ask::<calls::Heartbeat>(&request, self.heartbeat_deadline()).await;
         match &reply {

@@ -69,6 +69,11 @@ impl Masters {
         &self.leader
     }
 
+    /// The addresses of all masters that the server knows, those of the roster first.
+    pub fn addresses(&self) -> Vec<String> {
+        [&self.pool.trust().addresses(), &self.configured[..self.given]].concat()
+    }
+
     /// The leader has named the version of its roster.
     pub fn heard(&mut self, version: u64) {
         let trust = self.pool.trust();
@@ -128,6 +133,10 @@ impl Masters {
             tracing::debug!(master = leader, %error, "{} not answered", C::NAME);
             if let Some(line) = self.outage.failed((asked, seam::now()), &leader, &error) {
                 tracing::warn!("{line}");
+            }
+            // The leader has answered, and will decide soon.
+            if matches!(&error, CallError::Refused(refusal) if refusal.code == RefusalCode::Busy) {
+                return None;
             }
             // After one lost message the same master is called again, because no other master could answer for the
             // leader.

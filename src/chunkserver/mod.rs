@@ -46,7 +46,8 @@ pub struct ChunkserverConfig {
     /// Address on which the server listens, `host:port`; port 0 takes a free one, and the host may be
     /// [`address::DEFAULT_HOST`].
     pub listen: String,
-    /// Address at which masters, clients and other chunkservers reach the server; empty for the one it listens on.
+    /// Addresses at which masters, clients and other chunkservers reach the server, separated by commas; empty for
+    /// those on which it listens.
     pub advertise: String,
     /// Addresses of masters. One that answers is enough to find the leader.
     pub masters: Vec<String>,

@@ -116,6 +116,7 @@ fn check<'a>(
             return Err(bad("a source is not a shard of the target's chunk"));
         }
         shared.pool.trust().learn_server(source.server, &source.key);
+        shared.pool.trust().routes().learn_server(source.server, &source.address, &source.others);
         let source = Source {
             id,
             address: source.address.clone(),

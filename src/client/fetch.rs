@@ -447,7 +447,11 @@ impl Fetcher {
             _ => {
                 crate::mark!("replica did not answer a read");
                 let until = seam::now() + self.limits.server_suspect;
-                locked(&self.slow).insert(home.server, until);
+                let is_news = locked(&self.slow).insert(home.server, until).is_none();
+                if is_news && matches!(error, CallError::NotSent(_)) {
+                    let server = home.server;
+                    tracing::warn!(%server, %error, "cannot reach a chunkserver; reading from others, or again");
+                }
                 Bad::Silent
             }
         }

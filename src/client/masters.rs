@@ -358,11 +358,19 @@ impl Masters {
         best.map(|(_, address)| address)
     }
 
-    /// Remembers the keys that the servers of a chunk must show.
+    /// Remembers the keys that the servers of a chunk must show, and their other addresses.
     pub fn learn_servers(&self, info: &pb::ChunkInfo) {
-        info.servers
-            .iter()
-            .for_each(|server| self.pool.trust().learn_server(server.server, &server.key));
+        for server in &info.servers {
+            self.pool.trust().learn_server(server.server, &server.key);
+            // A dead server's address may be another one's by now.
+            if server.alive {
+                self.pool.trust().routes().learn_server(
+                    server.server,
+                    &server.address,
+                    &server.others,
+                );
+            }
+        }
     }
 
     /// Remembers the addresses of these masters.
@@ -373,8 +381,11 @@ impl Masters {
     fn add<'a>(&self, addresses: impl Iterator<Item = &'a String>) {
         let mut targets = self.targets();
         for address in addresses {
-            let new = !address.is_empty() && !targets.known.contains(address);
-            if new && targets.known.len() < MASTERS_MAX {
+            if !address.is_empty() && !targets.known.contains(address) {
+                // Masters move, so the oldest address is the least likely to be right.
+                if targets.known.len() >= MASTERS_MAX {
+                    targets.known.remove(0);
+                }
                 targets.known.push(address.clone());
             }
         }

@@ -41,7 +41,7 @@ impl super::soft::Soft {
 /// Draws the identity of a new cluster. Returns the credentials of its first master and of its administrator.
 pub(super) fn draw(cluster: Uuid, node: u64) -> (Credential, Credential) {
     let (root, master) = (keys::new_root(), Credential::draw(NodeRole::Master));
-    let first = pb::RosterMaster { node, address: String::new(), key: master.key(), voter: true };
+    let first = pb::RosterMaster { node, key: master.key(), voter: true, ..Default::default() };
     let roster = pb::Roster {
         cluster: cluster.bytes(),
         version: 1,
@@ -241,14 +241,17 @@ pub(super) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, 
 /// The members of the group with their keys.
 pub(super) fn members(shared: &Shared) -> Result<Vec<pb::RosterMaster>, Refusal> {
     let (view, members) = (shared.raft.view(), shared.raft.members());
-    // A single master may move to another address.
-    let moved = (members.len() == 1).then(|| shared.superblock.member().address);
+    let old = view.get::<Authority>(&0).map_err(|error| shared.broken(&error))?;
+    let old = old.and_then(|row| row.roster).unwrap_or_default().masters;
+    let keeps_others = shared.raft.rules() >= crate::namespace::RULES_ADDRESSES;
     let listed = members.into_iter().map(|member| {
         let row = view.get::<Masters>(&member.node).map_err(|error| shared.broken(&error))?;
-        let address = moved.clone().unwrap_or(member.address);
+        let before = old.iter().find(|old| old.node == member.node.get());
+        let others = super::moves::others_of(shared, &member).filter(|_| keeps_others);
         Ok(pb::RosterMaster {
             node: member.node.get(),
-            address,
+            others: others.or_else(|| Some(before?.others.clone())).unwrap_or_default(),
+            address: member.address,
             key: row.unwrap_or_default().key,
             voter: member.voter,
         })
@@ -326,21 +329,23 @@ pub(super) fn add_tickets(
     }
 }
 
-/// Adds what the server `target` needs to read the sources of a rebuild: their keys, and a ticket for each.
+/// Adds what the server `target` needs to read the sources of a rebuild: their other addresses, their keys, and a ticket
+/// for each.
 pub(super) fn add_source_tickets(
     shared: &Shared,
     target: ServerId,
     sources: &mut [pb::RebuildSource],
 ) -> Result<(), Refusal> {
     let view = shared.raft.view();
-    let Some(key) = ticket_key(shared, &view)? else { return Ok(()) };
-    let key_of = |server| {
+    let row_of = |server| {
         let row = view.get::<Servers>(&server).map_err(|error| shared.broken(&error));
-        row.map(|row| row.unwrap_or_default().key)
+        row.map(Option::unwrap_or_default)
     };
-    let holder = key_of(target)?;
+    let (key, holder) = (ticket_key(shared, &view)?, row_of(target)?.key);
     for source in sources {
-        source.key = key_of(ServerId(source.server))?;
+        let row = row_of(ServerId(source.server))?;
+        (source.key, source.others) = (row.key, row.others);
+        let Some(key) = &key else { continue };
         source.ticket = key.of_server(source.server).issue(
             &holder,
             &source.replica.unwrap_or_default(),

@@ -105,6 +105,15 @@ pub enum IdentityError {
         /// The directory.
         dir: String,
     },
+    /// The master has gone on in another copy of the directory, so this one lacks votes and entries (rule B6).
+    #[error(
+        "{dir} was refused as a copy of a running master's data directory, and is out of date since: \
+         start the other copy, or a new master in an empty directory with --join"
+    )]
+    Copy {
+        /// The directory.
+        dir: String,
+    },
     /// The master has joined to vote, and is now started as an observer.
     #[error(
         "{dir} belongs to a master that may vote: start it without --observer, or remove it from \
@@ -258,13 +267,28 @@ impl Superblock {
         seam::blocking(move || superblock.change(|member| member.peers = peers)).await
     }
 
+    /// Records the address at which the group knows this master.
+    pub(super) async fn note_address(
+        self: &Arc<Superblock>,
+        address: String,
+    ) -> Result<(), IdentityError> {
+        let superblock = self.clone();
+        seam::blocking(move || superblock.change(|member| member.address = address)).await
+    }
+
     /// Records that another master has begun a later epoch.
     pub(super) async fn note_superseded(self: &Arc<Superblock>) -> Result<(), IdentityError> {
         let superblock = self.clone();
         seam::blocking(move || superblock.change(|member| member.superseded = true)).await
     }
 
-    /// The reason for which this master stops then.
+    /// Records that this master runs on another copy of the directory.
+    pub(super) async fn note_copy(self: &Arc<Superblock>) -> Result<(), IdentityError> {
+        let superblock = self.clone();
+        seam::blocking(move || superblock.change(|member| member.is_copy = true)).await
+    }
+
+    /// The reason for which this master stops when another has begun a later epoch.
     pub(super) fn superseded(&self) -> IdentityError {
         IdentityError::Superseded { dir: self.disk.describe() }
     }
@@ -344,6 +368,9 @@ pub(super) fn load(
     let (rules, known) = (member.rules, config.limits.rules_known);
     if rules > known {
         return Err(IdentityError::Newer { dir, rules, known });
+    }
+    if member.is_copy {
+        return Err(IdentityError::Copy { dir });
     }
     if member.superseded {
         return Err(IdentityError::Superseded { dir });

@@ -3,6 +3,7 @@
 //!
 //! - Calls: `rpc` hands them to `queries`, `sessions`, `watch`, `recall`, `opening`, `servers` and `admin`.
 //! - Identity: `gate` judges each caller, `authority` keeps the cluster's root, roster and ticket keys.
+//! - Addresses: `moves` follows those of the masters, `clones` refuses a copy of a running chunkserver.
 //! - Background work: `leader` runs the rounds of `servers`, `sessions`, `missing`, `repair`, `garbage` and `punch`.
 //! - Regions: `policies` finds chunks to move or copy, `transfer` paces their bytes, `regions` spares silent ones,
 //!   `order` moves the leadership, `alone` goes on without a majority.
@@ -12,12 +13,14 @@
 pub mod admin;
 mod alone;
 mod authority;
+mod clones;
 mod garbage;
 mod gate;
 mod identity;
 mod leader;
 mod locked;
 mod missing;
+mod moves;
 mod opening;
 mod order;
 mod policies;
@@ -67,11 +70,11 @@ use watch::Watches;
 pub struct MasterConfig {
     /// Address to bind, `host:port`; port 0 picks a free one, and the host may be [`address::DEFAULT_HOST`].
     pub listen: String,
-    /// Address at which other processes reach this master; the bound one if absent.
+    /// Addresses at which other processes reach this master, separated by commas; the bound ones if absent.
     pub advertise: Option<String>,
     /// Id of the cluster that the data directory must belong to; any cluster if absent.
     pub cluster: Option<Uuid>,
-    /// Masters to ask for admission when the data directory is empty.
+    /// Masters to ask for admission when the data directory is empty. Later: addresses to which masters may have moved.
     pub join: Vec<String>,
     /// The master's region, or empty. A mount is in the region of the master that answers fastest.
     pub region: String,
@@ -96,6 +99,9 @@ pub enum StartError {
     /// The credential cannot be used, or the cluster does not admit this master.
     #[error("{0}")]
     Credential(String),
+    /// This master runs already on another copy of its data directory.
+    #[error("{0}")]
+    Copy(String),
     /// The address can not be bound.
     #[error("cannot listen on {address}: {error}; choose another with --listen")]
     Listen {
@@ -114,6 +120,7 @@ pub struct Master {
     shared: Arc<Shared>,
     server: Server,
     leading: JoinHandle<()>,
+    following: JoinHandle<()>,
     _keeping: Option<Keeping>,
     _lock: Box<dyn seam::DiskLock>,
 }
@@ -126,6 +133,7 @@ pub(crate) struct Shared {
     pub(crate) cluster: Uuid,
     region: String,
     steady: order::Steady,
+    places: Mutex<moves::Places>,
     superblock: Arc<Superblock>,
     fatal: FatalHook,
     soft: Mutex<Soft>,
@@ -171,6 +179,7 @@ impl Shared {
             cluster,
             region: config.region.clone(),
             steady: order::Steady::default(),
+            places: Mutex::default(),
             superblock,
             fatal,
             soft,
@@ -203,6 +212,7 @@ impl Master {
         let (pool, keeping) = enter(&config, &disk, &member).await?;
         pool.set_region(&config.region);
         let trust = pool.trust();
+        moves::refuse_copy(&config, &disk, &member, &pool).await?;
         // The port is bound first, because the other masters are told the bound address. Calls that arrive before Raft
         // has started are refused as NotLeader.
         let router = Arc::new(rpc::Router::new(trust.clone(), pool.region()));
@@ -211,17 +221,9 @@ impl Master {
         let server = Server::start(&listen, known, config.limits.clone(), router.clone())
             .await
             .map_err(|error| StartError::Listen { address: listen.clone(), error })?;
-        let address = config
-            .advertise
-            .clone()
-            .unwrap_or_else(|| advertised(&config, &member, server.local_addr(), trust));
-        if member.node == 0 {
-            identity::join(&disk, &mut member, &config, &pool, &address).await?;
-        }
-        if member.address != address {
-            member.address = address.clone();
-            identity::store(&disk, &member)?;
-        }
+        let advertise = config.advertise.as_deref().unwrap_or_default();
+        let mut own = address::Own::new(advertise, server.local_addr());
+        let addresses = take_address(&config, &disk, &mut member, &pool, &mut own).await?;
         // Damage was found while the master last ran. It asks the group once to admit it under a new number. If no
         // master answers, it starts with its own files, which may still be usable. The next start asks again, because
         // the group may have admitted it although the reply was lost.
@@ -241,16 +243,19 @@ impl Master {
             }
             started => started?,
         };
+        shared.places.lock().own = moves::Presence::new(addresses);
         // If the tables cannot be read, this master ends by its hook.
         let _ = authority::follow(&shared);
         router.open(shared.clone());
         let leading = seam::spawn(leader::run(shared.clone()));
-        Ok(Master { shared, server, leading, _keeping: keeping, _lock: lock })
+        let following = seam::spawn(moves::Follower::new(shared.clone(), own, config.join).run());
+        Ok(Master { shared, server, leading, following, _keeping: keeping, _lock: lock })
     }
 
-    /// The address that clients and chunkservers use.
+    /// The address that clients and chunkservers use; the first one if there are several.
     pub fn address(&self) -> String {
-        self.shared.superblock.member().address
+        let first = self.shared.places.lock().own.addresses.first().cloned();
+        first.unwrap_or_else(|| self.shared.superblock.member().address)
     }
 
     /// What this master believes about its cluster.
@@ -286,6 +291,7 @@ impl Master {
     /// Stops answering and closes the log. Every acknowledged operation is durable already.
     pub async fn stop(self) {
         self.leading.abort();
+        self.following.abort();
         self.shared.watches.stop();
         self.server.stop().await;
         self.shared.raft.shutdown().await;
@@ -316,20 +322,28 @@ async fn enter(
     Ok((keeper.pool().clone(), Some(keeper.spawn())))
 }
 
-/// The address for others if the configuration names none. A member of a group keeps the one under which it joined.
-fn advertised(
+/// Returns the master's addresses. A new master joins its group under the first one. Any other keeps the address that its
+/// group knows in `member`, until the group has recorded a new one.
+async fn take_address(
     config: &MasterConfig,
-    member: &pb::MasterSuperblock,
-    local: std::net::SocketAddr,
-    trust: &crate::trust::Trust,
-) -> String {
-    if local.ip().is_unspecified() && !member.peers.is_empty() {
-        return member.address.clone();
+    disk: &Arc<dyn Disk>,
+    member: &mut pb::MasterSuperblock,
+    pool: &Arc<Pool>,
+    own: &mut address::Own,
+) -> Result<Vec<String>, IdentityError> {
+    let in_group = !member.peers.is_empty() || !member.founder;
+    let mut peers = rejoin::peers(member, config);
+    peers.extend(pool.trust().addresses().into_iter().filter(|_| in_group));
+    let addresses = moves::look(own, &member.address, in_group, &peers).await;
+    let first = addresses.first().cloned().unwrap_or_else(|| own.loopback());
+    if member.node == 0 {
+        identity::join(disk, member, config, pool, &first).await?;
+    } else if member.address.is_empty() {
+        member.address = first;
+        identity::store(disk, member)?;
     }
-    let mut others = trust.credential().roster().addresses();
-    others.retain(|address| *address != member.address);
-    others.extend(config.join.iter().cloned());
-    address::to_advertise(local, &others)
+    pool.trust().routes().set_displaced(in_group && !addresses.contains(&member.address));
+    Ok(addresses)
 }
 
 /// Makes the hook that is called when this master can not go on. If its log or tables are damaged, the hook first

@@ -612,6 +612,7 @@ pub(super) fn address(shared: &Shared, server: ServerId) -> Option<String> {
     }
     shared.pool.expect(&row.address, Role::Chunkserver, server.get());
     shared.pool.trust().learn_server(server.get(), &row.key);
+    shared.pool.trust().routes().learn_server(server.get(), &row.address, &row.others);
     Some(row.address)
 }
 

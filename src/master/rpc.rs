@@ -79,6 +79,14 @@ async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answe
             let reply = pb::LeaderReply { region, steady, ..shared.raft.leader_reply() };
             return Ok(Outgoing::new::<calls::Leader>(&reply));
         }
+        calls::Servers::METHOD => {
+            gate::mount(&shared, &peer, 0).await?;
+            return servers::sample(&shared);
+        }
+        calls::Meet::METHOD => {
+            gate::raft(&shared, &peer)?;
+            return super::moves::meet(&shared, &peer, request.decode::<calls::Meet>()?).await;
+        }
         calls::Join::METHOD => gate::joining(&shared, &peer).await?,
         _ => gate::raft(&shared, &peer)?,
     }

@@ -5,7 +5,7 @@ use super::Shared;
 use super::repair;
 use super::rpc::{must_lead, refusal};
 use super::soft::{Beat, PagePosition, clock};
-use super::{authority, gate, leader};
+use super::{authority, clones, gate, leader};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, ServerId, Uuid};
 use crate::namespace;
@@ -13,6 +13,7 @@ use crate::namespace::tables::{Chunks, ServerUuids, Servers};
 use crate::pb;
 use crate::placement::{Candidate, ServerView};
 use crate::tables::{Read, TableError};
+use crate::wire::address::{self, ADDRESS_BYTES_MAX, ADDRESSES_MAX};
 use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const LABELS_MAX: usize = 64;
 /// Most disks of a chunkserver.
 const DISKS_MAX: usize = 256;
-/// Longest address, and longest label.
-const ADDRESS_BYTES_MAX: usize = 255;
+/// Most chunkservers that a mount dials at its start.
+const SAMPLE_MAX: usize = 8;
 
 /// Every committed server.
 pub(super) fn rows(shared: &Shared) -> Result<Vec<pb::ServerRow>, TableError> {
@@ -46,7 +47,7 @@ pub(super) fn candidates(shared: &Shared) -> Result<Vec<Candidate>, Refusal> {
 pub(super) async fn register(
     shared: &Shared,
     key: bytes::Bytes,
-    request: pb::RegisterRequest,
+    mut request: pb::RegisterRequest,
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
     stop_if_old_copy(shared, request.server, request.highest_term)?;
@@ -56,17 +57,18 @@ pub(super) async fn register(
         return Err(Refusal::new(RefusalCode::Busy, "the cluster is being founded: ask again"));
     }
     let rows = rows(shared).map_err(|error| shared.broken(&error))?;
-    let taken = rows.iter().find_map(|row| address_taken(row, &request));
-    let known = rows.into_iter().find(|r| r.uuid == request.uuid || r.id == request.server);
-    let refused = refuse_removed(shared, &request).map_err(|error| shared.broken(&error))?;
-    let refused =
-        refused.or_else(|| known.as_ref().and_then(|row| contradiction(row, &request))).or(taken);
+    let known = rows.iter().find(|r| r.uuid == request.uuid || r.id == request.server).cloned();
+    let refused = refuse(shared, &rows, known.as_ref(), &request).await?;
     if refused.is_some() {
         return registered(shared, ServerId(0), refused);
+    }
+    if shared.raft.rules() < namespace::RULES_ADDRESSES {
+        request.others.clear();
     }
     let disks: Vec<_> = request.disks.iter().map(|d| d.disk.clone()).collect();
     let current = known.as_ref().is_some_and(|row| {
         row.address == request.address
+            && row.others == request.others
             && row.labels == request.labels
             && row.disks == disks
             && (key.is_empty() || row.key == key)
@@ -78,6 +80,7 @@ pub(super) async fn register(
         let command = pb::RegisterServerCmd {
             uuid: request.uuid,
             address: request.address,
+            others: request.others,
             labels: request.labels,
             disks,
             key,
@@ -96,7 +99,49 @@ pub(super) async fn register(
     let (incarnation, disks) = (request.incarnation, request.disks);
     let beat = Beat { at: clock(), incarnation, disks, starting: None };
     shared.soft().servers.insert(server, beat);
+    shared.soft().holders.register(server, incarnation);
     registered(shared, server, None)
+}
+
+/// Why a server may not register; `None` if it may. `known` is the row with its uuid or number.
+async fn refuse(
+    shared: &Shared,
+    rows: &[pb::ServerRow],
+    known: Option<&pb::ServerRow>,
+    request: &pb::RegisterRequest,
+) -> Result<Option<String>, Refusal> {
+    let removed = refuse_removed(shared, request).map_err(|error| shared.broken(&error))?;
+    if let Some(why) = removed.or_else(|| known.and_then(|row| contradiction(row, request))) {
+        return Ok(Some(why));
+    }
+    let may_have_moved = known
+        .is_some_and(|row| row.address != request.address || row.state() != pb::ServerState::Dead);
+    let taken = async {
+        for row in rows.iter().filter(|row| holds_address(row, request)) {
+            // Two servers may have swapped their addresses. One of them registers first.
+            if !may_have_moved
+                || matches!(clones::at_its_address(shared, row).await, clones::Answer::Process(_))
+            {
+                return Some(address_taken(row));
+            }
+        }
+        None
+    };
+    let Some(row) = known else { return Ok(taken.await) };
+    let (taken, copy) = tokio::join!(biased; taken, clones::refusal(shared, row, request));
+    if taken.is_some() { Ok(taken) } else { copy }
+}
+
+/// Answers the call Servers.
+pub(super) fn sample(shared: &Shared) -> Result<Outgoing, Refusal> {
+    must_lead(shared)?;
+    let rows = rows(shared).map_err(|error| shared.broken(&error))?;
+    let soft = shared.soft();
+    let alive = rows.into_iter().filter(|row| soft.view(row, &shared.limits).alive);
+    let named = alive.take(SAMPLE_MAX).map(|pb::ServerRow { id, address, others, .. }| {
+        pb::ServerAddr { server: id, address, others, alive: true, ..Default::default() }
+    });
+    Ok(Outgoing::new::<calls::Servers>(&pb::ServersReply { servers: named.collect() }))
 }
 
 /// Ends the only voter of a group if a chunkserver has seen a higher term (rule B4). No other master can have led since
@@ -127,7 +172,9 @@ fn check_registration(request: &pb::RegisterRequest) -> Result<(), Refusal> {
     let fits = Uuid::from_bytes(&request.uuid).is_some()
         && request.labels.len() <= LABELS_MAX
         && request.disks.len() <= DISKS_MAX
-        && request.address.len() <= ADDRESS_BYTES_MAX
+        && address::are_bounded(
+            &[std::slice::from_ref(&request.address), &request.others].concat(),
+        )
         && request.labels.iter().all(|l| l.len() <= ADDRESS_BYTES_MAX);
     if fits {
         return Ok(());
@@ -136,7 +183,8 @@ fn check_registration(request: &pb::RegisterRequest) -> Result<(), Refusal> {
         RefusalCode::BadRequest,
         format!(
             "a chunkserver registers with a uuid of 16 bytes, at most {LABELS_MAX} labels and \
-             {DISKS_MAX} disks, and an address and labels of at most {ADDRESS_BYTES_MAX} bytes"
+             {DISKS_MAX} disks, at most {ADDRESSES_MAX} addresses, and addresses and labels of at \
+             most {ADDRESS_BYTES_MAX} bytes"
         ),
     ))
 }
@@ -177,20 +225,22 @@ fn refuse_removed(
     )))
 }
 
-/// Refuses a server at the address of another one that is not dead. Most likely it is that other server, and its disk
-/// is not mounted: with an empty mount point it looks like a new server (rule A2).
-fn address_taken(row: &pb::ServerRow, request: &pb::RegisterRequest) -> Option<String> {
+/// Whether `row` is another server that is not dead, and has the address of the one that registers.
+fn holds_address(row: &pb::ServerRow, request: &pb::RegisterRequest) -> bool {
     let in_use = matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining);
-    if !in_use || row.uuid == request.uuid || row.address != request.address {
-        return None;
-    }
+    in_use && row.uuid != request.uuid && row.address == request.address
+}
+
+/// Refuses a server at the address of the one in `row`. Most likely it is that other server, and its disk is not
+/// mounted: with an empty mount point it looks like a new server (rule A2).
+fn address_taken(row: &pb::ServerRow) -> String {
     crate::mark!("another chunkserver at a known one's address refused");
-    Some(format!(
+    format!(
         "{} is the address of chunkserver {}, and these data directories are not its own: mount \
          its disks, or choose another address with --listen, or wait until that chunkserver is \
          declared dead",
-        request.address, row.id
-    ))
+        row.address, row.id
+    )
 }
 
 fn registered(
@@ -228,13 +278,22 @@ pub(super) fn heartbeat(
         shared.raft.view().get::<Servers>(&server).map_err(|error| shared.broken(&error))?;
     let active = known.is_some_and(|row| {
         matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining)
+            && request.addresses.split_first().is_none_or(|(first, others)| {
+                let are_kept = shared.raft.rules() >= namespace::RULES_ADDRESSES;
+                *first == row.address && (others == row.others || !are_kept)
+            })
     });
-    if !active || request.disks.len() > DISKS_MAX {
+    let is_holder =
+        || request.starting || shared.soft().holders.serves(server, request.incarnation);
+    if !active || request.disks.len() > DISKS_MAX || !is_holder() {
         reply.errno = Errno::ESTALE.get();
         return Ok(Outgoing::new::<calls::Heartbeat>(&reply));
     }
     if request.starting {
-        shared.soft().take_starting_beat(server, request.incarnation, &shared.limits);
+        let mut soft = shared.soft();
+        if soft.holders.starts(server, request.incarnation, &shared.limits) {
+            soft.take_starting_beat(server, request.incarnation, &shared.limits);
+        }
         return Ok(Outgoing::new::<calls::Heartbeat>(&reply));
     }
     let (incarnation, disks) = (request.incarnation, request.disks);

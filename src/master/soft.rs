@@ -25,6 +25,8 @@ pub(crate) struct Soft {
     pub(crate) since: Mono,
     /// The last heartbeat of each chunkserver that this leader has heard from.
     pub(crate) servers: BTreeMap<ServerId, Beat>,
+    /// Which process is each chunkserver.
+    pub(crate) holders: super::clones::Holders,
     /// Live sessions and when the leader last heard from each.
     pub(crate) sessions: BTreeMap<SessionId, Mono>,
     /// Bad replicas that are not replaced yet, by chunk. A replica is bad if it is corrupt, too short or missing.

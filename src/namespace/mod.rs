@@ -92,6 +92,8 @@ pub const RULES_REGIONS: u32 = 2;
 /// From these rules on, chunks can have copies in other regions, masters can be observers, regions have an order and
 /// limits, and a master can begin a new epoch.
 pub const RULES_COPIES: u32 = 3;
+/// From these rules on, the tables keep several addresses of a chunkserver or master.
+pub const RULES_ADDRESSES: u32 = 4;
 /// The first cookie of a directory entry; 1 and 2 are "." and "..".
 pub const FIRST_COOKIE: u64 = 3;
 

@@ -105,6 +105,7 @@ pub fn chunk_info(read: &impl Read, id: ChunkId) -> Result<Option<ChunkInfo>, Ta
                 region: pb::region_of(&row.labels).to_owned(),
                 server: row.id,
                 address: row.address,
+                others: row.others,
                 alive,
                 key: row.key,
                 ..ServerAddr::default()

@@ -135,6 +135,9 @@ impl State<'_> {
             self.bind(pb::PartyRow { node: row.id, ..party }, &mut row.key)?;
         }
         row.address.clone_from(&cmd.address);
+        if self.rules >= super::RULES_ADDRESSES {
+            row.others.clone_from(&cmd.others);
+        }
         row.labels.clone_from(&cmd.labels);
         row.disks.clone_from(&cmd.disks);
         self.db.put::<Servers>(&ServerId(row.id), &row)?;

@@ -75,7 +75,7 @@ impl<M: Machine> Core<M> {
         let metrics = metrics.borrow();
         let leader = metrics.current_leader?;
         let master = metrics.membership_config.membership().get_node(&leader)?;
-        Some((NodeId(leader), master.address.clone()))
+        Some((NodeId(leader), self.pool.trust().routes().master(leader, &master.address)))
     }
 
     /// The refusal of a proposal or read by a node that does not lead. It names the leader if another node is known
@@ -133,7 +133,8 @@ impl<M: Machine> Core<M> {
         let voters: Vec<u64> = membership.voter_ids().collect();
         let member = |(id, master): (&u64, &super::types::Master)| Member {
             node: NodeId(*id),
-            address: master.address.clone(),
+            address: self.pool.trust().routes().master(*id, &master.address),
+            listed: master.address.clone(),
             incarnation: master.incarnation,
             voter: voters.contains(id),
         };

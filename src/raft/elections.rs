@@ -116,9 +116,12 @@ async fn ask<M: Machine>(core: &Core<M>, to: u64, master: &Master) -> (u64, bool
         epoch: core.peers.epoch.own,
     };
     let deadline = core.limits.promise();
+    let Ok(address) = core.pool.trust().routes().for_raft(to, &master.address) else {
+        return (to, false);
+    };
     let would = match core
         .pool
-        .call::<calls::RaftPreVote>(&master.address, &request, Vec::new(), deadline)
+        .call::<calls::RaftPreVote>(&address, &request, Vec::new(), deadline)
         .await
         .inspect_err(|error| core.peers.epoch.note(error))
     {

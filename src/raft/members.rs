@@ -38,7 +38,10 @@ type Changed = Result<ClientWriteResponse<Types>, RaftError<u64, ClientWriteErro
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub node: NodeId,
+    /// Where the member is now, as far as this master knows.
     pub address: String,
+    /// Its address in the membership. Empty if another member has moved there.
+    pub listed: String,
     pub incarnation: Uuid,
     /// Whether it votes. A learner does not vote yet.
     pub voter: bool,
@@ -241,6 +244,14 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>) {
                 }
             }
         }
+        let moved = moved_members(&core);
+        if !moved.is_empty() {
+            let set = || core.raft.change_membership(ChangeMembers::SetNodes(moved.clone()), false);
+            match change(&core, set).await {
+                Ok(()) => tracing::info!("the group has recorded the new addresses of masters"),
+                Err(error) => tracing::info!(%error, "cannot record new addresses yet"),
+            }
+        }
         if let Some(node) = learner_to_promote(&core) {
             let changed = change(&core, || {
                 let voters = ChangeMembers::ReplaceAllVoters(voters_with(&core, node));
@@ -252,6 +263,29 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>) {
             }
         }
     }
+}
+
+/// On the leader: the members whose addresses in the membership must change (rule B6). A member at whose address
+/// another one has arrived loses it, because two members at one address mean that the newer replaces the older.
+fn moved_members<M: Machine>(core: &Core<M>) -> BTreeMap<u64, Master> {
+    if !core.is_leader() || core.is_between_memberships() {
+        return BTreeMap::new();
+    }
+    let members = core.members();
+    // A master that rejoins first takes over the vote of its predecessor.
+    let moves = |member: &Member| {
+        member.address != member.listed && !members.iter().any(|old| is_successor(member, old))
+    };
+    let changed = members.iter().filter_map(|member| {
+        let arrives = |other: &&Member| moves(other) && other.address == member.address;
+        let address = match members.iter().rfind(arrives) {
+            Some(other) if other.node == member.node => member.address.clone(),
+            Some(_) => String::new(),
+            None => return None,
+        };
+        Some((member.node.0, Master { address, incarnation: member.incarnation }))
+    });
+    changed.collect()
 }
 
 /// The voters after `node` has become one. It takes the place of the voter at the same address, whose data is lost. If
@@ -288,7 +322,7 @@ fn replaced_member<M: Machine>(core: &Core<M>) -> Option<NodeId> {
 }
 
 fn is_successor(other: &Member, member: &Member) -> bool {
-    other.address == member.address && other.node > member.node
+    other.listed == member.listed && other.node > member.node && !member.listed.is_empty()
 }
 
 /// On the leader: a learner that has caught up and can become a voter.
@@ -308,7 +342,7 @@ fn learner_to_promote<M: Machine>(core: &Core<M>) -> Option<NodeId> {
     };
     // A replaced learner does not answer any more, even if it had caught up before.
     let is_replaced = |member: &&Member| members.iter().any(|other| is_successor(other, member));
-    let mut learners = members.iter().filter(|member| !member.voter);
+    let mut learners = members.iter().filter(|member| !member.voter && !member.listed.is_empty());
     let ready = learners.find(|member| {
         has_caught_up(member) && !is_replaced(member) && !waiting.contains(&member.node)
     });

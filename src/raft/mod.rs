@@ -385,6 +385,15 @@ impl<M: Machine> RaftNode<M> {
         self.core.is_leader()
     }
 
+    /// Whether no leader has called this node for this time, or no majority has answered it as the leader.
+    pub fn is_unheard_for(&self, time: std::time::Duration) -> bool {
+        let contact = &self.core.peers.contact;
+        match self.core.leadership() {
+            Some((vote, members)) => !contact.is_confirmed(vote, &members, seam::now() - time),
+            None => contact.silence() > time,
+        }
+    }
+
     /// Whether this node leads and has applied everything that was committed before its term.
     pub fn is_leader_ready(&self) -> bool {
         let term = self.core.term();

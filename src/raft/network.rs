@@ -116,13 +116,10 @@ impl Peers {
         let (sent, vote) = (seam::now(), vote_from_pb(&request.vote).map_err(CallError::NotSent)?);
         self.contact.note_sent(vote, target.0, request.commit.map_or(0, |commit| commit.index));
         let rules = rules.max(self.rules());
-        let call = self.pool.call_knowing::<calls::RaftAppend>(
-            &master.address,
-            rules,
-            request,
-            payload,
-            ttl,
-        );
+        let address = self.pool.trust().routes().for_raft(target.0, &master.address);
+        let address = address.map_err(CallError::NotSent)?;
+        let call =
+            self.pool.call_knowing::<calls::RaftAppend>(&address, rules, request, payload, ttl);
         let answer = call.await.inspect_err(|error| self.epoch.note(error));
         match (self.contact.note_failure(target.0, answer.is_err()), &answer) {
             (true, Err(error)) => tracing::warn!(%target, %error, "a master takes no log entries"),
@@ -324,8 +321,11 @@ impl Link {
         loop {
             let payload = if piece.is_empty() { Vec::new() } else { vec![piece.clone()] };
             let deadline = self.peers.limits.append_deadline * 5;
+            let address =
+                self.peers.pool.trust().routes().for_raft(self.target.0, &self.master.address);
+            let address = address.map_err(CallError::NotSent)?;
             let call = self.peers.pool.call_knowing::<calls::RaftSnapshot>(
-                &self.master.address,
+                &address,
                 self.peers.rules(),
                 request,
                 payload,
@@ -492,7 +492,9 @@ impl RaftNetwork<Types> for Link {
             epoch: self.peers.epoch.own,
         };
         let (pool, ttl) = (&self.peers.pool, option.hard_ttl());
-        let call = pool.call::<calls::RaftVote>(&self.master.address, &request, Vec::new(), ttl);
+        let address = pool.trust().routes().for_raft(self.target.0, &self.master.address);
+        let address = address.map_err(|why| unreachable(&CallError::NotSent(why)))?;
+        let call = pool.call::<calls::RaftVote>(&address, &request, Vec::new(), ttl);
         let (reply, _) = call.await.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
         Ok(VoteResponse {
             vote: vote_from_pb(&reply.vote).map_err(malformed)?,

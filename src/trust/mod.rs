@@ -7,6 +7,7 @@ pub mod credential;
 #[cfg_attr(feature = "sim", path = "model.rs")]
 #[cfg_attr(not(feature = "sim"), path = "x509.rs")]
 pub mod keys;
+mod routes;
 mod state;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
@@ -14,6 +15,7 @@ pub mod ticket;
 pub mod token;
 pub mod vouch;
 
+pub use routes::Routes;
 pub use state::{Stage, Trust};
 
 use crate::pb::{self, NodeRole};

@@ -1,6 +1,6 @@
 //! What one process believes about its cluster. Its connections ask here; `admission` keeps it up to date.
 
-use super::Proof;
+use super::{Proof, Routes};
 use crate::pb::{Credential, NodeRole, Roster};
 use crate::seam::{self, Mono, RwLock};
 use bytes::Bytes;
@@ -28,6 +28,7 @@ pub enum Stage {
 #[derive(Default)]
 pub struct Trust {
     state: RwLock<State>,
+    routes: Routes,
     /// Counts the changes after which connections must be made anew.
     epoch: AtomicU64,
     /// The highest version of the roster that a master has mentioned since the process last asked.
@@ -74,6 +75,11 @@ impl Trust {
         let trust = Trust::new(Stage::Member, credential);
         trust.state.write().sure_until = Mono(u64::MAX);
         trust
+    }
+
+    /// Where the process finds peers that have several addresses, or that have moved.
+    pub fn routes(&self) -> &Routes {
+        &self.routes
     }
 
     /// The present stage.

@@ -90,6 +90,10 @@ calls! {
     41 RaftPreVote(RaftVoteRequest) -> RaftVoteReply;
     /// Follower to leader: up to which index is the log committed?
     42 Committed(CommittedRequest) -> CommittedReply;
+    /// Master to master: the caller is at these addresses now.
+    43 Meet(MeetRequest) -> MeetReply;
+    /// Client to leader: where are some chunkservers that are alive?
+    44 Servers(EmptyRow) -> ServersReply;
     /// Chunkserver to leader: register this server with its disks.
     64 Register(RegisterRequest) -> RegisterReply;
     /// Chunkserver to leader: this server is alive; the state of its disks.

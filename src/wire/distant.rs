@@ -2,6 +2,7 @@
 //! ports. If a port drops a large packet, the connection stands still until the port is mended.
 
 use super::hook;
+use super::transport::own_address;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::io;
@@ -37,6 +38,8 @@ pub struct Distant {
     /// The packet that a port has dropped. All later ones wait for it.
     dropped: Option<Packet>,
     has_begun: bool,
+    /// The address that this machine had when the connection was made.
+    own: Option<IpAddr>,
 }
 
 fn after(time: Duration) -> Option<Pin<Box<Sleep>>> {
@@ -59,7 +62,20 @@ impl Distant {
             .map(|(peer, own)| (peer.ip(), own.ip()))
             .filter(|(peer, _)| hook::has_ports() || hook::distance(*peer, 0).is_some());
         let packets = VecDeque::new();
-        Distant { stream, ends, packets, pause: None, dropped: None, has_begun: false }
+        Distant {
+            stream,
+            ends,
+            packets,
+            pause: None,
+            dropped: None,
+            has_begun: false,
+            own: own_address(),
+        }
+    }
+
+    /// Whether this machine has left the connection's address. No byte passes then, in either direction.
+    fn is_stranded(&self) -> bool {
+        own_address().is_some_and(|now| Some(now) != self.own)
     }
 
     /// The next packet that the peer sends.
@@ -100,6 +116,9 @@ impl AsyncRead for Distant {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.is_stranded() {
+            return Poll::Pending;
+        }
         let Some(ends) = self.ends else { return Pin::new(&mut self.stream).poll_read(cx, buf) };
         self.collect(ends, cx);
         let Some((arrival, packet)) = self.packets.front_mut() else { return Poll::Pending };
@@ -119,6 +138,9 @@ impl AsyncWrite for Distant {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
+        if self.is_stranded() {
+            return Poll::Ready(Ok(buf.len()));
+        }
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 

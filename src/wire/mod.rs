@@ -21,6 +21,7 @@ pub mod hook;
 #[cfg(not(feature = "sim"))]
 mod local;
 mod memory;
+mod others;
 mod out;
 mod pace;
 mod pool;

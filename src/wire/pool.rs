@@ -5,6 +5,7 @@ use super::conn::{Conn, Outbound};
 use super::frame::{self, Frame, Head, Kind};
 use super::hello::{self, Expect, Greeter};
 use super::hook;
+use super::others::Others;
 use super::pace::{FIRST_PIECE_BYTES, Pace, PatientClock, Way};
 use super::{Call, CallError, Identity, Link, Peer, Role, calls, check_lengths, transport};
 use crate::limits::Limits;
@@ -174,6 +175,11 @@ impl Pool {
         if let Some(entry) = self.state().peers.get_mut(address) {
             entry.retire();
         }
+    }
+
+    /// [`Pool::renew`] for every peer.
+    pub fn renew_all(&self) {
+        self.state().peers.values_mut().for_each(Entry::retire);
     }
 
     /// The peer that answers at `address`. Dials it if there is no connection.
@@ -494,7 +500,10 @@ struct Dial {
 
 impl Dial {
     async fn run(self, sender: watch::Sender<Option<Dialled>>) {
-        let dialling = tokio::time::timeout(self.limits.connect_deadline, self.dial()).await;
+        let dial = |address, expect| self.dial(address, expect);
+        let others = Others::of(&self.address, &self.trust);
+        let dialling = others.race((&self.address, self.expect), dial);
+        let dialling = tokio::time::timeout(self.limits.connect_deadline, dialling).await;
         let mut dialled: Dialled = match dialling {
             Ok(Ok(conn)) => Ok(conn),
             Ok(Err(why)) => Err(format!("{}: {why}", self.address).into()),
@@ -526,10 +535,10 @@ impl Dial {
     }
 
     /// Connects to the peer. Further attempts begin beside the first one; the one that is answered first counts.
-    async fn stream(&self) -> std::io::Result<TcpStream> {
+    async fn stream(&self, address: &str) -> std::io::Result<TcpStream> {
         let mut attempts = FuturesUnordered::new();
         loop {
-            attempts.push(self.attempt());
+            attempts.push(self.attempt(address));
             tokio::select! {
                 biased;
                 Some(answer) = attempts.next() => return answer,
@@ -540,10 +549,10 @@ impl Dial {
         }
     }
 
-    async fn attempt(&self) -> std::io::Result<TcpStream> {
-        let answer = TcpStream::connect(&self.address).await;
+    async fn attempt(&self, address: &str) -> std::io::Result<TcpStream> {
+        let answer = TcpStream::connect(address).await;
         if answer.is_err()
-            && let Some(time) = hook::on_dial_error(&self.identity, &self.address)
+            && let Some(time) = hook::on_dial_error(&self.identity, address)
         {
             tokio::time::sleep(time).await;
         }
@@ -551,23 +560,25 @@ impl Dial {
     }
 
     /// Connects with TLS if this process has a credential.
-    async fn link(&self) -> std::io::Result<Link> {
-        let stream = self.stream().await?;
+    async fn link(&self, address: &str) -> std::io::Result<Link> {
+        let stream = self.stream(address).await?;
         match self.trust.stage() {
             Stage::Off | Stage::Clear => Ok(transport::clear(stream)),
             Stage::Waiting => Err(std::io::Error::other("this process is not admitted yet")),
-            Stage::Member => match transport::dial(stream, &self.trust.credential(), &self.limits)
-                .await
-            {
-                // Until `mooseng ca enforce` the peer may be an older program.
-                Err(_) if !self.trust.is_enforced() => Ok(transport::clear(self.stream().await?)),
-                dialled => dialled,
-            },
+            Stage::Member => {
+                match transport::dial(stream, &self.trust.credential(), &self.limits).await {
+                    // Until `mooseng ca enforce` the peer may be an older program.
+                    Err(_) if !self.trust.is_enforced() => {
+                        Ok(transport::clear(self.stream(address).await?))
+                    }
+                    dialled => dialled,
+                }
+            }
         }
     }
 
-    async fn dial(&self) -> Result<Arc<Conn>, String> {
-        let mut link = self.link().await.map_err(|error| error.to_string())?;
+    async fn dial(&self, address: &str, expect: Expect) -> Result<Arc<Conn>, String> {
+        let mut link = self.link(address).await.map_err(|error| error.to_string())?;
         let mut decoder = hello::decoder();
         let greeter = Greeter {
             link: &mut link,
@@ -579,8 +590,8 @@ impl Dial {
             remote: &self.address,
         };
         let greeted = seam::now();
-        let peer = greeter.dial(self.expect).await.map_err(|error| {
-            tracing::debug!(address = %self.address, %error, "handshake failed; connection closed");
+        let peer = greeter.dial(expect).await.map_err(|error| {
+            tracing::debug!(address, %error, "handshake failed; connection closed");
             error.to_string()
         })?;
         self.pace.passed(Way::Out, 0, seam::now().since(greeted));

@@ -7,7 +7,7 @@ use crate::pb::Credential;
 use crate::trust::{Proof, Stage, Trust};
 use bytes::Bytes;
 use std::io;
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
@@ -95,19 +95,14 @@ pub fn all_addresses() -> &'static str {
     if only_v6 == Ok(false) { "[::]" } else { "0.0.0.0" }
 }
 
-/// The address from which this machine reaches one of `peers`, or else the first one of a network interface.
+pub use crate::seam::real::interfaces;
+
+/// The address from which this machine reaches `target`; `None` if it has no route there.
 #[expect(clippy::disallowed_types, reason = "the socket only asks the kernel for a route")]
-pub fn own_address(peers: &[String]) -> Option<IpAddr> {
-    // Addresses for documentation (RFC 5737 and 3849) lie behind the default route.
-    let elsewhere = ["203.0.113.1:9", "[2001:db8::1]:9"];
-    let targets = peers.iter().map(String::as_str).chain(elsewhere);
-    let mut targets = targets.filter_map(|target| target.to_socket_addrs().ok()).flatten();
-    let routed = targets.find_map(|target| {
-        let any = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let socket = std::net::UdpSocket::bind(any).ok()?;
-        // Connecting a UDP socket sends nothing.
-        socket.connect(target).ok()?;
-        Some(socket.local_addr().ok()?.ip())
-    });
-    routed.or_else(crate::seam::real::interface_address)
+pub fn source_towards(target: SocketAddr) -> Option<IpAddr> {
+    let any = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let socket = std::net::UdpSocket::bind(any).ok()?;
+    // Connecting a UDP socket sends nothing.
+    socket.connect(target).ok()?;
+    Some(socket.local_addr().ok()?.ip().to_canonical()).filter(|ip| !ip.is_unspecified())
 }

@@ -6,7 +6,8 @@ use crate::pb::Credential;
 use crate::trust::{Proof, Stage, Trust, keys};
 use bytes::Bytes;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::OnceLock;
 use tokio::net::TcpStream;
 
 pub type Stream = super::distant::Distant;
@@ -49,6 +50,17 @@ pub fn all_addresses() -> &'static str {
     "0.0.0.0"
 }
 
-pub fn own_address(_: &[String]) -> Option<IpAddr> {
-    None
+/// Set by the simulation: the address of the machine whose task is running, if it has one.
+pub static INTERFACE: OnceLock<fn() -> Option<IpAddr>> = OnceLock::new();
+
+pub fn own_address() -> Option<IpAddr> {
+    INTERFACE.get()?()
+}
+
+pub fn interfaces() -> Vec<IpAddr> {
+    own_address().into_iter().collect()
+}
+
+pub fn source_towards(_: SocketAddr) -> Option<IpAddr> {
+    own_address()
 }

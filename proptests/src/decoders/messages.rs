@@ -53,6 +53,8 @@ of_calls!(
     Enrol,
     RaftPreVote,
     Committed,
+    Meet,
+    Servers,
     Register,
     Heartbeat,
     Report,

@@ -1,5 +1,6 @@
 //! A whole cluster: masters, chunkservers and mounts, started as the daemons start them.
 
+use super::roaming::Roaming;
 use super::survivors::Survivors;
 use super::{CLUSTER, MASTER_PORT, chunkserver_ip, client_ip, master_addresses, master_ip};
 use crate::disk::{DISK_BYTES, SimDisk};
@@ -69,6 +70,8 @@ pub struct Cluster {
     pub appliers: Appliers,
     /// Masters that go on alone, and those that join them.
     pub survivors: Survivors,
+    /// How daemons find their addresses.
+    pub roaming: Roaming,
 }
 
 impl Default for Cluster {
@@ -93,6 +96,7 @@ impl Cluster {
             founded,
             appliers,
             survivors: Survivors::default(),
+            roaming: Roaming::default(),
         }
     }
 
@@ -143,22 +147,28 @@ impl Cluster {
             SimDisk::new(&label, DISK_BYTES, world.options.seed)
         };
         let disks = (0..world.options.server_disks).map(disk).collect();
-        let (limits, masters) = (world.limits(), master_addresses(world.options.masters));
+        let (limits, masters) = (world.limits(), world.options.masters);
+        let roaming = self.roaming.clone();
         let labels = world.options.labels(&name);
         let start = move |context: NodeContext| {
             let config = ChunkserverConfig {
                 labels: labels.clone(),
-                listen: format!("{}:{CHUNK_PORT}", context.ip),
-                masters: masters.clone(),
+                listen: roaming.listen(&context, CHUNK_PORT),
+                advertise: roaming.advertise(&context).unwrap_or_default(),
+                masters: roaming.masters(masters),
                 limits: limits.clone(),
                 admission: context.admission(),
                 cluster: Some(CLUSTER),
                 ..ChunkserverConfig::default()
             };
+            let ends_if_refused = roaming.is_on();
             let main = async move {
                 match Chunkserver::start(config, context.disks.clone()).await {
-                    Ok(_running) => {
+                    Ok(running) => {
                         context.runs();
+                        if ends_if_refused {
+                            return context.say(&running.refused().await);
+                        }
                         pending().await
                     }
                     Err(error) => context.say(&format!("does not run: {error}")),
@@ -196,13 +206,13 @@ impl Cluster {
             (context.name.clone(), self.appliers.clone(), self.survivors.clone());
         let aborts = context.aborts();
         let config = MasterConfig {
-            listen: format!("{}:{MASTER_PORT}", context.ip),
+            listen: self.roaming.listen(context, MASTER_PORT),
             region: pb::region_of(&options.labels(&context.name)).to_owned(),
             observer: options.is_observer(&context.name),
-            advertise: None,
+            advertise: self.roaming.advertise(context),
             admission: context.admission(),
             cluster: Some(CLUSTER),
-            join: master_addresses(options.masters),
+            join: self.roaming.masters(options.masters),
             limits,
             fatal: Arc::new(move |why: &str| aborts(why.to_owned())),
             observe: Some(Arc::new(move |applied| {

@@ -5,6 +5,7 @@ pub mod full;
 pub mod old_mount;
 pub mod raft_only;
 pub mod regional;
+pub mod roaming;
 pub mod rows;
 pub mod survivors;
 

@@ -11,6 +11,7 @@ mod busy_leader;
 mod calm_day;
 mod catching_up;
 mod client_model;
+mod clones;
 mod cluster_chaos;
 mod cold_start;
 pub mod conformance;
@@ -53,6 +54,7 @@ mod made_anew;
 mod master_full;
 mod members_chaos;
 mod moved_away;
+mod moving;
 mod mutants;
 mod namespace_chaos;
 mod namespace_model;
@@ -93,6 +95,7 @@ mod strikes;
 mod synced_log;
 mod tables_model;
 mod told_late;
+mod two_networks;
 mod upgrade;
 mod wal_model;
 mod written_again;
@@ -153,6 +156,9 @@ pub static ALL: &[Scenario] = &[
     rotten_source::SCENARIO,
     another_disk::SCENARIO,
     same_address::SCENARIO,
+    moving::SCENARIO,
+    clones::SCENARIO,
+    two_networks::SCENARIO,
     strangers::SCENARIO,
     founder_dies::SCENARIO,
     beyond_budget::SCENARIO,

@@ -2,6 +2,7 @@
 //! that strike them. Everything is drawn from the seed; one process runs one world.
 
 pub mod absence;
+mod addresses;
 mod clocks;
 pub mod damage;
 pub mod frames;

@@ -49,7 +49,7 @@ pub struct NodeSpec {
     pub name: String,
     /// What the machine is for.
     pub role: Role,
-    /// Its address, unique.
+    /// Its first address, unique.
     pub ip: Ipv4Addr,
     /// Its disks.
     pub disks: Vec<Arc<SimDisk>>,
@@ -132,6 +132,7 @@ enum Exit {
 }
 
 struct State {
+    ip: Ipv4Addr,
     power: Power,
     incarnation: u64,
     exit: Exit,
@@ -189,13 +190,13 @@ impl Shared {
             self.begin_counting(&mut state);
             state.incarnation
         };
-        let NodeSpec { name, ip, .. } = &self.spec;
+        let (name, ip) = (&self.spec.name, self.state().ip);
         let disks = self.disks();
         disks.iter().for_each(|disk| disk.fence(incarnation));
         let disks = disks.iter().map(|disk| disk.handle(incarnation)).collect();
         trace::say(Kind::Starts, name, &format!("starts, incarnation {incarnation}"));
         let world = self.world.clone();
-        NodeContext { name: name.clone(), ip: *ip, incarnation, disks, world }
+        NodeContext { name: name.clone(), ip, incarnation, disks, world }
     }
 
     /// Starts to count disk faults for the new process. If the previous one met any, the new one may have to
@@ -249,6 +250,7 @@ impl Node {
         let before = spec.disks.iter().map(|disk| disk.counters()).collect();
         let (power, incarnation) = (Power::Down, 0);
         let state = State {
+            ip: spec.ip,
             power,
             incarnation,
             exit,
@@ -275,6 +277,7 @@ impl Node {
         let id = built.build().id();
         _ = node.id.set(id);
         NAMES.lock().insert(id, name);
+        super::addresses::show(id, node.ip());
         node
     }
 
@@ -287,7 +290,11 @@ impl Node {
     }
 
     pub(super) fn ip(&self) -> Ipv4Addr {
-        self.shared.spec.ip
+        self.shared.state().ip
+    }
+
+    pub(super) fn set_ip(&self, ip: Ipv4Addr) {
+        self.shared.state().ip = ip;
     }
 
     pub(super) fn role(&self) -> Role {

@@ -71,7 +71,11 @@ pub(super) async fn propose(shared: &Shared, kind: proposal::Kind) -> Result<pb:
 async fn add_master(shared: &Shared, address: &str) -> Result<u64, Failure> {
     let give_up = seam::now() + ADMISSION_DEADLINE;
     loop {
-        let found = shared.raft.members().into_iter().find(|member| member.address == address);
+        let is_there = |member: &crate::raft::Member| {
+            let others = crate::master::moves::others_of(shared, member).unwrap_or_default();
+            member.address == address || others.iter().any(|other| other == address)
+        };
+        let found = shared.raft.members().into_iter().find(is_there);
         let row = found.as_ref().map(|member| shared.raft.view().get::<Masters>(&member.node));
         let row = row.transpose().map_err(|error| Failure::broken(shared, &error))?.flatten();
         if row.as_ref().is_some_and(|row| row.observer) {

@@ -2,7 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "the seam itself")]
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 /// Whether this is root or the user of this process. Both can read the process's credential anyway.
 pub fn is_own_user(uid: u32) -> bool {
@@ -39,16 +39,37 @@ fn parse(text: &str) -> Option<(IpAddr, u16)> {
     Some((ip.to_canonical(), u16::from_str_radix(port, 16).ok()?))
 }
 
-/// The first IPv4 address of this machine other than loopback.
-pub fn interface_address() -> Option<IpAddr> {
-    let routes = std::fs::read_to_string("/proc/net/fib_trie").ok()?;
-    let own = routes
-        .lines()
-        .zip(routes.lines().skip(1))
-        .filter(|(_, kind)| kind.trim() == "/32 host LOCAL");
-    let mut own =
-        own.filter_map(|(line, _)| line.split_whitespace().last()?.parse::<Ipv4Addr>().ok());
-    own.find(|ip| !ip.is_loopback()).map(IpAddr::from)
+/// The addresses of this machine's network interfaces that are up. Those with a link come first, and IPv4 before IPv6.
+pub fn interfaces() -> Vec<IpAddr> {
+    let (mut list, mut found) = (std::ptr::null_mut(), Vec::new());
+    // SAFETY: the call only stores a pointer in `list`.
+    if unsafe { libc::getifaddrs(&mut list) } != 0 {
+        return Vec::new();
+    }
+    let mut next = list;
+    // SAFETY: each link of the list is null or points to an entry, until the list is freed below.
+    while let Some(entry) = unsafe { next.as_ref() } {
+        next = entry.ifa_next;
+        let (address, has) = (entry.ifa_addr, |flag: i32| entry.ifa_flags & flag as u32 != 0);
+        // SAFETY: an entry's address is null or points to a socket address of the family that it names.
+        let ip = unsafe {
+            match address.as_ref().map(|address| i32::from(address.sa_family)) {
+                Some(libc::AF_INET) => {
+                    let address = address.cast::<libc::sockaddr_in>().read_unaligned();
+                    IpAddr::from(address.sin_addr.s_addr.to_ne_bytes())
+                }
+                Some(libc::AF_INET6) => IpAddr::from(
+                    address.cast::<libc::sockaddr_in6>().read_unaligned().sin6_addr.s6_addr,
+                ),
+                _ => continue,
+            }
+        };
+        found.extend(has(libc::IFF_UP).then_some((!has(libc::IFF_RUNNING), ip)));
+    }
+    // SAFETY: getifaddrs has made the list, and no reference into it is left.
+    unsafe { libc::freeifaddrs(list) };
+    found.sort_by_key(|(has_no_link, ip)| (*has_no_link, ip.is_ipv6()));
+    found.into_iter().map(|(_, ip)| ip).collect()
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ mod file;
 mod host;
 
 pub use disk::RealDisk;
-pub use host::{interface_address, is_own_user, tcp_peer_user};
+pub use host::{interfaces, is_own_user, tcp_peer_user};
 
 use super::clock::ClockSource;
 

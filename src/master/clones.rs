@@ -1,0 +1,147 @@
+//! Tells a copy of a running chunkserver from a server that has restarted or moved (rule B6).
+//!
+//! Both show the same uuid and key. The leader refuses the one that registers if the other one answers at the
+//! registered address. It needs no memory for that, so a change of the leader does not help a copy. Heartbeats only
+//! make a registration wait: they may come from a process that has ended since.
+
+use super::Shared;
+use super::soft::clock;
+use crate::ids::ServerId;
+use crate::limits::Limits;
+use crate::pb;
+use crate::seam::Mono;
+use crate::wire::{Peer, Pool, Refusal, RefusalCode, Role, address};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The processes that this leader has heard under each server's number, by incarnation, with the time.
+#[derive(Default)]
+pub(crate) struct Holders {
+    serving: BTreeMap<ServerId, (u64, Mono)>,
+    starting: BTreeMap<ServerId, (u64, Mono)>,
+}
+
+impl Holders {
+    /// This process is the server from now on.
+    pub(super) fn register(&mut self, server: ServerId, incarnation: u64) {
+        self.serving.insert(server, (incarnation, clock()));
+    }
+
+    /// Takes a heartbeat. `false` if another process is the server, so that this one must register.
+    pub(super) fn serves(&mut self, server: ServerId, incarnation: u64) -> bool {
+        let is_holder = self.holder(server).is_none_or(|holder| holder == incarnation);
+        if is_holder {
+            self.register(server, incarnation);
+        }
+        is_holder
+    }
+
+    /// Takes the heartbeat of a process that is opening its disks. `false` if another process still serves.
+    pub(super) fn starts(&mut self, server: ServerId, incarnation: u64, limits: &Limits) -> bool {
+        let now = clock();
+        self.starting.insert(server, (incarnation, now));
+        self.serving.get(&server).is_none_or(|(_, at)| now.since(*at) > limits.server_heartbeat * 2)
+    }
+
+    fn holder(&self, server: ServerId) -> Option<u64> {
+        self.serving.get(&server).map(|(incarnation, _)| *incarnation)
+    }
+
+    /// For how long no process has served at the registered address, and none but `own` has been starting.
+    fn silence(&self, server: ServerId, own: u64, since: Mono) -> Duration {
+        let starting = self.starting.get(&server).filter(|(incarnation, _)| *incarnation != own);
+        let heard = self.serving.get(&server).into_iter().chain(starting).map(|(_, at)| *at);
+        clock().since(heard.fold(since, Mono::max))
+    }
+}
+
+/// What a dial has found at an address.
+pub(super) enum Answer {
+    /// A process that has proved its key, if the cluster asks for that.
+    Process(Box<Peer>),
+    /// The dial failed.
+    Failed,
+    /// The dial was not answered in time.
+    Silence,
+}
+
+/// Finds out which process listens at `address` now. An open connection would not tell: its process may be gone.
+pub(super) async fn who_is_at(
+    pool: &std::sync::Arc<Pool>,
+    address: &str,
+    time: Duration,
+) -> Answer {
+    match tokio::time::timeout(time, pool.identify(address, time * 2)).await {
+        Ok(Ok(peer)) => Answer::Process(Box::new(peer)),
+        Ok(Err(_)) => Answer::Failed,
+        Err(_) => Answer::Silence,
+    }
+}
+
+/// A pool without connections, which shows this master's credential.
+pub(super) fn fresh_pool(shared: &Shared) -> std::sync::Arc<Pool> {
+    Pool::with_trust(shared.pool.identity(), shared.limits.clone(), shared.pool.trust().clone())
+}
+
+/// What the leader finds at the registered addresses of the server in `row`. A process counts only if it is that server.
+pub(super) async fn at_its_address(shared: &Shared, row: &pb::ServerRow) -> Answer {
+    let pool = fresh_pool(shared);
+    pool.trust().routes().learn_server(row.id, &row.address, &row.others);
+    let is_server = |peer: &Peer| {
+        (peer.identity.role, peer.identity.node) == (Role::Chunkserver, row.id)
+            && (!pool.trust().is_enforced() || peer.key() == row.key)
+    };
+    // The chunkserver waits twice as long for the answer to its registration.
+    match who_is_at(&pool, &row.address, shared.limits.server_heartbeat).await {
+        Answer::Process(peer) if !is_server(&peer) => Answer::Failed,
+        answer => answer,
+    }
+}
+
+/// Why the process that registers as the server in `row` is refused; `None` if it is that server. Busy while that is not
+/// known yet.
+pub(super) async fn refusal(
+    shared: &Shared,
+    row: &pb::ServerRow,
+    request: &pb::RegisterRequest,
+) -> Result<Option<String>, Refusal> {
+    let (server, own) = (ServerId(row.id), request.incarnation);
+    let stays = row.address == request.address;
+    if stays && shared.soft().holders.holder(server) == Some(own) {
+        return Ok(None);
+    }
+    let is_free = match at_its_address(shared, row).await {
+        Answer::Process(peer) if peer.identity.incarnation != own => {
+            crate::mark!("copy of a running chunkserver refused");
+            let why = format!(
+                "chunkserver {server} runs already at {}, so these data directories are a copy of \
+                 its own, and the copy is refused: stop one of the two, and give a further \
+                 chunkserver new, empty directories",
+                row.address
+            );
+            tracing::warn!(from = request.address, "{why}");
+            return Ok(Some(why));
+        }
+        Answer::Process(_) => shared.soft().holders.holder(server) != Some(own),
+        // The server's own machine has closed the old port.
+        Answer::Failed => address::ip_of(&row.address)
+            .is_some_and(|ip| Some(ip) == address::ip_of(&request.address)),
+        Answer::Silence => false,
+    };
+    let soft = shared.soft();
+    let is_silent = soft.holders.silence(server, own, soft.since) >= shared.limits.server_suspect;
+    let keeps_address = stays || request.others.contains(&row.address);
+    if is_free || keeps_address || is_silent || row.state() == pb::ServerState::Dead {
+        return Ok(None);
+    }
+    crate::mark!("a chunkserver at a new address waits");
+    Err(Refusal::new(
+        RefusalCode::Busy,
+        format!(
+            "chunkserver {server} was just heard at {}; it can move when that address has been \
+             silent for {} ms; if this server is a copy of that one, stop it",
+            row.address,
+            shared.limits.server_suspect.as_millis()
+        ),
+    ))
+}
