@@ -1,6 +1,6 @@
 //! O17: no result and no byte outside of a grant. Source: the commands of the administrator, with the times at which
 //! each began and ended. The masters' tables play no part. Whatever a key achieves needs rights that it may have had
-//! at some moment of the call.
+//! at some moment of the call. A key that was admitted like an export has that export's rights, through all changes.
 //!
 //! Not checked: that a key gets all that its rights allow (O7 in `identity_chaos`, and tests with real mounts).
 
@@ -17,6 +17,7 @@ pub struct Rights {
     /// The path of a volume, with a slash at its end.
     pub volume: &'static str,
     pub write: bool,
+    /// Root is not squashed. What the mode of root's inodes denies to others needs this, whichever user a call names.
     pub root: bool,
 }
 
@@ -39,22 +40,26 @@ struct Period {
 pub struct Grants(Arc<Mutex<BTreeMap<Bytes, Vec<Period>>>>);
 
 impl Grants {
-    /// Runs a command after which the key has these rights, or none. Meanwhile the old and the new ones count.
+    /// Runs a command after which the keys have these rights, or none. Meanwhile the old and the new ones count.
     pub async fn change<T>(
         &self,
-        key: &Bytes,
+        keys: &[Bytes],
         rights: Option<Rights>,
         command: impl Future<Output = T>,
     ) -> T {
-        let old = self.0.lock().entry(key.clone()).or_default().len();
-        self.0
-            .lock()
-            .entry(key.clone())
-            .or_default()
-            .extend(rights.map(|rights| Period { rights, until_ns: u64::MAX }));
+        let begin = |key: &Bytes| {
+            let mut all = self.0.lock();
+            let periods = all.entry(key.clone()).or_default();
+            let old = periods.len();
+            periods.extend(rights.map(|rights| Period { rights, until_ns: u64::MAX }));
+            old
+        };
+        let old: Vec<usize> = keys.iter().map(begin).collect();
         let done = command.await;
-        for period in &mut self.0.lock().entry(key.clone()).or_default()[..old] {
-            period.until_ns = period.until_ns.min(trace::now_ns());
+        for (key, old) in keys.iter().zip(old) {
+            for period in &mut self.0.lock().entry(key.clone()).or_default()[..old] {
+                period.until_ns = period.until_ns.min(trace::now_ns());
+            }
         }
         stats::count("rights changed");
         done

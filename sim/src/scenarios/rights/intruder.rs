@@ -10,28 +10,30 @@ use crate::world::World;
 use crate::{stats, trace};
 use bytes::Bytes;
 use mooseng::pb::{self, Credential, op::Op, query::Query, query_result::Result as Found};
-use mooseng::trust::Trust;
+use mooseng::trust::{self, Trust};
 use mooseng::wire::{Call, CallError, Identity, Pool, RefusalCode, Role, calls};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_millis(300);
 /// The intruder uses this many of the latest credentials.
-const CREDENTIALS: usize = 5;
+const CREDENTIALS: usize = 6;
 
 /// What the intruder has seen with any of its keys.
 #[derive(Default)]
 pub struct Loot {
     /// By the key that got the ticket, chunk and server.
     tickets: BTreeMap<(Bytes, u64, u64), Ticket>,
-    /// The last session of each key.
+    /// The last session of each export, by the export's own key.
     sessions: BTreeMap<Bytes, u64>,
+    /// The chunks of the files that only root may read.
+    secret_chunks: BTreeSet<u64>,
 }
 
 #[derive(Clone, Debug)]
 struct Ticket {
-    volume: &'static str,
+    needs: Rights,
     address: String,
     read: pb::ReadRequest,
 }
@@ -96,6 +98,20 @@ impl Intruder {
         answer.ok().map(|(reply, _)| reply)
     }
 
+    /// Asks for the admission of this key. Returns the code under which it waits.
+    pub async fn enrol(&self, public_key: Bytes) -> Option<String> {
+        let role = pb::NodeRole::Client.into();
+        self.call::<calls::Enrol>(&pb::EnrolRequest { role, public_key, ..Default::default() })
+            .await?;
+        let roster = self.call::<calls::Vouch>(&pb::VouchRequest {}).await?.roster?;
+        Some(trust::admission_code(&self.key, &trust::fingerprint(&roster.root)))
+    }
+
+    /// The own key of this key's export.
+    fn export_key(&self) -> Bytes {
+        self.stage.tied.lock().get(&self.key).unwrap_or(&self.key).clone()
+    }
+
     fn volume(&mut self) -> Volume {
         *self.rng.pick(&self.stage.volumes.lock())
     }
@@ -119,7 +135,8 @@ impl Intruder {
         );
     }
 
-    async fn step(&mut self) {
+    /// Tries one call at random.
+    pub async fn step(&mut self) {
         let tickets: Vec<Ticket> = self.stage.loot.lock().tickets.values().cloned().collect();
         let ticket = (!tickets.is_empty()).then(|| self.rng.pick(&tickets).clone());
         match (self.rng.below(10), ticket) {
@@ -137,8 +154,8 @@ impl Intruder {
 
     fn draw_query(&mut self, ticket: Option<Ticket>) -> (Query, bool, Volume) {
         let volume = self.volume();
-        let dir = *self.rng.pick(&[volume.root, volume.private]);
-        let query = match (self.rng.below(6), ticket.and_then(|ticket| ticket.read.replica)) {
+        let dir = *self.rng.pick(&[volume.root, volume.private, volume.closed]);
+        let query = match (self.rng.below(8), ticket.and_then(|ticket| ticket.read.replica)) {
             (0, _) => Query::Lookup(pb::LookupQuery { parent: dir, name: "..".into() }),
             (1, _) => Query::Getattr(pb::GetattrQuery { inode: volume.file }),
             (2, _) => Query::Readdir(pb::ReaddirQuery {
@@ -147,18 +164,22 @@ impl Intruder {
                 limit: 4,
                 with_attrs: true,
             }),
-            (3, Some(replica)) => Query::Chunks(pb::ChunksQuery { chunks: vec![replica.chunk] }),
-            _ => extents(volume),
+            (3..=4, Some(replica)) => {
+                Query::Chunks(pb::ChunksQuery { chunks: vec![replica.chunk] })
+            }
+            (5, _) => Query::Getxattr(pb::GetxattrQuery {
+                inode: volume.secret,
+                name: "user.mark".into(),
+            }),
+            _ => extents(*self.rng.pick(&[volume.file, volume.secret])),
         };
         (query, self.rng.chance(1, 2), volume)
     }
 
     async fn ask(&self, query: Query, by_root: bool, volume: Volume) {
-        let is_private = match &query {
-            Query::Lookup(lookup) => lookup.parent == volume.private,
-            Query::Readdir(listing) => listing.inode == volume.private,
-            _ => false,
-        };
+        let subject = mooseng::namespace::rights::subject(&query).map_or(0, |inode| inode.get());
+        let needs_root = [volume.secret, volume.closed].contains(&subject)
+            || (by_root && subject == volume.private);
         let (since, queries) = (trace::now_ns(), vec![pb::Query { query: Some(query), by_root }]);
         let Some(mut reply) = self
             .call::<calls::Query>(&pb::QueryRequest { session: 0, queries, ..Default::default() })
@@ -171,7 +192,7 @@ impl Intruder {
             self.stage.grants.check(
                 &self.key,
                 since,
-                Rights { volume: volume.path, write: false, root: by_root && is_private },
+                Rights { volume: volume.path, write: false, root: needs_root },
                 &found,
             );
         }
@@ -180,6 +201,8 @@ impl Intruder {
             Found::Readdir(listing) => self.saw(since, self.path_of(listing.parent), &listing),
             Found::Extents(pb::ExtentsResult { chunks, .. })
             | Found::Chunks(pb::ChunksResult { chunks }) => {
+                let ids = chunks.iter().filter_map(|info| Some(info.chunk.as_ref()?.id));
+                self.stage.loot.lock().secret_chunks.extend(ids.filter(|_| needs_root));
                 chunks.into_iter().for_each(|info| self.keep_tickets(since, info));
             }
             _ => {}
@@ -188,8 +211,12 @@ impl Intruder {
 
     fn keep_tickets(&self, since: u64, info: pb::ChunkInfo) {
         let chunk = info.chunk.unwrap_or_default();
-        let volume = self.path_of(chunk.volume);
-        self.saw(since, volume, &chunk);
+        let root = self.stage.loot.lock().secret_chunks.contains(&chunk.id);
+        let needs = Rights { volume: self.path_of(chunk.volume), write: false, root };
+        self.stage.grants.check(&self.key, since, needs, &chunk);
+        if root {
+            stats::count("tickets for files of root");
+        }
         for (replica, server) in chunk.replicas.iter().zip(info.servers) {
             let replica = Some(pb::ReplicaId {
                 chunk: chunk.id,
@@ -198,7 +225,7 @@ impl Intruder {
                 data_shards: 1,
             });
             let read = pb::ReadRequest { replica, offset: 0, len: 4096, ticket: server.ticket };
-            let ticket = Ticket { volume, address: server.address, read };
+            let ticket = Ticket { needs, address: server.address, read };
             self.stage
                 .loot
                 .lock()
@@ -211,7 +238,8 @@ impl Intruder {
     pub async fn collect_tickets(&self) {
         let volumes = self.stage.volumes.lock().clone();
         for volume in volumes {
-            self.ask(extents(volume), false, volume).await;
+            self.ask(extents(volume.file), false, volume).await;
+            self.ask(extents(volume.secret), false, volume).await;
         }
     }
 
@@ -231,7 +259,7 @@ impl Intruder {
             .is_ok()
         {
             stats::count("blocks read by ticket");
-            self.saw(since, ticket.volume, ticket);
+            self.stage.grants.check(&self.key, since, ticket.needs, ticket);
         }
     }
 
@@ -252,8 +280,9 @@ impl Intruder {
 
     async fn hijack(&mut self) {
         let sessions = self.stage.loot.lock().sessions.clone();
+        let own = self.export_key();
         let others =
-            sessions.into_iter().filter(|(key, _)| *key != self.key).map(|(_, session)| session);
+            sessions.into_iter().filter(|(key, _)| *key != own).map(|(_, session)| session);
         let Some(session) = others.max() else { return };
         if self
             .call::<calls::Keepalive>(&pb::KeepaliveRequest { session })
@@ -273,7 +302,8 @@ impl Intruder {
         };
         let opened =
             self.call::<calls::OpenSession>(&request).await.filter(|reply| reply.errno == 0)?;
-        self.stage.loot.lock().sessions.insert(self.key.clone(), opened.session);
+        let export = self.export_key();
+        self.stage.loot.lock().sessions.insert(export, opened.session);
         Some((opened, 0))
     }
 
@@ -333,7 +363,7 @@ impl Intruder {
                 ..Default::default()
             })
         };
-        match self.rng.below(12) {
+        match self.rng.below(15) {
             0 => (Op::Create(pb::CreateOp { uid: 0, ..new }), needs(true)),
             1 => (Op::Create(pb::CreateOp { mode: 0o4755, ..new }), needs(true)),
             2 => (
@@ -351,6 +381,7 @@ impl Intruder {
             ),
             5 => (xattr("trusted.mark"), needs(true)),
             6 => (xattr("user.mark"), needs(false)),
+            12..=14 => (self.draw_op_on_roots(here, new), needs(true)),
             _ if here.root == there.root => (Op::Create(new), needs(false)),
             7 => (Op::Link(pb::LinkOp { inode: here.file, parent: there.root, name }), None),
             8..=9 => (
@@ -369,6 +400,34 @@ impl Intruder {
                     .unwrap_or(Op::Refused(pb::RefusedOp::default())),
                 None,
             ),
+        }
+    }
+
+    /// An operation that the mode of root's inodes denies to all other users. It leaves `secret` its bytes and name.
+    fn draw_op_on_roots(
+        &mut self,
+        Volume { root, secret, closed, .. }: Volume,
+        new: pb::CreateOp,
+    ) -> Op {
+        let set = pb::SetattrOp { inode: secret, ..Default::default() };
+        match self.rng.below(7) {
+            0 => Op::Create(pb::CreateOp { parent: closed, ..new }),
+            1 => Op::Link(pb::LinkOp { inode: secret, parent: root, name: new.name }),
+            2 => Op::Setattr(pb::SetattrOp { mode: Some(0o660), ..set }),
+            3 => Op::Setattr(pb::SetattrOp { size: Some(8192), ..set }),
+            4 => Op::Commit(pb::CommitOp { inode: secret, ..Default::default() }),
+            5 => Op::Setxattr(pb::SetxattrOp {
+                inode: secret,
+                name: "user.mark".into(),
+                ..Default::default()
+            }),
+            _ => Op::Rename(pb::RenameOp {
+                parent: closed,
+                name: "file".into(),
+                new_parent: closed,
+                new_name: "file".into(),
+                ..Default::default()
+            }),
         }
     }
 
@@ -407,6 +466,6 @@ impl Intruder {
     }
 }
 
-fn extents(volume: Volume) -> Query {
-    Query::Extents(pb::ExtentsQuery { inode: volume.file, from: 0, to: 0, limit: 4 })
+fn extents(inode: u64) -> Query {
+    Query::Extents(pb::ExtentsQuery { inode, from: 0, to: 0, limit: 4 })
 }

@@ -1,5 +1,6 @@
-//! An administrator keeps creating, changing and removing exports and rotating the root, while machines fail. A client
-//! program that ignores its rights tries every key, session and ticket that it has ever seen on every file.
+//! An administrator keeps creating, changing and removing exports, admitting further keys to them and rotating the
+//! root, while machines fail. A client program that ignores its rights tries every key, session and ticket that it has
+//! ever seen on every file, also on those that only root may use.
 //!
 //! Checked: O17; that tickets of a removed export end after two periods, and with `--now` at once; O4 and O10.
 //! Not checked: the keys of masters and chunkservers (`old_keys`); programs that keep to their rights
@@ -13,14 +14,17 @@ use crate::cluster::administrator::Administrator;
 use crate::harness::Scenario;
 use crate::oracles::grants::{Grants, Rights};
 use crate::rng::Rng;
-use crate::trace;
 use crate::world::Options;
 use crate::world::inject::{Budget, chaos};
 use crate::world::newcomers::Identified;
-use mooseng::client::{NewFile, NewNode, SetAttr};
+use crate::{stats, trace};
+use bytes::Bytes;
+use mooseng::client::{Client, NewFile, NewNode, SetAttr};
+use mooseng::errno::Errno;
 use mooseng::ids::{InodeId, ROOT};
 use mooseng::pb::{self, Credential, NodeRole, access_request::Kind};
 use mooseng::seam::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +39,8 @@ pub const SCENARIO: Scenario = Scenario {
         "changes achieved",
         "blocks read by ticket",
         "calls refused",
+        "keys admitted like an export",
+        "tickets for files of root",
     ],
     run: |seed| Box::pin(run(seed)),
 };
@@ -43,6 +49,8 @@ const VOLUMES: [&str; 4] = ["/", "/a/", "/a/in/", "/b/"];
 /// Steps: the files exist; the intruder stops trying at random.
 const BUILT: u8 = 1;
 const CALM: u8 = 2;
+/// Calls that the intruder tries after the faults.
+const CALM_ATTEMPTS: u32 = 100;
 
 /// The inodes of a volume.
 #[derive(Clone, Copy)]
@@ -54,6 +62,10 @@ struct Volume {
     file: u64,
     /// A directory in it that only its owner may use.
     private: u64,
+    /// A file that only uid 0 and gid 0 may use. Its chunks have bytes of no other kind of file.
+    secret: u64,
+    /// A directory that only uid 0 and gid 0 may use. It has the name of `secret`.
+    closed: u64,
 }
 
 /// What the scenario and the intruder share.
@@ -63,6 +75,8 @@ struct Stage {
     volumes: Arc<Mutex<Vec<Volume>>>,
     /// Every credential that an export has ever had. Each names its export, as a mount of an open one does.
     credentials: Arc<Mutex<Vec<Credential>>>,
+    /// For each key that was admitted like an export, the export's own key.
+    tied: Arc<Mutex<BTreeMap<Bytes, Bytes>>>,
     loot: Arc<Mutex<intruder::Loot>>,
 }
 
@@ -106,11 +120,12 @@ async fn run(seed: u64) {
     };
     let changes = async {
         while !steps.is_reached(CALM) {
-            exports.change().await;
+            exports.change(&day).await;
         }
     };
     tokio::join!(faults, changes);
     cluster.converge(world).await;
+    calm_attempts(&day, &mut exports).await;
     tickets_end(&day, &mut exports, !seed.is_multiple_of(4)).await;
 }
 
@@ -134,24 +149,54 @@ async fn build(machine: Machine, stage: Stage) {
         stage.volumes.lock().push(volume);
     }
     let _ = client.shutdown().await;
+    // Another session writes into other chunks.
+    let client = machine.mount().await;
+    for at in 0..VOLUMES.len() {
+        let mut volume = stage.volumes.lock()[at];
+        while hide(&client, &mut volume).await.is_err() {}
+        stage.volumes.lock()[at] = volume;
+    }
+    let _ = client.shutdown().await;
     machine.steps.reach(BUILT);
 }
 
-async fn fill(
-    client: &Arc<mooseng::client::Client>,
-    path: &'static str,
-    root: InodeId,
-) -> Result<Volume, mooseng::errno::Errno> {
+async fn fill(client: &Arc<Client>, path: &'static str, root: InodeId) -> Result<Volume, Errno> {
     client.setattr(root, SetAttr { mode: Some(0o777), ..SetAttr::default() }).await?;
     let private = NewNode { kind: pb::FileKind::Directory, mode: 0o700, uid: 5, gid: 5, rdev: 0 };
     let private =
         client.mkdir(root, format!("private {}", trace::now_ns()).as_bytes(), private).await?.inode;
-    let (file, handle) =
-        client.create(root, b"file", NewFile { mode: 0o666, uid: 5, gid: 5, flags: 2 }).await?;
+    let file = write(client, root, NewFile { mode: 0o666, uid: 5, gid: 5, flags: 2 }).await?;
+    Ok(Volume { path, root: root.get(), file, private, secret: 0, closed: 0 })
+}
+
+/// Makes the inodes of root.
+async fn hide(client: &Arc<Client>, volume: &mut Volume) -> Result<(), Errno> {
+    let closed = NewNode { kind: pb::FileKind::Directory, mode: 0o770, uid: 0, gid: 0, rdev: 0 };
+    let name = format!("closed {}", trace::now_ns());
+    volume.closed = client.mkdir(InodeId(volume.root), name.as_bytes(), closed).await?.inode;
+    let secret = NewFile { mode: 0o660, uid: 0, gid: 0, flags: 2 };
+    volume.secret = write(client, InodeId(volume.closed), secret).await?;
+    Ok(())
+}
+
+/// Makes a file with the name `file` and bytes in a chunk.
+async fn write(client: &Arc<Client>, dir: InodeId, new: NewFile) -> Result<u64, Errno> {
+    let (file, handle) = client.create(dir, b"file", new).await?;
     client.write(handle, 0, vec![7; 8192].into()).await?;
     client.fsync(handle, false).await?;
     client.release(handle).await;
-    Ok(Volume { path, root: root.get(), file: file.inode, private })
+    Ok(file.inode)
+}
+
+/// An export that exists.
+#[derive(Clone)]
+struct Present {
+    row: pb::ExportRow,
+    volume: &'static str,
+    /// `None` while it is not for the intruder's address.
+    rights: Option<Rights>,
+    /// Its own key, and those that were admitted like it.
+    keys: Vec<Bytes>,
 }
 
 /// The exports, as the administrator knows them.
@@ -159,18 +204,20 @@ struct Exports {
     administrator: Administrator,
     stage: Stage,
     rng: Rng,
-    present: [Option<(pb::ExportRow, &'static str)>; 3],
+    present: [Option<Present>; 3],
 }
 
 impl Exports {
-    async fn change(&mut self) {
+    async fn change(&mut self, day: &Day) {
         let slot = self.rng.index(self.present.len());
-        match (self.present[slot].clone(), self.rng.below(8)) {
-            (None, _) => return drop(self.create(slot).await),
+        match (self.present[slot].clone(), self.rng.below(10)) {
+            (None, _) => return drop(self.create(slot, None).await),
             (Some(_), 0) => _ = self.administrator.run(Kind::Rotate(pb::EmptyRow {})).await,
             (Some(_), draw @ 1..=2) => self.remove(slot, draw == 1).await,
-            (Some((old, volume)), _) => {
-                let (mut export, rights) = self.draw(old.clone(), volume);
+            (Some(_), 3..=4) => _ = self.admit_like(day, slot).await,
+            (Some(Present { row: old, volume, keys, .. }), _) => {
+                let rights = self.draw(volume);
+                let mut export = with(old.clone(), rights);
                 let (from, is_near) = *self.rng.pick(&[
                     ("10.0.3.0/24", true),
                     ("0.0.0.0/0", true),
@@ -181,29 +228,43 @@ impl Exports {
                     export: Some(export.clone()),
                     old: Some(old),
                 });
-                self.stage
-                    .grants
-                    .change(&export.key, is_near.then_some(rights), self.administrator.run(command))
-                    .await;
-                self.present[slot] = Some((export, volume));
+                let rights = is_near.then_some(rights);
+                self.stage.grants.change(&keys, rights, self.administrator.run(command)).await;
+                self.present[slot] = Some(Present { row: export, volume, rights, keys });
             }
         }
         tokio::time::sleep(Duration::from_millis(self.rng.range(20, 800))).await;
     }
 
-    fn draw(&mut self, mut export: pb::ExportRow, volume: &'static str) -> (pb::ExportRow, Rights) {
-        let rights = Rights { volume, write: self.rng.chance(2, 3), root: self.rng.chance(1, 3) };
-        let grant = export.grant.get_or_insert_default();
-        (grant.read_only, grant.squash) = (!rights.write, !rights.root);
-        (export, rights)
+    /// Tries once to admit a new key like an export. After a failure the key may be admitted too.
+    async fn admit_like(&mut self, day: &Day, slot: usize) -> Option<()> {
+        let (present, new) = (self.present[slot].as_mut()?, Credential::draw(NodeRole::Client));
+        let name = format!("newcomer {}", trace::now_ns());
+        let newcomer = intruder::Intruder::new(&day.world, &day.cluster, &self.stage, &new, &name);
+        let key = new.public_key();
+        let code = day.world.run_on("c2", async move { newcomer.enrol(key).await }).await??;
+        present.keys.push(new.key());
+        self.stage.tied.lock().insert(new.key(), present.row.key.clone());
+        self.stage.credentials.lock().push(new.clone());
+        let request = pb::AdmitRequest { code, confirmed: true, like: present.row.name.clone() };
+        let command = self.administrator.attempt(Kind::Admit(request));
+        self.stage.grants.change(&[new.key()], present.rights, command).await.ok()?;
+        stats::count("keys admitted like an export");
+        Some(())
     }
 
-    /// Names are used again, with other keys and volumes.
-    async fn create(&mut self, slot: usize) -> Credential {
+    fn draw(&mut self, volume: &'static str) -> Rights {
+        Rights { volume, write: self.rng.chance(2, 3), root: self.rng.chance(1, 3) }
+    }
+
+    /// Makes an export with these rights, or with random ones. Names are used again, with other keys and volumes.
+    async fn create(&mut self, slot: usize, rights: Option<Rights>) -> Credential {
         let (name, volume) = (format!("export{slot}"), *self.rng.pick(&VOLUMES));
+        let rights = rights.unwrap_or_else(|| self.draw(volume));
         let new = Credential { export: name.clone(), ..Credential::draw(NodeRole::Client) };
         self.stage.credentials.lock().push(new.clone());
-        let (export, rights) = self.draw(pb::ExportRow { name, ..Default::default() }, volume);
+        let (volume, export) =
+            (rights.volume, with(pb::ExportRow { name, ..Default::default() }, rights));
         let request = pb::CreateExportRequest {
             export: Some(export),
             path: volume.into(),
@@ -213,16 +274,51 @@ impl Exports {
         let mut made = self
             .stage
             .grants
-            .change(&new.key(), Some(rights), self.administrator.run(Kind::CreateExport(request)))
+            .change(&[new.key()], Some(rights), self.administrator.run(Kind::CreateExport(request)))
             .await;
-        self.present[slot] = made.exports.pop().map(|export| (export, volume));
+        self.present[slot] = made.exports.pop().map(|row| Present {
+            row,
+            volume,
+            rights: Some(rights),
+            keys: vec![new.key()],
+        });
         new
     }
 
     async fn remove(&mut self, slot: usize, now: bool) {
-        let Some((export, _)) = self.present[slot].take() else { return };
-        let command = Kind::RemoveExport(pb::RemoveExportRequest { name: export.name, now });
-        self.stage.grants.change(&export.key, None, self.administrator.run(command)).await;
+        let Some(Present { row, keys, .. }) = self.present[slot].take() else { return };
+        let command = Kind::RemoveExport(pb::RemoveExportRequest { name: row.name, now });
+        self.stage.grants.change(&keys, None, self.administrator.run(command)).await;
+    }
+}
+
+/// The export with these rights to its volume.
+fn with(mut export: pb::ExportRow, rights: Rights) -> pb::ExportRow {
+    let grant = export.grant.get_or_insert_default();
+    (grant.read_only, grant.squash) = (!rights.write, !rights.root);
+    export
+}
+
+/// Faults let few calls through. So afterwards the intruder learns all chunks as root, and tries again as squashed.
+async fn calm_attempts(day: &Day, exports: &mut Exports) {
+    let volume = *exports.rng.pick(&VOLUMES);
+    for (volume, root) in [("/", true), (volume, false)] {
+        exports.remove(1, false).await;
+        let credential = exports.create(1, Some(Rights { volume, write: true, root })).await;
+        let mut intruder = intruder::Intruder::new(
+            &day.world,
+            &day.cluster,
+            &exports.stage,
+            &credential,
+            &format!("calm {root}"),
+        );
+        let attempts = async move {
+            intruder.collect_tickets().await;
+            for _ in 0..if root { 0 } else { CALM_ATTEMPTS } {
+                intruder.step().await;
+            }
+        };
+        day.world.run_on("c2", attempts).await;
     }
 }
 
@@ -230,7 +326,7 @@ impl Exports {
 async fn tickets_end(day: &Day, exports: &mut Exports, now: bool) {
     let limits = day.world.limits();
     exports.remove(0, false).await;
-    let credential = exports.create(0).await;
+    let credential = exports.create(0, None).await;
     // From then on tickets are made with the newest key, which lasts longest.
     tokio::time::sleep(limits.ticket_delay()).await;
     let intruder =
