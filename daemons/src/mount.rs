@@ -240,6 +240,9 @@ async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
         client = client => client.map_err(Fail::new)?,
         never = report => match never {},
     };
+    if let Some(line) = client.unreachable_servers().await {
+        tracing::warn!("{line}");
+    }
     let ending = tokio::spawn(predecessors::end(client.clone()));
     let _ = tokio::time::timeout(Client::DEAD_SESSION_WAIT, ending).await;
     let remembering = tokio::spawn(predecessors::remember(client.clone()));

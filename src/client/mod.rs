@@ -47,6 +47,7 @@ mod plan;
 mod predecessor;
 mod query;
 mod queue;
+mod reach;
 mod read;
 mod readahead;
 mod recall;
