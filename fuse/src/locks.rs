@@ -7,7 +7,7 @@ use crate::shared::done;
 use fuser::*;
 use mooseng::client::Handle;
 use mooseng::client::kernel::{Call, LockFound, LockRequest};
-use mooseng::pb::LockKind;
+use mooseng::pb::{LockFamily, LockKind};
 
 /// The end offset that the kernel uses for a lock that reaches to the end of the file, however long the file becomes.
 const OFFSET_MAX: u64 = i64::MAX.cast_unsigned();
@@ -36,7 +36,12 @@ impl MooseFilesystem {
             return reply.error(Errno::EINVAL);
         };
         self.spawn(call, (reply, done), move |shared| async move {
-            shared.frontend.lock(call, request, sleep).await
+            let signal = async {
+                while !crate::signals::is_interrupted(call.caller.thread) {
+                    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                }
+            };
+            shared.frontend.lock(call, request, sleep, signal).await
         });
     }
 
@@ -79,6 +84,7 @@ impl KernelLock {
             inode: call.ino,
             handle: Handle(handle.0),
             owner: owner.0,
+            family: LockFamily::Unspecified,
             pid: self.pid,
             kind,
             start: self.start,

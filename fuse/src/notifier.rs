@@ -1,6 +1,5 @@
 //! What the client asks of the kernel.
 
-use crate::signals;
 use fuser::{INodeNo, Notifier};
 use mooseng::client::kernel::{Dropping, KernelCache};
 use mooseng::ids::InodeId;
@@ -34,9 +33,5 @@ impl KernelCache for KernelNotifier {
                 tracing::debug!(%ino, %error, "cannot invalidate the kernel's pages");
             }
         }))
-    }
-
-    fn is_interrupted(&self, thread: u32) -> bool {
-        signals::is_interrupted(thread)
     }
 }

@@ -206,7 +206,7 @@ mod tests {
     const FILE: InodeId = InodeId(9);
 
     fn lock(owner: u64, handle: u64, kind: LockKind, (start, last): (u64, u64)) -> Lock {
-        Lock { inode: FILE.get(), owner, handle, pid: 1, kind: kind.into(), start, last }
+        Lock { inode: FILE.get(), owner, handle, pid: 1, kind: kind.into(), start, last, family: 0 }
     }
 
     fn take(locks: &HeldLocks, lock: Lock) {

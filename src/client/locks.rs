@@ -16,16 +16,16 @@ use super::session::{Lost, Operation, Session};
 use super::types::Handle;
 use crate::errno::Errno;
 use crate::ids::{InodeId, NthSession};
-use crate::pb::{self, Lock, LockKind, LockOp, OpResult, UnlockOp};
+use crate::pb::{self, Lock, LockFamily, LockKind, LockOp, OpResult, UnlockOp};
 use crate::pb::{op::Op, query::Query, query_result::Result as Found};
+use futures_util::future::{FusedFuture, FutureExt};
 use std::collections::BTreeSet;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The first version of the rules in which the masters support locks.
 pub(super) const RULES: u32 = 1;
-/// While a program waits for a lock, the client checks this often whether a signal has interrupted the program.
-const SIGNALS_CHECKED: Duration = Duration::from_millis(100);
 /// If the masters do not say whether a request has got its lock, the client asks again after this time.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
@@ -38,6 +38,8 @@ pub struct LockRequest {
     pub handle: Handle,
     /// The kernel's number for the process or open file description that owns the lock.
     pub owner: u64,
+    /// The system call. A lock without a family excludes those of both.
+    pub family: LockFamily,
     /// The process; 0 if it is not known.
     pub pid: u32,
     /// The wanted lock; `None` unlocks.
@@ -65,15 +67,20 @@ impl LockRequest {
     fn lock(&self) -> Lock {
         Lock {
             inode: self.inode.get(),
-            owner: self.owner,
+            // The kernel names the same owner for flock(2) and F_OFD_SETLK, but neither changes the other's lock.
+            owner: if self.family == LockFamily::Flock { !self.owner } else { self.owner },
             handle: self.handle.0,
             pid: self.pid,
             kind: self.kind.unwrap_or_default().into(),
             start: self.start,
             last: self.last,
+            family: self.family.into(),
         }
     }
 }
+
+/// Ends when a signal interrupts the program.
+type Signal<'a> = Pin<&'a mut (dyn FusedFuture<Output = ()> + Send)>;
 
 /// Why an operation on a lock has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,12 +105,34 @@ impl From<Lost> for Refused {
 
 impl Client {
     /// Locks or unlocks a range of a file. If another owner has a conflicting lock, this fails with EAGAIN, unless
-    /// `waits` is set. The wait has no deadline, but fails with EINTR when `is_interrupted` returns true.
+    /// `waits` is set. The wait has no deadline, but fails with EINTR when `signal` has ended.
     pub(super) async fn set_lock(
         &self,
         request: LockRequest,
         waits: bool,
-        is_interrupted: impl Fn() -> bool,
+        signal: impl Future<Output = ()> + Send,
+    ) -> Result<(), Errno> {
+        let mut signal = pin!(signal.fuse());
+        let held = UnlockOp { handle: 0, ..unlock_of(&request.lock()) };
+        let is_exclusive = request.kind == Some(LockKind::Exclusive);
+        if request.family == LockFamily::Flock && is_exclusive && self.meta.locks.has(&held) {
+            // As on Linux, flock(2) gives up a shared lock that it cannot make exclusive at once. Otherwise two
+            // programs that both try it would wait for each other.
+            match self.change_lock(request, false, signal.as_mut()).await {
+                Err(Errno::EAGAIN) => {}
+                outcome => return outcome,
+            }
+            self.change_lock(LockRequest { kind: None, ..request }, false, signal.as_mut()).await?;
+        }
+        self.change_lock(request, waits, signal).await
+    }
+
+    /// [`Client::set_lock`] that leaves the owner's locks as they are if it fails.
+    async fn change_lock(
+        &self,
+        request: LockRequest,
+        waits: bool,
+        mut signal: Signal<'_>,
     ) -> Result<(), Errno> {
         let open = self.handles.get(request.handle)?;
         open.check_lock(|| self.session.writing())?;
@@ -127,7 +156,7 @@ impl Client {
             open.check_lock(|| session)?;
             let op = LockOp { lock: Some(lock), request: if waits { number } else { 0 } };
             let replaced = self.meta.locks.handles(&UnlockOp { handle: 0, ..unlock_of(&lock) });
-            match self.take_lock(session, op, &is_interrupted).await {
+            match self.take_lock(session, op, signal.as_mut()).await {
                 // The session has just ended, and the new lock with it. The program has no answer yet, so retry.
                 Ok(_) if self.session.writing() != session => {}
                 Err(Refused::SessionOver) => {}
@@ -166,33 +195,26 @@ impl Client {
         &self,
         session: NthSession,
         op: LockOp,
-        is_interrupted: &impl Fn() -> bool,
+        signal: Signal<'_>,
     ) -> Result<OpResult, Refused> {
         match self.operate(session, Op::Lock(op)).await {
             Err(Refused::With(Errno::EINPROGRESS)) => {}
             outcome => return outcome,
         }
         let lock = op.lock.unwrap_or_default();
-        let mut granted = std::pin::pin!(granted(&self.session, &self.queries, op));
-        loop {
-            match tokio::time::timeout(SIGNALS_CHECKED, granted.as_mut()).await {
-                Ok(outcome) => {
-                    outcome?;
-                    break;
+        let is_interrupted = signal.is_terminated()
+            || tokio::select! {
+                biased;
+                outcome = granted(&self.session, &self.queries, op) => outcome.map(|()| false)?,
+                () = signal => true,
+            };
+        if is_interrupted {
+            match self.operate(session, Op::Unlock(take_back(&op))).await {
+                Err(Refused::With(Errno::EALREADY)) => {
+                    crate::mark!("lock granted before the request was taken back");
                 }
-                Err(_) if is_interrupted() => {
-                    match self.operate(session, Op::Unlock(take_back(&op))).await {
-                        Err(Refused::With(Errno::EALREADY)) => {
-                            crate::mark!("lock granted before the request was taken back");
-                            break;
-                        }
-                        Ok(_) | Err(Refused::SessionOver) => {
-                            return Err(Refused::With(Errno::EINTR));
-                        }
-                        refused => return refused,
-                    }
-                }
-                Err(_) => {}
+                Ok(_) | Err(Refused::SessionOver) => return Err(Refused::With(Errno::EINTR)),
+                refused => return refused,
             }
         }
         self.meta.locks.granted(lock);

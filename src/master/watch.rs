@@ -522,6 +522,7 @@ mod lock_tests {
                 kind: pb::LockKind::Exclusive as i32,
                 start: 0,
                 last: u64::MAX,
+                family: 0,
             };
             self.run(Op::Lock(pb::LockOp { lock: Some(lock), request })).await
         }

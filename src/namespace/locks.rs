@@ -1,15 +1,15 @@
 //! Locks on ranges of files for the programs of all mounts (rules F1 to F5). The kernel's locks by flock(2), fcntl(2)
-//! and open file descriptions all come here, and count as one kind.
+//! and open file descriptions all come here.
 
 mod circles;
 pub mod claims;
 
-use super::RULES_LOCKS;
 use super::state::{Outcome, State, inode};
 use super::tables::{LockWaits, Locks, SessionLocks, Sessions};
+use super::{RULES_LOCK_FAMILIES, RULES_LOCKS};
 use crate::errno::Errno;
 use crate::ids::{InodeId, SessionId};
-use crate::pb::{self, FileKind, Lock, LockGrant, LockKind, OpResult};
+use crate::pb::{self, FileKind, Lock, LockFamily, LockGrant, LockKind, OpResult};
 use crate::tables::{Read, TableError};
 use claims::{Claim, FileLocks};
 
@@ -99,7 +99,11 @@ impl State<'_> {
     pub fn lock(&mut self, session: SessionId, op: &pb::LockOp) -> Outcome<OpResult> {
         self.vet_lock_rules()?;
         self.write_dir()?;
-        let wanted = Claim { request: op.request, ..new_claim(self.db, session, op.lock)? };
+        let mut wanted = Claim { request: op.request, ..new_claim(self.db, session, op.lock)? };
+        if self.rules < RULES_LOCK_FAMILIES {
+            // Older masters drop the field, and all masters must write the same row.
+            wanted.lock.set_family(LockFamily::Unspecified);
+        }
         let id = InodeId(wanted.lock.inode);
         let mut file = file_locks(self.db, id)?;
         let queued = OpResult { errno: Errno::EINPROGRESS.get(), ..OpResult::default() };

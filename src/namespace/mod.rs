@@ -94,6 +94,8 @@ pub const RULES_REGIONS: u32 = 2;
 pub const RULES_COPIES: u32 = 3;
 /// From these rules on, the tables keep several addresses of a chunkserver or master.
 pub const RULES_ADDRESSES: u32 = 4;
+/// From these rules on, locks of flock do not exclude those of fcntl.
+const RULES_LOCK_FAMILIES: u32 = 4;
 /// The first cookie of a directory entry; 1 and 2 are "." and "..".
 pub const FIRST_COOKIE: u64 = 3;
 

@@ -226,8 +226,4 @@ impl KernelCache for Cache {
             }
         })
     }
-
-    fn is_interrupted(&self, thread: u32) -> bool {
-        self.signals.has_arrived(thread)
-    }
 }

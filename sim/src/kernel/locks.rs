@@ -2,6 +2,9 @@
 //! itself. It passes the calls on to the client, with a number for the lock's owner, and it names that owner again when
 //! the process closes a descriptor of the file (FUSE_FLUSH).
 //!
+//! Locks of flock(2) get no family, as on older mounts. So they exclude those of fcntl(2), and programs can protect the
+//! same bytes with either.
+//!
 //! Not modelled: locks on directories, which Linux handles locally on every FUSE mount; the file handle that Linux
 //! passes with ftruncate(2), which makes that call fail after the file's lock was lost.
 
@@ -11,9 +14,11 @@ use super::{Kernel, O_ACCMODE, O_RDONLY, O_WRONLY};
 use mooseng::client::Handle;
 use mooseng::client::kernel::{LockFound, LockRequest, Request};
 use mooseng::errno::Errno;
-use mooseng::pb::LockKind;
+use mooseng::pb::{LockFamily, LockKind};
 use mooseng::seam::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// The system call with which a program locks. It determines the lock's owner, and so which close releases the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,16 +44,9 @@ pub struct FileLock {
     pub last: u64,
 }
 
-/// The threads that wait for a lock, and whether a signal has arrived for each.
+/// The threads that wait for a lock. A signal notifies its thread.
 #[derive(Default)]
-pub struct Signals(Mutex<BTreeMap<u32, bool>>);
-
-impl Signals {
-    /// Whether a signal is pending for this thread.
-    pub fn has_arrived(&self, thread: u32) -> bool {
-        self.0.lock().get(&thread) == Some(&true)
-    }
-}
+pub struct Signals(Mutex<BTreeMap<u32, Arc<Notify>>>);
 
 impl Process {
     /// The number by which [`Kernel::signal`] knows the process.
@@ -77,8 +75,8 @@ impl Kernel {
     /// Sends a signal to a process (kill(2)). The process has a handler for it, so the signal only ends a call that
     /// waits for a lock.
     pub fn signal(&self, pid: u32) {
-        if let Some(has_arrived) = self.cache.signals.0.lock().get_mut(&pid) {
-            *has_arrived = true;
+        if let Some(signal) = self.cache.signals.0.lock().get(&pid) {
+            signal.notify_one();
         }
     }
 
@@ -97,8 +95,10 @@ impl Kernel {
         let request = LockRequest { pid, ..request(file, thread, lock)? };
         let call = self.begin(thread, Request::Lock, file.inode.ino);
         let signals = &self.cache.signals.0;
-        signals.lock().insert(thread, false);
-        let outcome = self.waited(self.frontend.lock(call, request, waits)).await;
+        let signal = Arc::new(Notify::new());
+        signals.lock().insert(thread, signal.clone());
+        let outcome =
+            self.waited(self.frontend.lock(call, request, waits, signal.notified())).await;
         signals.lock().remove(&thread);
         outcome
     }
@@ -131,6 +131,11 @@ fn request(file: &OpenFile, thread: u32, lock: FileLock) -> Result<LockRequest, 
         inode: file.inode.ino,
         handle: opened.handle,
         owner: owner(file, thread, lock.call)?,
+        family: if lock.call == LockCall::Flock {
+            LockFamily::Unspecified
+        } else {
+            LockFamily::Fcntl
+        },
         pid: 0,
         kind: lock.kind,
         start: lock.start,

@@ -8,10 +8,15 @@ use crate::ids::InodeId;
 
 impl Frontend {
     /// Locks or unlocks a range of a file. If another owner has a conflicting lock, this waits or fails with EAGAIN.
-    /// The wait has no deadline, but a signal for the program ends it with EINTR.
-    pub async fn lock(&self, call: Call, request: LockRequest, waits: bool) -> Result<(), Errno> {
-        let is_interrupted = || self.cache.is_interrupted(call.caller.thread);
-        let outcome = self.client.set_lock(request, waits, is_interrupted).await;
+    /// The wait has no deadline, but fails with EINTR when `signal` has ended.
+    pub async fn lock(
+        &self,
+        call: Call,
+        request: LockRequest,
+        waits: bool,
+        signal: impl Future<Output = ()> + Send,
+    ) -> Result<(), Errno> {
+        let outcome = self.client.set_lock(request, waits, signal).await;
         if outcome.is_ok() && request.kind.is_some() {
             self.drop_older_version(request.inode).await;
         }
@@ -51,7 +56,8 @@ impl Frontend {
         call: Call,
         request: LockRequest,
     ) -> Result<Option<LockFound>, Errno> {
-        // The kernel sends no pid here. In a single-threaded program the pid equals the thread id.
+        // Masters that know no families need the pid, and the kernel sends none here. In a single-threaded program
+        // it equals the thread id.
         let pid = if request.pid == 0 { call.caller.thread } else { request.pid };
         let found = self.client.find_lock(LockRequest { pid, ..request }).await;
         self.settle(call, found)

@@ -43,8 +43,6 @@ pub trait KernelCache: Send + Sync {
     /// Drops the pages of a file that have any of these bytes. This waits for reads and writes of these pages, so it
     /// must not run on the threads that answer them.
     fn drop_pages(&self, ino: InodeId, bytes: Range<u64>) -> Dropping;
-    /// Whether a signal waits for the thread, so that its system call must end with EINTR.
-    fn is_interrupted(&self, thread: u32) -> bool;
 }
 
 /// Ends when the kernel has dropped the pages.

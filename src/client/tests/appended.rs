@@ -17,10 +17,6 @@ impl KernelCache for Kernel {
     fn drop_pages(&self, _: InodeId, _: std::ops::Range<u64>) -> Dropping {
         Box::pin(std::future::ready(()))
     }
-
-    fn is_interrupted(&self, _: u32) -> bool {
-        false
-    }
 }
 
 /// A cluster whose clients cache attributes for longer than a test takes.

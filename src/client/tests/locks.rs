@@ -7,7 +7,7 @@ use super::*;
 use crate::pb::LockKind;
 use crate::seam;
 use crate::wire::calls;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::future::pending;
 use std::time::Duration;
 
 const SHARED: Option<LockKind> = Some(LockKind::Shared);
@@ -30,16 +30,17 @@ pub(super) fn mounts(cluster: &Cluster) -> (Arc<Client>, Arc<Client>) {
 /// A request to lock the whole file, with the handle as the lock owner.
 fn request(client: &Client, handle: Handle, kind: Option<LockKind>) -> LockRequest {
     let inode = client.handles.get(handle).unwrap().inode.id;
-    LockRequest { inode, handle, owner: handle.0, pid: 1, kind, start: 0, last: u64::MAX }
+    let family = crate::pb::LockFamily::Fcntl;
+    LockRequest { inode, handle, owner: handle.0, family, pid: 1, kind, start: 0, last: u64::MAX }
 }
 
 /// Sets the lock, and waits if another lock conflicts.
 async fn lock(client: &Client, handle: Handle, kind: Option<LockKind>) -> Result<(), Errno> {
-    client.set_lock(request(client, handle, kind), true, || false).await
+    client.set_lock(request(client, handle, kind), true, pending()).await
 }
 
 async fn try_lock(client: &Client, handle: Handle, kind: Option<LockKind>) -> Result<(), Errno> {
-    client.set_lock(request(client, handle, kind), false, || false).await
+    client.set_lock(request(client, handle, kind), false, pending()).await
 }
 
 /// Ends the client's session at the masters, and waits until the client knows.
@@ -92,7 +93,7 @@ fn the_next_owner_of_a_lock_reads_what_the_last_one_wrote() {
         let found = b.find_lock(wanted).await.unwrap().expect("a lock is in the way");
         assert_eq!((found.kind, found.start, found.last), (LockKind::Exclusive, 0, u64::MAX));
         assert_eq!(found.pid, 0, "the process is on another mount");
-        assert_eq!(b.set_lock(wanted, true, || true).await, Err(Errno::EINTR));
+        assert_eq!(b.set_lock(wanted, true, async {}).await, Err(Errno::EINTR));
         let (waited, ()) = tokio::join!(lock(&b, theirs, SHARED), async {
             tokio::time::sleep(Duration::from_millis(50)).await;
             write(&a, ours, 0, b"new").await.unwrap();
@@ -119,16 +120,15 @@ fn a_signal_takes_no_lock_that_a_program_has() {
         lock(&a, ours, EXCLUSIVE).await.unwrap();
         // The first task makes the calls to Watch.
         b.tasks.lock()[0].abort();
-        let signal = AtomicBool::new(false);
-        let is_interrupted = &|| signal.load(Ordering::Relaxed);
+        let signal = tokio::sync::Notify::new();
         let wanted = request(&b, theirs, EXCLUSIVE);
         let (one, two, ()) = tokio::join!(
-            b.set_lock(wanted, true, is_interrupted),
-            b.set_lock(wanted, true, is_interrupted),
+            b.set_lock(wanted, true, signal.notified()),
+            b.set_lock(wanted, true, signal.notified()),
             async {
                 tokio::time::sleep(Duration::from_millis(300)).await;
                 lock(&a, ours, NONE).await.unwrap();
-                signal.store(true, Ordering::Relaxed);
+                signal.notify_waiters();
             }
         );
         assert_eq!((one, two), (Ok(()), Ok(())));
@@ -153,7 +153,7 @@ fn a_file_that_grew_under_a_lock_can_be_read_at_once() {
         lock(&b, theirs, EXCLUSIVE).await.unwrap();
         write(&b, theirs, 3, b" and new").await.unwrap();
         lock(&b, theirs, NONE).await.unwrap();
-        frontend.lock(call, request(&a, handle, EXCLUSIVE), true).await.unwrap();
+        frontend.lock(call, request(&a, handle, EXCLUSIVE), true, pending()).await.unwrap();
         assert_eq!(size_now(&frontend, call), Some(11));
     });
 }
@@ -207,7 +207,7 @@ fn a_program_that_lost_its_lock_is_shut_out_and_one_that_waits_goes_on() {
         // The process locks the file through two descriptors. It has the lock only through the second one.
         let (_, earlier) = open(&a, "held", libc::O_RDWR).await;
         let same_owner = LockRequest { owner: held.0, ..request(&a, earlier, EXCLUSIVE) };
-        a.set_lock(same_owner, false, || false).await.unwrap();
+        a.set_lock(same_owner, false, pending()).await.unwrap();
         lock(&a, held, EXCLUSIVE).await.unwrap();
         lock(&b, theirs, EXCLUSIVE).await.unwrap();
         let (waited, ()) = tokio::join!(lock(&a, wanted, EXCLUSIVE), async {

@@ -192,6 +192,7 @@ fn whole(request: u64) -> pb::LockOp {
         kind: pb::LockKind::Exclusive as i32,
         start: 0,
         last: u64::MAX,
+        family: 0,
     };
     pb::LockOp { lock: Some(lock), request }
 }

@@ -5,7 +5,7 @@ use super::tree::InodeMap;
 use super::{Verdict, all, hold, same};
 use crate::ids::{InodeId, SessionId};
 use crate::namespace::tables::{Counters, LockWaits, Locks, SessionLocks, Sessions};
-use crate::pb::{EmptyRow, IdRow, Lock, LockKind, LockRow};
+use crate::pb::{EmptyRow, IdRow, Lock, LockFamily, LockKind, LockRow};
 use crate::tables::Read;
 use std::collections::BTreeMap;
 
@@ -75,5 +75,9 @@ fn one_program(one: &LockRow, two: &LockRow) -> bool {
 
 fn exclude(one: &LockRow, two: &LockRow) -> bool {
     let shared = |row: &LockRow| lock_of(row).kind() == LockKind::Shared;
-    overlap(one, two) && !one_program(one, two) && !(shared(one) && shared(two))
+    let compete = match (lock_of(one).family(), lock_of(two).family()) {
+        (LockFamily::Unspecified, _) | (_, LockFamily::Unspecified) => !one_program(one, two),
+        (first, second) => first == second && !same_owner(one, two),
+    };
+    overlap(one, two) && compete && !(shared(one) && shared(two))
 }

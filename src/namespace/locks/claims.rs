@@ -2,7 +2,7 @@
 
 use crate::guard;
 use crate::ids::SessionId;
-use crate::pb::{Lock, LockKind, LockRow};
+use crate::pb::{Lock, LockFamily, LockKind, LockRow};
 
 /// The owner of a lock. The mount's kernel assigns `number` to a process or to an open file description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,21 +56,29 @@ impl Claim {
         self.lock.start <= other.lock.last && other.lock.start <= self.lock.last
     }
 
-    /// Whether both belong to one owner, or one process made both through one open file description. The kernel gives
-    /// flock(2) and fcntl(2) different owners, and a program that calls both must not wait for itself.
+    /// Whether both are known to come from flock(2) or from fcntl(2).
+    fn have_families(&self, other: &Claim) -> bool {
+        [self, other].iter().all(|claim| claim.lock.family() != LockFamily::Unspecified)
+    }
+
+    /// Whether both belong to one owner. Without families it suffices that one process made both through one open file
+    /// description: flock(2) and fcntl(2) have different owners, and a program that calls both must not wait for itself.
     pub fn same_program(&self, other: &Claim) -> bool {
         let (one, two) = (&self.lock, &other.lock);
         let same_process = one.pid == two.pid && one.pid != 0;
-        let same_description = one.handle == two.handle && same_process;
+        let same_description =
+            one.handle == two.handle && same_process && !self.have_families(other);
         self.session == other.session && (one.owner == two.owner || same_description)
     }
 
-    /// Whether the two claims overlap, belong to different programs, and at least one is exclusive.
+    /// Whether the two claims overlap, belong to different programs but not to different families, and at least one is
+    /// exclusive.
     pub fn conflicts(&self, other: &Claim) -> bool {
         let exclusive = |claim: &Claim| claim.lock.kind() == LockKind::Exclusive;
         let (one, two) = (exclusive(self), exclusive(other));
         self.overlaps(other)
             && !self.same_program(other)
+            && (self.lock.family == other.lock.family || !self.have_families(other))
             && ((one && two) || guard!(LOCKTWIN, one != two))
     }
 

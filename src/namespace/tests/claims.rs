@@ -31,7 +31,7 @@ impl Wish {
         let (session, owner, handle, pid) = PROGRAMS[self.who];
         let kind = if self.exclusive { LockKind::Exclusive } else { LockKind::Shared };
         let (start, last) = (self.start as u64, self.last as u64);
-        let lock = Lock { inode: 7, owner, handle, pid, kind: kind.into(), start, last };
+        let lock = Lock { inode: 7, owner, handle, pid, kind: kind.into(), start, last, family: 0 };
         let session = SessionId(session);
         Claim { number: 0, session, request: self.request, waits: false, lock }
     }

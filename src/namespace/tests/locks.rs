@@ -4,7 +4,7 @@ use super::claims::Random;
 use super::*;
 use crate::namespace::locks::LOCKS_MAX;
 use crate::pb::LockKind::{Exclusive, Shared};
-use crate::pb::{Lock, LockKind, LockOp, UnlockOp};
+use crate::pb::{Lock, LockFamily, LockKind, LockOp, UnlockOp};
 
 const WHOLE: (u64, u64) = (0, u64::MAX);
 
@@ -74,7 +74,7 @@ impl Mounts {
     fn claim(&self, by: Program, kind: LockKind, range: (u64, u64)) -> Lock {
         let (owner, pid) = (by.1, by.1 as u32);
         let (start, last) = range;
-        Lock { inode: self.f, owner, handle: 5, pid, kind: kind.into(), start, last }
+        Lock { inode: self.f, owner, handle: 5, pid, kind: kind.into(), start, last, family: 0 }
     }
 
     /// Locks without waiting.
@@ -161,6 +161,32 @@ fn one_process_locks_twice_through_one_description() {
     let other_description = Lock { owner: 98, handle: 6, ..by_flock };
     assert_eq!(m.ask(0, other_description, 0), Err(Errno::EAGAIN));
     assert_eq!(m.ask(1, by_flock, 0), Err(Errno::EAGAIN), "another mount has the same numbers");
+}
+
+#[test]
+fn flock_and_fcntl_exclude_each_other_only_with_old_mounts_or_masters() {
+    use LockFamily::{Fcntl, Flock, Unspecified};
+    let refused = Err(Errno::EAGAIN);
+    for (rules, held, wanted, expected) in [
+        (4, Flock, Fcntl, Ok(())),
+        (4, Fcntl, Flock, Ok(())),
+        (4, Flock, Flock, refused),
+        (4, Fcntl, Fcntl, refused),
+        (4, Unspecified, Flock, refused),
+        (4, Fcntl, Unspecified, refused),
+        (3, Flock, Fcntl, refused),
+    ] {
+        let mut m = Mounts::production();
+        m.rig.rules = rules;
+        let lock = m.claim(A, Exclusive, WHOLE);
+        m.ask(0, Lock { family: held.into(), ..lock }, 0).unwrap();
+        assert_eq!(
+            m.rows()[0].1.lock.unwrap().family(),
+            if rules < 4 { Unspecified } else { held }
+        );
+        let outcome = m.ask(1, Lock { family: wanted.into(), ..lock }, 0).map(drop);
+        assert_eq!(outcome, expected, "rules {rules}: {held:?}, then {wanted:?}");
+    }
 }
 
 #[test]

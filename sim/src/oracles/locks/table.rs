@@ -16,12 +16,13 @@ pub struct Row {
 }
 
 impl Row {
-    /// Whether both rows belong to one owner, or to one process and one open file description. A process that uses
-    /// flock(2) and fcntl(2) has two owners, and must not block itself.
+    /// Whether both rows belong to one owner, or without a family to one process and one open file description. A
+    /// process that uses flock(2) and fcntl(2) has two owners, and must not block itself.
     fn is_own(&self, other: &Row) -> bool {
         let (a, b) = (&self.lock, &other.lock);
         let same_process = a.pid == b.pid && a.pid != 0 && a.handle == b.handle;
-        self.session == other.session && (a.owner == b.owner || same_process)
+        let mixed = a.family == 0 || b.family == 0;
+        self.session == other.session && (a.owner == b.owner || (same_process && mixed))
     }
 
     fn is_request(&self, session: u64, request: u64) -> bool {
@@ -35,7 +36,8 @@ impl Row {
     fn conflicts(&self, other: &Row) -> bool {
         let (a, b) = (&self.lock, &other.lock);
         let exclusive = a.kind() == LockKind::Exclusive || b.kind() == LockKind::Exclusive;
-        exclusive && self.overlaps(b.inode, b.start, b.last) && !self.is_own(other)
+        let compete = a.family == b.family || a.family == 0 || b.family == 0;
+        exclusive && compete && self.overlaps(b.inode, b.start, b.last) && !self.is_own(other)
     }
 }
 
@@ -264,7 +266,7 @@ mod tests {
     /// The owner asks for bytes of file 1, each owner through a session and an open file description of its own.
     fn op(owner: u64, kind: LockKind, (start, last): (u64, u64)) -> LockOp {
         let (inode, handle, pid) = (1, owner, owner as u32);
-        let lock = Lock { inode, owner, handle, pid, kind: kind.into(), start, last };
+        let lock = Lock { inode, owner, handle, pid, kind: kind.into(), start, last, family: 0 };
         LockOp { lock: Some(lock), request: owner }
     }
 
