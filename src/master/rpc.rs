@@ -44,6 +44,14 @@ impl Handler for Router {
         self.trust.clone()
     }
 
+    fn arriving(&self, peer: &Peer) {
+        if let Some(shared) = self.shared.get()
+            && self.trust.is_master(peer.proof.as_ref(), None)
+        {
+            shared.raft.arriving(peer);
+        }
+    }
+
     fn handle(
         self: Arc<Self>,
         peer: Arc<Peer>,

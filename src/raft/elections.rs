@@ -29,7 +29,11 @@ fn patience(limits: &Limits) -> Duration {
 }
 
 /// How much longer this node waits than those of a region that is to lead: for each turn, as long as an election takes.
+/// A master whose large packets vanish lets all others go first (rule L4).
 fn deference<M: Machine>(core: &Core<M>) -> Duration {
+    if core.peers.reach.is_unfit() {
+        return super::reach::election_time(&core.limits);
+    }
     let turn = core.turn.load(Ordering::Relaxed);
     core.limits.promise() * turn.min(LAST_TURN)
 }

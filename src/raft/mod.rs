@@ -24,6 +24,7 @@ mod members;
 mod network;
 mod propose;
 mod purge;
+mod reach;
 mod reads;
 mod receive;
 mod rules;
@@ -49,7 +50,7 @@ use crate::seam::Mutex;
 use crate::seam::{self, Disk};
 use crate::tables::{Db, TableError, View};
 use crate::wal::{self, Wal, WalError};
-use crate::wire::{Incoming, Outgoing, Peer, Pool, Refusal};
+use crate::wire::{Incoming, Outgoing, Peer, Pool, Refusal, Role};
 use crate::{guard, mark};
 use log::Log;
 use machine::{Applier, Shared};
@@ -306,6 +307,15 @@ impl<M: Machine> RaftNode<M> {
         self.core.without_lease(at_least, age_max)
     }
 
+    /// A request of this peer takes long to arrive. If the peer leads, its heartbeats wait behind these bytes, and this
+    /// node must not take it for dead.
+    pub fn arriving(&self, peer: &Peer) {
+        let leader = self.core.raft.metrics().borrow().current_leader;
+        if peer.identity.role == Role::Master && leader == Some(peer.identity.node) {
+            self.core.peers.contact.hear();
+        }
+    }
+
     /// The epoch of the group (rule R4).
     pub fn epoch(&self) -> u64 {
         self.core.peers.epoch.own
@@ -519,6 +529,7 @@ fn spawn_tasks<M: Machine>(
         seam::spawn(self::core::maintain(core.clone(), space)),
         seam::spawn(members::run(core.clone())),
         seam::spawn(handover::run(core.clone())),
+        seam::spawn(reach::run(core.clone())),
         seam::spawn(rules::raise(core.clone())),
     ]
 }

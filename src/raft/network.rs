@@ -7,6 +7,7 @@ use super::epoch::Epoch;
 use super::log::Log;
 use super::machine::SnapshotBody;
 use super::purge::Held;
+use super::reach::Reach;
 use super::rules::Rules;
 use super::types::{
     Entry, LogId, Master, Types, Vote, entry_bytes, id_from_pb, id_to_pb, members_to_pb,
@@ -18,7 +19,7 @@ use crate::pb;
 use crate::pb::raft_append_reply::Result as Appended;
 use crate::seam::{self, Mutex};
 use crate::tables::View;
-use crate::wire::{CallError, Pool, calls};
+use crate::wire::{CallError, FIRST_PIECE_BYTES, Pool, Way, calls};
 use crate::{fault, mark};
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::entry::EntryPayload;
@@ -44,6 +45,7 @@ type AppendError = RPCError<u64, Master, RaftError<u64>>;
 /// What all connections to other masters share.
 pub struct Peers {
     pub contact: Contact,
+    pub reach: Reach,
     pub epoch: Epoch,
     pub pool: Arc<Pool>,
     pub limits: Arc<Limits>,
@@ -68,6 +70,7 @@ impl Peers {
     ) -> Arc<Peers> {
         Arc::new(Peers {
             contact: Contact::new(term.0),
+            reach: Reach::default(),
             epoch: Epoch::new(config.epoch),
             pool,
             limits: config.limits.clone(),
@@ -114,6 +117,9 @@ impl Peers {
         ttl: Duration,
     ) -> Result<pb::RaftAppendReply, CallError> {
         let (sent, vote) = (seam::now(), vote_from_pb(&request.vote).map_err(CallError::NotSent)?);
+        if self.reach.is_silent(vote.leader_id.term) {
+            return Err(CallError::NotSent("this master lets another one lead".to_owned()));
+        }
         self.contact.note_sent(vote, target.0, request.commit.map_or(0, |commit| commit.index));
         let rules = rules.max(self.rules());
         let address = self.pool.trust().routes().for_raft(target.0, &master.address);
@@ -121,6 +127,10 @@ impl Peers {
         let call =
             self.pool.call_knowing::<calls::RaftAppend>(&address, rules, request, payload, ttl);
         let answer = call.await.inspect_err(|error| self.epoch.note(error));
+        if !request.heads.is_empty() {
+            let is_unanswered = answer.as_ref().is_err_and(CallError::outcome_unknown);
+            self.reach.note_entries(target.0, is_unanswered);
+        }
         match (self.contact.note_failure(target.0, answer.is_err()), &answer) {
             (true, Err(error)) => tracing::warn!(%target, %error, "a master takes no log entries"),
             (true, Ok(_)) => tracing::info!(%target, "a master takes log entries again"),
@@ -144,6 +154,12 @@ impl Peers {
             self.contact.note_round_trip(target.0, seam::now().since(sent));
         }
         Ok(reply)
+    }
+
+    /// Most bytes that one call should carry to the master `node`, whose address in the membership is `listed` (rule N2).
+    pub fn piece(&self, node: NodeId, listed: &str) -> usize {
+        let address = self.pool.trust().routes().for_raft(node.0, listed);
+        address.map_or(FIRST_PIECE_BYTES, |address| self.pool.piece(&address, Way::Out))
     }
 
     /// An append without entries and positions.
@@ -234,6 +250,23 @@ fn rules_of(entry: &Entry) -> u32 {
     }
 }
 
+/// Drops the entries of an append that do not fit into `piece` bytes (rule N2), but not the first one.
+fn shortened(
+    mut request: pb::RaftAppendRequest,
+    mut payload: Vec<Bytes>,
+    piece: usize,
+) -> (pb::RaftAppendRequest, Vec<Bytes>) {
+    let mut bytes = 0;
+    let fitting = payload.iter().take_while(|entry| {
+        bytes += entry.len();
+        bytes <= piece
+    });
+    let count = fitting.count().max(1);
+    request.heads.truncate(count);
+    payload.truncate(count);
+    (request, payload)
+}
+
 /// The error that makes openraft pause before it tries again.
 fn unreachable(error: &CallError) -> Unreachable {
     Unreachable::new(error)
@@ -292,6 +325,8 @@ impl Link {
         };
         if self.appending.as_ref().is_none_or(|(begun, _)| !same(begun)) {
             let (peers, target, master) = (self.peers.clone(), self.target, self.master.clone());
+            let piece = peers.piece(target, &master.address);
+            let (request, payload) = shortened(request, payload, piece);
             let begun = request.clone();
             let call = async move {
                 let deadline = peers.limits.append_deadline;
@@ -376,7 +411,8 @@ impl Link {
             }
             let (view, from) = (view.clone(), after.clone());
             let short = fault!("raft: snapshot piece cut short");
-            let bytes = if short { 1 } else { self.peers.limits.snapshot_piece_bytes };
+            let piece = self.peers.piece(self.target, &self.master.address);
+            let bytes = if short { 1 } else { self.peers.limits.snapshot_piece_bytes.min(piece) };
             let cut = seam::blocking(move || cut_piece(&view, &from, bytes)).await;
             let (piece, last) = cut.map_err(|error| {
                 let error = openraft::AnyError::error(error);

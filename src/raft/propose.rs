@@ -18,6 +18,9 @@ use tokio::sync::{mpsc, oneshot};
 /// [`Core::overlaps_entries`], an entry takes all slots: while it is written, proposals gather for the next one.
 pub const IN_FLIGHT_MAX: u32 = 2;
 
+/// An entry of this many bytes is short enough for every link.
+const ENTRY_BYTES_ANY_LINK: usize = 16 << 10;
+
 /// Term and index of a proposal's log entry, and its outcome.
 pub type Done = (Term, LogIndex, pb::Outcome);
 
@@ -43,12 +46,14 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>, mut queue: mpsc::Receiver<Waiti
         let slots_needed = if core.overlaps_entries() { 1 } else { IN_FLIGHT_MAX };
         let slots = core.slots.clone().acquire_many_owned(slots_needed).await;
         let mut bytes = first.proposal.encoded_len();
-        let mut batch = vec![first];
+        let (mut batch, mut piece) = (vec![first], None);
         while !fault!("raft: batch cut short")
             && let Ok(waiting) = queue.try_recv()
         {
             bytes += waiting.proposal.encoded_len();
-            if bytes > core.space.entry_bytes_max(&core.limits) {
+            let fits_links = bytes <= ENTRY_BYTES_ANY_LINK
+                || bytes <= *piece.get_or_insert_with(|| piece_of_majority(&core));
+            if bytes > core.space.entry_bytes_max(&core.limits) || !fits_links {
                 left_over = Some(waiting);
                 break;
             }
@@ -83,6 +88,16 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>, mut queue: mpsc::Receiver<Waiti
             Err(_) => answer(&core, None, answers),
         }
     }
+}
+
+/// The longest piece that the links to a majority carry (rule N2), bytes.
+fn piece_of_majority<M: Machine>(core: &Core<M>) -> usize {
+    let members = core.members();
+    let others = members.iter().filter(|member| member.voter && member.node != core.node);
+    let mut pieces: Vec<_> =
+        others.map(|other| core.peers.piece(other.node, &other.address)).collect();
+    pieces.sort_unstable();
+    pieces.get(pieces.len() / 2).copied().unwrap_or(usize::MAX)
 }
 
 /// Waits for the outcome of an entry; `None` if it stays unknown. openraft never answers if another leader commits the

@@ -314,6 +314,9 @@ impl<M: Machine> Core<M> {
         self.check(peer, &envelope!(request))?;
         let last = opt_id_from_pb(&request.last_log).map_err(bad)?.map(|id| id.index);
         self.check_candidacy(peer.identity.node, request.term, last)?;
+        if self.peers.reach.is_unfit() {
+            return Err(Refusal::new(RefusalCode::Busy, "large packets of this master vanish"));
+        }
         if !self.peers.contact.owes_only(request.process, self.limits.promise()) {
             return Err(Refusal::new(RefusalCode::Busy, "another leader may rely on this master"));
         }
