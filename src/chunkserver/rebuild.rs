@@ -2,7 +2,8 @@
 //! Every block is verified when it is read from a source, and again after it was written, before the new replica counts
 //! (rule A7). The shard is built in pieces, so that memory is bounded for every layout.
 //!
-//! Between regions the leader asks for one *slice* at a time, and the rebuild rests in between.
+//! Between regions the leader asks for one *slice* at a time, and the rebuild rests in between. Within a
+//! region it rests only if a slow link has used up most of the command's time.
 
 use super::handler::replica;
 use super::{Shared, add};
@@ -13,7 +14,7 @@ use crate::mark;
 use crate::pb;
 use crate::seam::{self, Mono};
 use crate::store::{Build, ReplicaId, StoreError};
-use crate::wire::{CallError, Refusal, RefusalCode, calls};
+use crate::wire::{CallError, Refusal, RefusalCode, Way, calls};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -55,6 +56,8 @@ struct Rebuild<'a> {
     /// Bytes of the rebuild that rests after this command.
     built: u64,
     deadline: Mono,
+    /// After this time the command asks for no further piece.
+    rests_at: Mono,
     sources: Vec<Source>,
     codec: Codec,
 }
@@ -134,6 +137,7 @@ fn check<'a>(
         end: length,
         built: 0,
         deadline: if request.slice_bytes > 0 { deadline - ANSWER_TIME } else { deadline },
+        rests_at: deadline - seam::now().until(deadline) / 4,
         sources: sources.into_values().collect(),
         codec: Codec::new(layout),
     })
@@ -199,6 +203,10 @@ impl Rebuild<'_> {
                 Err(refusal) => return Err(refusal),
             };
             let after = at + pieces.first().map_or(0, |piece| piece.data.len() as u64);
+            if seam::now() >= self.rests_at {
+                mark!("chunkserver: rebuild rests for want of time");
+                self.end = after;
+            }
             // The next piece is fetched while this one is written.
             let combine = chosen.combination.clone();
             let writing = seam::blocking(move || write(build, &combine, &pieces));
@@ -215,10 +223,12 @@ impl Rebuild<'_> {
         Ok(Some(seam::blocking(move || build.finish()).await?))
     }
 
-    /// Length of the piece that begins at `at`.
-    fn piece_bytes(&self, at: u64) -> usize {
-        let share =
-            (SOURCES_BYTES_MAX / self.layout.data() / BLOCK_BYTES * BLOCK_BYTES).max(BLOCK_BYTES);
+    /// Length of the piece that begins at `at`. It suits the slowest link to a chosen source (rule N2).
+    fn piece_bytes(&self, chosen: &Chosen, at: u64) -> usize {
+        let piece = |index: &usize| self.shared.pool.piece(&self.sources[*index].address, Way::In);
+        let paced = chosen.sources.iter().map(piece).min().unwrap_or(usize::MAX);
+        let share = ((SOURCES_BYTES_MAX / self.layout.data()).min(paced) / BLOCK_BYTES).max(1)
+            * BLOCK_BYTES;
         let pieces = if self.slice > 0 { FAR_PIECES } else { 1 };
         let most = (self.shared.limits.rebuild_piece_bytes * pieces).min(share) as u64;
         self.end.saturating_sub(at).min(most) as usize
@@ -258,7 +268,7 @@ impl Rebuild<'_> {
     /// Reads and verifies the same piece of each chosen source. If a source fails, `chosen` gets another one in its
     /// place, which is also used for all later pieces.
     async fn fetch(&mut self, chosen: &mut Chosen, at: u64) -> Result<Vec<Piece>, Refusal> {
-        let len = self.piece_bytes(at);
+        let len = self.piece_bytes(chosen, at);
         if len == 0 {
             return Ok(Vec::new());
         }

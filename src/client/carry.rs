@@ -12,7 +12,7 @@ use crate::errno::Errno;
 use crate::limits::BLOCK_BYTES;
 use crate::namespace::clip;
 use crate::pb::{ChunkEpoch, ChunkRange, CommitOp, Extent, extent::Source, op};
-use crate::seam::{self, Mono};
+use crate::seam::Mono;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ impl Client {
         flight: &Flight,
         urgent: bool,
     ) -> Result<(), Errno> {
-        let until = seam::now() + self.limits.operation_deadline;
+        let until = self.masters.pool.clock().now() + self.limits.operation_deadline;
         if self.fits_inline(inode, flight).await {
             self.wait_for_turn(inode, flight).await?;
             let commit = commit_op(inode, inline_extents(&flight.pieces));
@@ -57,7 +57,7 @@ impl Client {
             }
         }
         // The masters may have to be asked for the inline pieces before the flight, but not after the deadline.
-        if seam::now() < until
+        if self.masters.pool.clock().now() < until
             && let Some((longer, change)) = self.with_inline_pieces(inode, flight).await
         {
             match self.store_in_chunks(inode, &longer, Some(change), (urgent, until)).await {
@@ -111,7 +111,7 @@ impl Client {
     ) -> Result<Vec<Placed>, Errno> {
         let mut ready: Vec<Placed> = Vec::new();
         while !left.is_empty() {
-            let placed = if seam::now() < until {
+            let placed = if self.masters.pool.clock().now() < until {
                 self.place(inode, left, urgent).await
             } else {
                 Err(Errno::EIO)
@@ -139,7 +139,7 @@ impl Client {
         };
         // Each earlier flight ends by a deadline of its own.
         let deadline = self.limits.operation_deadline * 2;
-        let turn = tokio::time::timeout(deadline, inode.wait_until(ready));
+        let turn = self.masters.pool.clock().timeout(deadline, inode.wait_until(ready));
         turn.await.unwrap_or(Err(Errno::EIO))
     }
 

@@ -20,7 +20,7 @@ use crate::limits::{BLOCK_BYTES, Limits};
 use crate::pb::{self, query::Query, query_result::Result as Found};
 use crate::seam::{self, Mono};
 use crate::seam::{Mutex, MutexGuard};
-use crate::wire::{CallError, RefusalCode, calls};
+use crate::wire::{CallError, FIRST_PIECE_BYTES, RefusalCode, Way, calls};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +32,8 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 /// Most bytes of a chunk that are fetched together.
 const READ_BYTES: u64 = 1 << 20;
 const BLOCK: u64 = BLOCK_BYTES as u64;
+/// Most pieces under way of ranges that are too long for one call on their link (rule N2).
+const PIECES_MAX: usize = 8;
 /// After a burst of at least this many read bytes the allocator is asked to return the memory that it keeps.
 const BURST_BYTES: u64 = 64 << 20;
 /// A burst is over when no byte has arrived for this long.
@@ -112,6 +114,10 @@ pub struct Fetcher {
     blocks: Mutex<BlockCache>,
     /// One permit for each block that may be requested at a time.
     room: Semaphore,
+    /// One permit for each piece of a longer range that may be under way.
+    pieces: Semaphore,
+    /// The piece that suited the link of the last read, bytes.
+    piece: AtomicU64,
     /// Divides the memory for read-ahead among the readers.
     pub readers: Readers,
     chunks: Mutex<BTreeMap<ChunkId, Arc<Info>>>,
@@ -137,6 +143,8 @@ impl Fetcher {
         let limits = masters.limits.clone();
         let fetcher = Arc::new(Fetcher {
             room: Semaphore::new(room_blocks(&limits)),
+            pieces: Semaphore::new(PIECES_MAX),
+            piece: AtomicU64::new(FIRST_PIECE_BYTES as u64),
             readers: Readers::new(limits.data_cache_bytes as u64 / 2),
             blocks: Mutex::new(BlockCache::new(limits.data_cache_bytes)),
             masters,
@@ -164,6 +172,16 @@ impl Fetcher {
             }
             chunks.insert(chunk, info);
         }
+    }
+
+    /// How many bytes the link of the last read carries in a moment (rule N2).
+    pub fn piece(&self) -> u64 {
+        self.piece.load(Ordering::Relaxed)
+    }
+
+    /// The time on the clock of the deadlines of reads.
+    fn now(&self) -> Mono {
+        self.masters.pool.clock().now()
     }
 
     /// Drops all cached bytes.
@@ -205,7 +223,7 @@ impl Fetcher {
 
     /// Reads a range of at most [`READ_BYTES`]. If another reader is fetching part of it, this one waits first.
     async fn part(&self, chunk: ChunkId, from: u64, to: u64) -> Result<Vec<Bytes>, ReadError> {
-        let until = seam::now() + self.limits.operation_deadline;
+        let until = self.now() + self.limits.operation_deadline;
         let (low, high) = (from / BLOCK * BLOCK, to.next_multiple_of(BLOCK));
         loop {
             if let Some(found) = self.cached(chunk, from, to - from) {
@@ -214,9 +232,9 @@ impl Fetcher {
             let Some(other) = self.claim(chunk, low, high) else { break };
             crate::mark!("read waited for another's");
             // Looks again after a while, even if no notification has come.
-            let wait = self.limits.chunk_read_deadline.min(seam::now().until(until));
+            let wait = self.limits.chunk_read_deadline.min(self.now().until(until));
             let _ = tokio::time::timeout(wait, other).await;
-            if seam::now() >= until {
+            if self.now() >= until {
                 return Err(ReadError::Failed);
             }
         }
@@ -240,8 +258,9 @@ impl Fetcher {
             return Ok(room);
         }
         crate::mark!("read waited for room");
-        let room = tokio::time::timeout(seam::now().until(until), self.room.acquire_many(blocks));
-        room.await.ok().and_then(Result::ok).ok_or(ReadError::Failed)
+        let clock = self.masters.pool.clock();
+        let room = clock.timeout(self.now().until(until), self.room.acquire_many(blocks));
+        room.await.and_then(Result::ok).ok_or(ReadError::Failed)
     }
 
     /// Claims a range for this reader. If another reader has claimed part of it, returns what to wait for instead.
@@ -312,7 +331,7 @@ impl Fetcher {
             if fresh && bad == Bad::Gone {
                 return Err(ReadError::Stale);
             }
-            if seam::now() >= until {
+            if self.now() >= until {
                 return Err(ReadError::Failed);
             }
             if fresh {
@@ -334,7 +353,7 @@ impl Fetcher {
         }
         crate::mark!("homes of a chunk asked for again");
         let query = Query::Chunks(pb::ChunksQuery { chunks: vec![chunk.get()] });
-        let left = seam::now().until(until);
+        let left = self.now().until(until);
         let answer = tokio::time::timeout(left, self.queries.ask(query)).await;
         match answer {
             Ok(Ok(answer)) => {
@@ -387,8 +406,40 @@ impl Fetcher {
         order.into_iter().map(|(_, _, home)| home).collect()
     }
 
-    /// Reads blocks from one replica and verifies them.
+    /// Reads blocks from one replica and verifies them: with one call, or piece by piece if the link is too slow.
     async fn read(
+        &self,
+        chunk: ChunkId,
+        layout: Layout,
+        home: &Home,
+        offset: u64,
+        len: u64,
+    ) -> Result<Bytes, Bad> {
+        let piece = || {
+            let piece = self.masters.pool.piece(&home.address, Way::In) as u64 / BLOCK * BLOCK;
+            self.piece.store(piece, Ordering::Relaxed);
+            piece
+        };
+        if len <= piece() {
+            return self.read_piece(chunk, layout, home, offset, len).await;
+        }
+        let failed_until = || locked(&self.slow).get(&home.server).copied();
+        let (mut all, failed_before) = (Vec::with_capacity(len as usize), failed_until());
+        while (all.len() as u64) < len {
+            let _turn = self.pieces.acquire().await;
+            if failed_until() > failed_before {
+                // The server has failed another read meanwhile. This one need not wait for a deadline of its own.
+                return Err(Bad::Silent);
+            }
+            let done = all.len() as u64;
+            let next = self.read_piece(chunk, layout, home, offset + done, piece().min(len - done));
+            all.extend_from_slice(&next.await?);
+        }
+        Ok(all.into())
+    }
+
+    /// Reads blocks from one replica with one call, and verifies them.
+    async fn read_piece(
         &self,
         chunk: ChunkId,
         layout: Layout,

@@ -36,7 +36,7 @@ enum Due {
 impl Client {
     /// Starts the flights of an inode that are due.
     pub(super) fn advance(&self, inode: &Arc<Inode>) {
-        let pressure = self.meta.dirty.bytes() > self.limits.dirty_bytes_max / 2;
+        let pressure = self.meta.dirty.bytes() > self.writers.dirty_bytes_max() / 2;
         let mut began = Vec::new();
         {
             let mut state = inode.lock();
@@ -205,7 +205,7 @@ impl Client {
         // At most two flights are ahead of the one that takes the last bytes, and each of the three has a deadline of
         // its own.
         let deadline = self.limits.operation_deadline * 3;
-        let done = tokio::time::timeout(deadline, inode.wait_until(ready)).await;
+        let done = self.masters.pool.clock().timeout(deadline, inode.wait_until(ready)).await;
         done.unwrap_or(Err(Errno::EIO))
     }
 
@@ -224,13 +224,14 @@ impl Client {
         let deadline = self.limits.operation_deadline * 3;
         // A rename that waits for the data would hold up the change of size for which the inode is frozen.
         let frozen = inode.wait_until(|state| state.file().freeze());
-        tokio::time::timeout(deadline, frozen).await.map_err(|_| Errno::EIO)?;
+        let clock = self.masters.pool.clock();
+        clock.timeout(deadline, frozen).await.ok_or(Errno::EIO)?;
         let none = |state: &mut State| state.file().flights.is_empty().then_some(());
-        let waited = tokio::time::timeout(deadline, inode.wait_until(none)).await;
-        if waited.is_err() {
+        let waited = clock.timeout(deadline, inode.wait_until(none)).await;
+        if waited.is_none() {
             self.thaw(inode);
         }
-        waited.map_err(|_| Errno::EIO)
+        waited.ok_or(Errno::EIO)
     }
 
     /// Undoes one [`Client::freeze`]. Flights may begin again when all are undone.

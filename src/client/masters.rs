@@ -8,7 +8,7 @@ use crate::limits::Limits;
 use crate::pb;
 use crate::seam::{self, Mono};
 use crate::seam::{Mutex, MutexGuard};
-use crate::wire::{Call, CallError, Pool, RefusalCode, calls};
+use crate::wire::{Call, CallError, Pool, RefusalCode, Way, calls};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,6 +16,9 @@ use std::time::Duration;
 /// Longest wait for one attempt before another master is called. The masters recognise a repeated call by its session
 /// and sequence number, nonce or request number, so a slow leader that gets one twice executes it once.
 const ATTEMPT_DEADLINE: Duration = Duration::from_secs(2);
+/// An attempt may take a second more for every so many bytes of its request. The leader may have to pass them on to
+/// four followers over a link of 2 Mbit/s, and would get a repeated request on top of that.
+const REPLICATED_BYTES_PER_SECOND: u64 = 32 << 10;
 /// Longest wait for a master to say which master leads.
 const PROBE_DEADLINE: Duration = Duration::from_millis(500);
 /// When a call has waited this long, the client also asks the other masters which one leads. The leader's machine may
@@ -26,6 +29,8 @@ const ASK_OTHERS_AGAIN: Duration = Duration::from_millis(150);
 /// During this time the client searches for the leader with short pauses, because an election does not take longer.
 /// Afterwards the masters are probably down, and the pauses grow.
 const SEARCH_TIME: Duration = Duration::from_secs(3);
+/// A call of so many bytes is short enough for every link.
+const BYTES_ON_ANY_LINK: usize = 16 << 10;
 /// Most masters whose addresses the client remembers, those configured included.
 const MASTERS_MAX: usize = 16;
 
@@ -192,13 +197,16 @@ impl Masters {
     ) -> Result<C::Reply, MasterError> {
         let mut pause = self.limits.retry_pause;
         let (mut failures, began) = (0, seam::now());
+        let bytes = prost::Message::encoded_len(request) as u64;
+        let attempt_max =
+            ATTEMPT_DEADLINE + Duration::from_secs(bytes / REPLICATED_BYTES_PER_SECOND);
         loop {
             let left = seam::now().until(until);
             if crate::fault!("client: leader forgotten") {
                 self.turn(&self.target());
             }
             let target = self.target();
-            let attempt = ATTEMPT_DEADLINE.min(left);
+            let attempt = attempt_max.min(left);
             let error = match self.attempt::<C>(&target, request, attempt).await {
                 Ok(reply) => {
                     self.set_leader(&target);
@@ -293,6 +301,11 @@ impl Masters {
         let targets = self.targets();
         let turn = &targets.known[targets.turn % targets.known.len()];
         targets.leader.as_ref().unwrap_or(turn).clone()
+    }
+
+    /// Whether one call should carry so many bytes on the link to the leader (rule N2).
+    pub fn carries(&self, way: Way, bytes: usize) -> bool {
+        bytes <= BYTES_ON_ANY_LINK || bytes <= self.pool.piece(&self.target(), way)
     }
 
     fn set_leader(&self, address: &str) {

@@ -12,7 +12,7 @@ use crate::namespace::rights::subject;
 use crate::pb::{self, query::Query as Kind};
 use crate::seam::{self, Mono};
 use crate::seam::{Mutex, MutexGuard};
-use crate::wire::calls;
+use crate::wire::{Way, calls};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,6 +23,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 const CALLS_MAX: usize = 4;
 /// Most queries in one call.
 const QUERIES_MAX: usize = 64;
+/// A guess at the length of one result, bytes.
+const RESULT_BYTES: usize = 2 << 10;
 /// Most queries that are under way or queued. Further callers wait for a place and get no error, because a blocking
 /// system call must not fail with EAGAIN. The kernel limits how many callers there are.
 const WAITING_MAX: usize = 4096;
@@ -116,9 +118,9 @@ impl Queries {
         // The deadline includes the wait in the queue: while no master answers, each call before this one takes its
         // full time.
         let deadline = self.masters.limits.operation_deadline;
-        match tokio::time::timeout(deadline, self.ask_holders(query)).await {
-            Ok(answer) => answer,
-            Err(_) => {
+        match self.masters.pool.clock().timeout(deadline, self.ask_holders(query)).await {
+            Some(answer) => answer,
+            None => {
                 crate::mark!("query gave up at its deadline");
                 Err(Errno::EIO)
             }
@@ -170,7 +172,11 @@ impl Queries {
                 let mut state = self.state(to);
                 // Drop the queries of callers that have given up.
                 state.waiting.retain(|waiting| !waiting.done.is_closed());
-                let count = state.waiting.len().min(QUERIES_MAX);
+                let mut count = state.waiting.len().min(QUERIES_MAX);
+                // The answer to the client's Watch waits behind a long reply.
+                while !self.masters.carries(Way::In, count * RESULT_BYTES) {
+                    count /= 2;
+                }
                 if count == 0 {
                     state.calls -= 1;
                     return;

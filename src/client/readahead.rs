@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// Sequential readers are counted in periods of this length.
 const PERIOD: Duration = Duration::from_secs(1);
+/// The client reads at most so many pieces ahead (rule N2): on a slow link about five seconds.
+const PIECES_AHEAD_MAX: u64 = 32;
 
 /// Counts the open files that are read sequentially, and divides the memory for read-ahead among them. If they read
 /// ahead more bytes than the cache holds, bytes would be evicted before their reader gets to them.
@@ -107,6 +109,7 @@ impl Client {
     /// Starts reading what a sequential reader will need next.
     pub(super) fn read_ahead(&self, open: &Arc<OpenFile>, off: u64, len: usize) {
         let window = self.limits.readahead_bytes.min(self.limits.data_cache_bytes / 4) as u64;
+        let window = window.min(self.fetcher.piece() * PIECES_AHEAD_MAX);
         let next = {
             let mut ahead = open.ahead.lock();
             ahead.read(off, len as u64, window, &self.fetcher.readers)

@@ -26,7 +26,7 @@ use crate::limits::Limits;
 use crate::pb::{self, op};
 use crate::seam::{self, Mono};
 use crate::seam::{Mutex, MutexGuard};
-use crate::wire::calls;
+use crate::wire::{Way, calls};
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore, oneshot};
 
@@ -237,9 +237,9 @@ impl Session {
         op: impl Into<Operation>,
     ) -> Result<pb::OpResult, Lost> {
         let deadline = self.limits.operation_deadline;
-        match tokio::time::timeout(deadline, self.clone().carry_out(op)).await {
-            Ok(outcome) => outcome,
-            Err(_) => {
+        match self.masters.pool.clock().timeout(deadline, self.clone().carry_out(op)).await {
+            Some(outcome) => outcome,
+            None => {
                 crate::mark!("operation gave up at its deadline");
                 Err(Lost::TimedOut)
             }
@@ -455,7 +455,7 @@ impl Session {
             }
         };
         let deadline = self.limits.operation_deadline;
-        tokio::time::timeout(deadline, waiting).await.map_err(|_| Errno::EIO)
+        self.masters.pool.clock().timeout(deadline, waiting).await.ok_or(Errno::EIO)
     }
 
     /// Takes no more operations. If the stream is running, it still sends the queued ones; otherwise these fail.
@@ -554,7 +554,8 @@ impl Session {
                 break;
             }
             let len = op_len(&entry.op);
-            if bytes + len > self.limits.entry_bytes_max / 4 && !entries.is_empty() {
+            let fits = self.masters.carries(Way::Out, bytes + len);
+            if (bytes + len > self.limits.entry_bytes_max / 4 || !fits) && !entries.is_empty() {
                 break;
             }
             bytes += len;

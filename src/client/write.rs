@@ -91,7 +91,7 @@ impl Client {
     /// otherwise wait for ever.
     fn has_room(&self, len: usize) -> bool {
         let bytes = self.meta.dirty.bytes();
-        bytes == 0 || bytes + len <= self.limits.dirty_bytes_max
+        bytes == 0 || bytes + len <= self.writers.dirty_bytes_max()
     }
 
     /// Waits until `len` bytes more may be dirty. If a write-back of the file fails, this fails with the same error,
@@ -120,7 +120,7 @@ impl Client {
             }
         };
         let deadline = self.limits.operation_deadline;
-        tokio::time::timeout(deadline, waiting).await.unwrap_or(Err(Errno::EIO))
+        self.masters.pool.clock().timeout(deadline, waiting).await.unwrap_or(Err(Errno::EIO))
     }
 
     /// Puts data into the inode's dirty map, and starts a flight if there are enough dirty bytes.
@@ -167,7 +167,7 @@ impl Client {
             }
             after >= self.limits.flush_bytes
         };
-        if enough || self.meta.dirty.bytes() > self.limits.dirty_bytes_max / 2 {
+        if enough || self.meta.dirty.bytes() > self.writers.dirty_bytes_max() / 2 {
             self.advance(&open.inode);
         }
         Ok(len)

@@ -22,15 +22,22 @@ use crate::limits::Limits;
 use crate::pb;
 use crate::seam::{self, Mono};
 use crate::seam::{Mutex, MutexGuard};
-use crate::wire::calls;
+use crate::wire::{FIRST_PIECE_BYTES, Way, calls};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Lanes of one class and layout.
 const LANES: usize = 2;
+/// A mount keeps at most so many pieces dirty, which its links carry in about five seconds (rule N2). It must commit
+/// them within a minute when another mount wants their file.
+const PIECES_DIRTY_MAX: usize = 32;
+/// So many bytes may be dirty on any link: two flights.
+const DIRTY_BYTES_MIN: usize = 2 << 20;
+/// An append lets at most so many times its length more become dirty, because a link may let a burst through.
+const DIRTY_GROWTH: usize = 8;
 
 /// A placement: a run of bytes that every server of a chunk has acknowledged.
 #[derive(Clone, Debug)]
@@ -51,7 +58,7 @@ struct Job {
     session: NthSession,
     /// Whether its last append also syncs the chunk.
     sync: bool,
-    /// When it began.
+    /// When it began, by [`crate::wire::Pool::clock`].
     since: Mono,
     state: Mutex<JobState>,
 }
@@ -173,6 +180,8 @@ pub struct Writers {
     placed_at: AtomicU64,
     /// When a job last failed because no server had room, as [`Mono`].
     refused_at: AtomicU64,
+    /// How many dirty bytes the links allow.
+    dirty_allowed: AtomicUsize,
     /// Counters.
     pub counts: Counts,
 }
@@ -189,12 +198,32 @@ impl Writers {
             requests: AtomicU64::new(0),
             placed_at: AtomicU64::new(0),
             refused_at: AtomicU64::new(0),
+            dirty_allowed: AtomicUsize::new(FIRST_PIECE_BYTES * PIECES_DIRTY_MAX),
             counts: Counts::default(),
         })
     }
 
     fn groups(&self) -> MutexGuard<'_, BTreeMap<Key, Group>> {
         self.groups.lock()
+    }
+
+    /// Most dirty bytes of the mount now. On a slow link they are fewer than the limit.
+    pub fn dirty_bytes_max(&self) -> usize {
+        self.limits.dirty_bytes_max.min(self.dirty_allowed.load(Ordering::Relaxed))
+    }
+
+    /// Logical bytes that suit the slowest link to a server of the chunk (rule N2).
+    fn piece(&self, chunk: &OpenChunk) -> usize {
+        let pool = &self.masters.pool;
+        let pieces = chunk.homes().iter().map(|home| pool.piece(&home.address, Way::Out));
+        pieces.min().unwrap_or(FIRST_PIECE_BYTES) * chunk.layout.data()
+    }
+
+    /// An append of `len` bytes has shown how fast the links to the chunk's servers are.
+    fn allow_dirty(&self, chunk: &OpenChunk, len: u64) {
+        let carried = (self.piece(chunk) * PIECES_DIRTY_MAX).max(DIRTY_BYTES_MIN);
+        let grown = self.dirty_allowed.load(Ordering::Relaxed) + len as usize * DIRTY_GROWTH;
+        self.dirty_allowed.store(carried.min(grown), Ordering::Relaxed);
     }
 
     /// Appends runs (offset and bytes) to chunks of this layout. If it is k+m with k > 1, the runs must be whole
@@ -219,7 +248,7 @@ impl Writers {
             no_room_since: None,
             done: Some(done),
         };
-        let (session, since) = (self.session.writing(), seam::now());
+        let (session, since) = (self.session.writing(), self.masters.pool.clock().now());
         let job = Arc::new(Job { session, sync, since, state: Mutex::new(state) });
         let key = Key { class, volume, layout };
         self.queue(
@@ -300,6 +329,7 @@ impl Writers {
                 self.counts.appends.fetch_add(chunk.homes().len() as u64, Ordering::Relaxed);
                 self.counts.bytes.fetch_add(len, Ordering::Relaxed);
                 self.placed_at.store(seam::now().0, Ordering::Relaxed);
+                self.allow_dirty(chunk, len);
                 taken.into_iter().for_each(|part| self.acknowledged(part, chunk));
                 Appended::All
             }
@@ -329,7 +359,8 @@ impl Writers {
         chunk: &OpenChunk,
     ) -> (Vec<Taken>, Vec<super::plan::ShardPayload>, u64, bool) {
         let stripe = key.layout.stripe_bytes();
-        let most = (self.limits.append_bytes_max as u64 / stripe * stripe).max(stripe);
+        let most = self.limits.append_bytes_max.min(self.piece(chunk)) as u64;
+        let most = (most / stripe * stripe).max(stripe);
         let limit = most.min(chunk.room() / stripe * stripe);
         let start = chunk.len();
         let mut groups = self.groups();
@@ -381,7 +412,7 @@ impl Writers {
     /// answer that concerned the job. It does not fail at once, because a new leader may give this answer only because
     /// it has not heard from all servers yet.
     fn give_up_waiting(&self, key: Key, error: &OpenError) {
-        let (now, deadline) = (seam::now(), self.limits.operation_deadline);
+        let (now, deadline) = (self.masters.pool.clock().now(), self.limits.operation_deadline);
         // All other errors are between this client and the servers. The application gets EIO for them.
         let full = matches!(error, OpenError::NoRoom(_));
         let errno = if full { Errno::ENOSPC } else { Errno::EIO };
@@ -404,7 +435,7 @@ impl Writers {
                 if !keep {
                     given_up.extend(segment.job.fail(errno));
                     if full {
-                        self.refused_at.store(now.0, Ordering::Relaxed);
+                        self.refused_at.store(seam::now().0, Ordering::Relaxed);
                     }
                 }
                 keep
@@ -640,8 +671,17 @@ impl Writers {
         if state.done.is_none() {
             return;
         }
-        chunk.begin_placement();
-        state.placed.push(Placed { off: part.off, len, chunk: chunk.clone(), at: part.at });
+        // On a slow link a job needs many appends. Those that follow each other make one extent.
+        let is_before = |placed: &&mut Placed| {
+            let end = (placed.off + placed.len, placed.at + placed.len);
+            placed.chunk.id == chunk.id && end == (part.off, part.at)
+        };
+        if let Some(before) = state.placed.last_mut().filter(is_before) {
+            before.len += len;
+        } else {
+            chunk.begin_placement();
+            state.placed.push(Placed { off: part.off, len, chunk: chunk.clone(), at: part.at });
+        }
         state.left -= len;
         state.no_room_since = None;
         if state.left > 0 {

@@ -122,7 +122,7 @@ pub(super) async fn build(
 }
 
 /// Whether the job's chunk is as it was. A copy also gives way to the repair of the chunk's set.
-fn is_current(shared: &Shared, job: &Job) -> bool {
+pub(super) fn is_current(shared: &Shared, job: &Job) -> bool {
     let chunk = shared.raft.view().get::<Chunks>(&ChunkId(job.chunk.id)).ok().flatten();
     let is_whole = |chunk: &pb::Chunk| {
         let bad = repair::known_bad(shared, chunk);

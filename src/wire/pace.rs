@@ -80,8 +80,8 @@ impl Pace {
         } else {
             fits.min(bytes * GROWTH_MAX).max(*piece)
         };
-        if occupied > wanted && bytes < PIECE_BYTES_MIN * 2 {
-            // Even the shortest pieces are late. The route may have become longer, and then they must grow again.
+        if occupied > wanted / 2 && bytes < PIECE_BYTES_MIN * 2 {
+            // Even the shortest pieces take long. The route may have become longer, and then they must grow again.
             state.round_trip += occupied / 16;
         }
         drop(state);
