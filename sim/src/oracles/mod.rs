@@ -20,6 +20,7 @@
 //! | O15 | locks exclude each other on all mounts, and a program that waits for one gets it | `locks` |
 //! | O16 | no two sessions act as holders of one inode | `namespace` |
 //! | O17 | no result and no byte outside of a grant | `grants` |
+//! | O18 | bytes cross a link about once, and keep a slow one busy | `traffic` |
 //!
 //! `log` combines the oracles of the masters' log (O5, O13).
 //!
@@ -68,6 +69,7 @@ pub mod persist_chunks;
 pub mod raft;
 pub mod reporting;
 pub mod state_hash;
+pub mod traffic;
 pub mod waits;
 
 use mooseng::raft::Applied;

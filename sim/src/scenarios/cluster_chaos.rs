@@ -55,6 +55,7 @@ pub const SCENARIO: Scenario = Scenario {
         "fault: one-way cut",
         "fault: isolation",
         "fault: lag",
+        "fault: slow port",
         "fault: slow disk",
         "fault: lost sectors",
         "fault: request lost",
@@ -109,7 +110,7 @@ const READ_WRITE: i32 = 2;
 const READ_ONLY: i32 = 0;
 
 async fn run(seed: u64, chaos_ms: Option<u64>) {
-    let drawn = options(seed).with_disks();
+    let drawn = options(seed).with_disks().with_ports();
     work(Options { chaos_ms: chaos_ms.unwrap_or(drawn.chaos_ms), ..drawn }).await;
 }
 

@@ -28,7 +28,7 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 async fn run(seed: u64) {
-    let drawn = cluster_chaos::options(seed).with_disks();
+    let drawn = cluster_chaos::options(seed).with_disks().with_ports();
     let (data, parity) = [(4, 2), (2, 1), (3, 2), (2, 2)][(seed % 4) as usize];
     let chunkservers = data + parity + 1;
     cluster_chaos::work(Options { data, parity, chunkservers, ..drawn }).await;

@@ -145,7 +145,7 @@ impl Known {
 }
 
 async fn run(seed: u64) {
-    work(Options::draw(seed).with_points().with_deadline()).await;
+    work(Options::draw(seed).with_points().with_deadline().with_ports()).await;
 }
 
 async fn members(seed: u64) {

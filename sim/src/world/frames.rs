@@ -16,6 +16,7 @@ use mooseng::wire::calls;
 use mooseng::wire::frame::Kind;
 use mooseng::wire::hook::{self, FrameInfo, Hook, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -33,6 +34,7 @@ pub struct Frames {
     rng: Mutex<Rng>,
     options: NetOptions,
     pub(super) links: super::regions::Links,
+    pub(super) ports: super::ports::Ports,
     quiet: AtomicBool,
     watchers: RwLock<Vec<Box<dyn Watcher>>>,
     /// Links (sending machine, receiving address) on which every frame vanishes.
@@ -76,6 +78,7 @@ impl Frames {
             rng: Mutex::new(rng),
             options,
             links: Default::default(),
+            ports: Default::default(),
             quiet: AtomicBool::new(false),
             watchers: RwLock::new(Vec::new()),
             holes: Mutex::default(),
@@ -93,6 +96,7 @@ impl Frames {
     /// From now on no fault strikes frames.
     pub fn quiet(&self) {
         self.quiet.store(true, Ordering::Relaxed);
+        self.ports.mend();
     }
 
     /// Whether faults of frames are over.
@@ -322,8 +326,17 @@ impl Hook for FrameHook {
         Some(self.0.dial_timeout)
     }
 
-    fn distance(&self, from: std::net::IpAddr, bytes: usize) -> Option<Duration> {
+    fn distance(&self, from: IpAddr, bytes: usize) -> Option<Duration> {
         self.0.links.carry(self.0.options.regions.as_ref()?, from, &node::here(), bytes)
+    }
+
+    fn has_ports(&self) -> bool {
+        self.0.options.ports.is_some()
+    }
+
+    fn through_ports(&self, from: IpAddr, to: IpAddr, bytes: usize) -> Option<Duration> {
+        let Some(usual) = &self.0.options.ports else { return Some(Duration::ZERO) };
+        self.0.ports.pass(usual, [from, to], bytes)
     }
 
     fn polls_allowed(&self, request: &FrameInfo<'_>) -> Option<u32> {

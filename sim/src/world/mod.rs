@@ -12,6 +12,7 @@ mod net;
 pub mod newcomers;
 mod node;
 pub mod options;
+pub mod ports;
 pub mod regions;
 mod stalls;
 
@@ -85,6 +86,9 @@ impl World {
         });
         world.usual_latency();
         stalls::begin(&world);
+        if world.options.net.ports.is_some_and(|ports| ports.fail) {
+            tokio::spawn(ports::disturb(world.clone()));
+        }
         world
     }
 

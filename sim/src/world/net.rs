@@ -32,7 +32,13 @@ impl World {
 
     /// Records that the chunkservers of one group are away from the masters of the other for the reason `why`, or that
     /// this reason has ended.
-    fn record_absences(&self, a: &[String], b: &[String], why: fn(String) -> Why, begins: bool) {
+    pub(super) fn record_absences(
+        &self,
+        a: &[String],
+        b: &[String],
+        why: fn(String) -> Why,
+        begins: bool,
+    ) {
         let servers = self.names(Role::Chunkserver);
         let masters = self.names(Role::Master);
         for (here, there) in [(a, b), (b, a)] {

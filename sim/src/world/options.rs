@@ -88,6 +88,9 @@ pub struct NetOptions {
     /// The distances of the regions; `None` if all machines stand in one place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub regions: Option<super::regions::Distances>,
+    /// The ports of the machines; `None` if they carry any number of bytes at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ports: Option<super::ports::PortOptions>,
 }
 
 /// Clocks of the nodes.
@@ -309,6 +312,7 @@ impl NetOptions {
             cancel: Ratio::NEVER,
             only: Vec::new(),
             regions: None,
+            ports: None,
         }
     }
 
@@ -335,6 +339,7 @@ impl NetOptions {
             cancel,
             only: Vec::new(),
             regions: None,
+            ports: None,
         }
     }
 }
