@@ -129,8 +129,8 @@ fn request(shared: &Shared, own: Presence) -> pb::MeetRequest {
     }
 }
 
-/// The number of the process that answers as `member` at `address`; 0 for an older program, which has none.
-async fn nonce_at(shared: &Shared, member: &Member, address: &str) -> Option<u64> {
+/// What the process says that answers as `member` at `address`. An older program says nothing, so its nonce is 0.
+async fn ask_at(shared: &Shared, member: &Member, address: &str) -> Option<pb::MeetReply> {
     let (pool, time) = (clones::fresh_pool(shared), shared.limits.connect_deadline);
     let Answer::Process(peer) = clones::who_is_at(&pool, address, time).await else { return None };
     if !is_master(&peer, member.node.get(), &member.incarnation.0) {
@@ -138,8 +138,10 @@ async fn nonce_at(shared: &Shared, member: &Member, address: &str) -> Option<u64
     }
     let question = request(shared, Presence::default());
     match pool.call::<calls::Meet>(address, &question, Vec::new(), time).await {
-        Ok((reply, _)) => Some(reply.nonce),
-        Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::BadRequest => Some(0),
+        Ok((reply, _)) => Some(reply),
+        Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::BadRequest => {
+            Some(pb::MeetReply::default())
+        }
         Err(_) => None,
     }
 }
@@ -165,10 +167,12 @@ pub(super) async fn meet(
         accept(shared, &member, Presence { addresses: request.addresses, nonce: request.nonce })
             .await?;
     }
+    let pb::LeaderReply { masters, last_index, .. } = shared.raft.leader_reply();
     let reply = pb::MeetReply {
         node: shared.raft.node().get(),
         nonce: shared.places.lock().own.nonce,
-        masters: shared.raft.leader_reply().masters,
+        masters,
+        last_index: last_index.max(shared.raft.applied().get()),
     };
     Ok(Outgoing::new::<calls::Meet>(&reply))
 }
@@ -179,14 +183,16 @@ async fn accept(shared: &Shared, member: &Member, told: Presence) -> Result<(), 
     if old == new && shared.places.lock().told.get(&node) == Some(&told) {
         return Ok(());
     }
-    let at_new = async { if old == new { None } else { nonce_at(shared, member, new).await } };
-    let (at_old, at_new) = tokio::join!(biased; nonce_at(shared, member, old), at_new);
-    if at_old.is_some_and(|nonce| nonce != told.nonce) {
+    let acknowledged = shared.raft.acknowledged_by(node).get();
+    let at_new = async { if old == new { None } else { ask_at(shared, member, new).await } };
+    let (at_old, at_new) = tokio::join!(biased; ask_at(shared, member, old), at_new);
+    if at_old.as_ref().is_some_and(|there| there.nonce != told.nonce) {
         let why = copy_refused(node.get(), old);
         tracing::warn!(from = new, "{why}");
         return Err(Refusal::new(RefusalCode::Denied, why));
     }
-    if at_new == Some(told.nonce) {
+    if let Some(there) = at_new.filter(|there| there.nonce == told.nonce) {
+        check_not_stale(shared, node, there.last_index < acknowledged)?;
         tracing::info!(%node, old, new, "a master has moved");
         crate::mark!("a master's new address accepted");
         shared.pool.trust().routes().learn_master(node.get(), &member.listed, new);
@@ -199,6 +205,27 @@ async fn accept(shared: &Shared, member: &Member, told: Presence) -> Result<(), 
     told_by.retain(|known, _| members.iter().any(|member| member.node == *known));
     told_by.insert(node, told);
     Ok(())
+}
+
+/// Keeps an old copy of a master that is down from taking its place. Only the leader knows what that master has
+/// acknowledged, so a follower leaves the decision to it, and learns the address from the membership.
+fn check_not_stale(shared: &Shared, node: NodeId, lacks_entries: bool) -> Result<(), Refusal> {
+    let raft = &shared.raft;
+    let decider = raft.leader().filter(|(leader, _)| ![node, raft.node()].contains(leader));
+    let why = match decider {
+        _ if lacks_entries => {
+            crate::mark!("old copy of a master kept from moving");
+            format!(
+                "the log lacks entries that master {node} has acknowledged, so this data directory \
+                 is an old copy: start the newer one"
+            )
+        }
+        Some((_, leader)) if !raft.is_unheard_for(shared.limits.election_max) => {
+            return Err(Refusal::new(RefusalCode::NotLeader, leader));
+        }
+        _ => return Ok(()),
+    };
+    Err(Refusal::new(RefusalCode::Busy, why))
 }
 
 /// The task that follows this master's addresses.
@@ -361,6 +388,15 @@ async fn ask(
         Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::BadRequest => {
             pool.trust().routes().accepted_by(pool.identify(peer, deadline).await?.identity.node);
             Err(CallError::NotSent(format!("the master at {peer} follows no address: upgrade it")))
+        }
+        // The caller may know no other master than this one, which has left the decision to the leader.
+        Err(CallError::Refused(refusal))
+            if refusal.code == RefusalCode::NotLeader && !refusal.message.is_empty() =>
+        {
+            let (reply, _) =
+                pool.call::<calls::Meet>(&refusal.message, question, Vec::new(), deadline).await?;
+            pool.trust().routes().accepted_by(reply.node);
+            Ok(reply.masters)
         }
         Err(error) => Err(error),
     }

@@ -9,7 +9,7 @@ use super::ProposeError;
 use super::core::Core;
 use super::machine::Machine;
 use super::types::{Master, Types};
-use crate::ids::{NodeId, Uuid};
+use crate::ids::{LogIndex, NodeId, Uuid};
 use crate::limits::Limits;
 use crate::namespace::tables::Masters;
 use crate::tables::Read;
@@ -45,6 +45,15 @@ pub struct Member {
     pub incarnation: Uuid,
     /// Whether it votes. A learner does not vote yet.
     pub voter: bool,
+}
+
+impl<M: Machine> super::RaftNode<M> {
+    /// On the leader: the last committed entry that `node` has acknowledged in this term; otherwise 0.
+    pub fn acknowledged_by(&self, node: NodeId) -> LogIndex {
+        let metrics = self.core.raft.metrics();
+        let matched = metrics.borrow().replication.as_ref().and_then(|all| *all.get(&node.0)?);
+        LogIndex(matched.map_or(0, |id| id.index + 1)).min(self.applied())
+    }
 }
 
 /// What a new master learns when it joins.

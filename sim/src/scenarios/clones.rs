@@ -1,12 +1,13 @@
 //! The machine of a chunkserver or master is cloned, and the clone starts while the original runs. The seed draws
 //! whether the leader has just restarted, whether the clone's network comes up late, and whether the clone advertises the
-//! original's address. Or the clone starts while the original is down, and the original is the second.
+//! original's address. Or the clone starts while the original is down, and the original is the second. Or a
+//! master's clone is out of date by then, and must not take its place.
 //!
 //! Checked: the second one ends and says why, the first one keeps its place, and all files can be read (O3, O7). A
 //! master's refused copy does not start later either. Not checked: a clone that reaches no daemon of the cluster.
 
 use super::calm_day::{CalmDay, Day};
-use super::files::{MADE, READ, REPAIRED, makes_and_reads};
+use super::files::{MADE, READ, REPAIRED, make, makes_and_reads};
 use super::moving::{self, FOLLOWED};
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -20,7 +21,7 @@ use tokio::time::sleep;
 pub const SCENARIO: Scenario = Scenario {
     name: "clones",
     about: "a copy of a chunkserver or master starts while the original runs",
-    seeds: 8,
+    seeds: 9,
     limit: Duration::from_secs(600),
     must_count: &["cloned chunkservers refused", "cloned masters refused", "files read again"],
     run: |seed| Box::pin(run(seed)),
@@ -32,11 +33,14 @@ async fn run(seed: u64) {
     day.program(1, |machine| makes_and_reads(machine, 3));
     steps.wait_for(MADE).await;
     let (mut rng, is_master) = (world.rng("clone"), seed.is_multiple_of(2));
-    let original = format!("{}{}", if is_master { "m" } else { "s" }, 1 + rng.below(3));
+    let mut original = format!("{}{}", if is_master { "m" } else { "s" }, 1 + rng.below(3));
+    let way = seed / 2 % if is_master { 5 } else { 4 };
+    if way == 4 {
+        original = day.followers().remove(0);
+    }
     world.kill(&original);
     let clone = cluster.add_clone(world, &original, 9);
     let (old, new) = (world.address(&original), world.address(&clone));
-    let way = seed / 2 % 4;
     if way == 0 {
         // The disks have moved to another machine. Then the old machine starts with what is now the copy.
         world.set_address(&original, Ipv4Addr::new(10, 9, 9, 9));
@@ -48,6 +52,8 @@ async fn run(seed: u64) {
         world.set_address(&original, old);
         world.restart(&original).await;
         refused(world, &original, "runs already").await;
+    } else if way == 4 {
+        old_copy_waits(&day, &original, &clone).await;
     } else {
         world.restart(&original).await;
         sleep(Duration::from_millis(rng.range(1_000, 3_000))).await;
@@ -79,6 +85,22 @@ async fn run(seed: u64) {
     steps.reach(REPAIRED);
     steps.wait_for(READ).await;
     cluster.check_tables(world);
+}
+
+/// A follower goes on after it was cloned. While it is down again the clone starts, and the group keeps the old address.
+async fn old_copy_waits(day: &Day, original: &str, clone: &str) {
+    let world = &day.world;
+    world.restart(original).await;
+    let writer =
+        day.program(2, |machine| async move { make(&machine.mount().await, "later").await });
+    writer.ends(FOLLOWED, "no file was made").await;
+    sleep(Duration::from_secs(2)).await;
+    world.kill(original);
+    world.restart(clone).await;
+    sleep(Duration::from_secs(5)).await;
+    moving::followed(day).await;
+    world.restart(original).await;
+    refused(world, clone, "runs already").await;
 }
 
 /// O7: the process of this machine ends, and its reason has these words.

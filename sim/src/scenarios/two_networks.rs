@@ -2,14 +2,18 @@
 //! its own. Then one of them is lost.
 //!
 //! Checked: mounts write and read, and the leader has the lost replicas rebuilt, so all of them find the address that
-//! leads to the right server (O3, O7). Not checked: masters with several addresses.
+//! leads to the right server (O3, O7). A mount that is cut off from all chunkservers finds that out, and no other
+//! one claims it. Not checked: masters with several addresses.
 
 use super::calm_day::{CalmDay, Day};
 use super::files::{MADE, READ, REPAIRED, makes_and_reads};
 use super::moving;
 use crate::cluster::chunkserver_ip;
 use crate::cluster::rows::chunks_with_data;
+use crate::failure::violation;
 use crate::harness::Scenario;
+use crate::oracles::liveness::CONVERGED;
+use crate::world::Role;
 use mooseng::namespace::tables::Servers;
 use mooseng::tables::Read;
 use std::time::Duration;
@@ -35,6 +39,16 @@ async fn run(seed: u64) {
     let Day { world, cluster, steps } = &day;
     day.program(1, |machine| makes_and_reads(machine, 4));
     steps.wait_for(MADE).await;
+    let probes = day.program(2, |machine| async move {
+        let before = machine.mount().await.unreachable_servers().await;
+        let world = machine.world();
+        world.cut(std::slice::from_ref(&machine.context.name), &world.names(Role::Chunkserver));
+        let after = machine.mount().await.unreachable_servers().await;
+        if before.is_some() || after.is_none() {
+            violation("O7", format!("a mount says {before:?}, and when it is cut off {after:?}"));
+        }
+    });
+    probes.ends(CONVERGED, "a mount has not tried the chunkservers").await;
     let view = cluster.calm_view(world);
     let (_, homes) = chunks_with_data(&view).pop_first().expect("files were synced");
     let row = view.get::<Servers>(&homes[0]).expect("tables").expect("a registered server");
