@@ -28,12 +28,15 @@ struct Cli {
     /// The word that `mooseng token chunkserver` prints; needed only at the first start
     #[arg(long, value_delimiter = ',', value_name = "TOKEN")]
     join: Vec<String>,
-    /// Where this server stands, such as rack=r1; copies of a chunk go to servers without a common label if possible
+    /// Where this server stands, such as rack=r1; the shards of a chunk share as few labels as possible
     #[arg(long, value_delimiter = ',', value_name = "LABEL")]
     labels: Vec<String>,
-    /// Id of a registered disk that is lost for good; the chunkserver names it when it refuses to start
+    /// Id of a registered disk that is lost, or has moved to another chunkserver; the chunkserver names it when it refuses to start
     #[arg(long, value_name = "DISK")]
     forget_disk: Vec<String>,
+    /// Id of another chunkserver's disk among --data, which joins this one with its replicas; refusals name the id
+    #[arg(long, value_delimiter = ',', value_name = "DISK")]
+    adopt_disk: Vec<String>,
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -74,7 +77,8 @@ fn run(cli: Cli) -> Result<(), Fail> {
         limits,
         cluster: config.cluster_id()?,
         admission: Some(admission),
-        forget_disks: cli.forget_disk.iter().map(|id| disk_id(id)).collect::<Result<_, _>>()?,
+        forget_disks: disk_ids("--forget-disk", &cli.forget_disk)?,
+        adopt_disks: disk_ids("--adopt-disk", &cli.adopt_disk)?,
     };
     let metrics = nodes::metrics_address(&config)?;
     // The network gets half of the cores, because the threads of the disks need the others. Fewer network threads also
@@ -90,9 +94,9 @@ fn run(cli: Cli) -> Result<(), Fail> {
     outcome
 }
 
-fn disk_id(text: &str) -> Result<Uuid, Fail> {
-    let bad = || Fail::usage(format!("--forget-disk: `{text}` is not 32 hexadecimal digits"));
-    Uuid::parse(text).ok_or_else(bad)
+fn disk_ids(flag: &str, texts: &[String]) -> Result<Vec<Uuid>, Fail> {
+    let bad = |text| Fail::usage(format!("{flag}: `{text}` is not 32 hexadecimal digits"));
+    texts.iter().map(|text| Uuid::parse(text).ok_or_else(|| bad(text))).collect()
 }
 
 async fn serve(

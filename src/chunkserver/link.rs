@@ -29,6 +29,8 @@ pub(super) struct Link {
     addresses: Vec<String>,
     labels: Vec<String>,
     registered: bool,
+    /// Time between two heartbeats: this server's setting, or the leader's if that is shorter.
+    interval: Duration,
     /// The report that is under way.
     report: Option<Report>,
     /// Number of reports begun since the start.
@@ -66,6 +68,7 @@ impl Link {
             addresses: Vec::new(),
             labels: config.labels.clone(),
             registered: false,
+            interval: config.limits.server_heartbeat,
             report: None,
             reports: 0,
             reported: seam::now(),
@@ -77,8 +80,8 @@ impl Link {
             tracing::warn!("no masters are configured; serving without registration");
             return;
         }
-        let heartbeat = self.shared.limits.server_heartbeat;
         loop {
+            let heartbeat = self.interval;
             let trust = self.shared.pool.trust();
             if !trust.is_usable() {
                 let _ = tokio::time::timeout(heartbeat, trust.usable()).await;
@@ -189,6 +192,10 @@ impl Link {
         }
         tracing::info!(%server, %cluster, master = self.masters.leader(), "registered");
         self.shared.tickets.learn(&reply.ticket_keys, &self.shared.limits);
+        if reply.heartbeat_ms > 0 {
+            let asked = Duration::from_millis(reply.heartbeat_ms);
+            self.interval = self.shared.limits.server_heartbeat.min(asked);
+        }
         self.registered = true;
         self.begin_report(0);
         Ok(())
@@ -313,6 +320,7 @@ impl Link {
             replicas,
             last: disk >= self.shared.writers.len(),
             first: report.first,
+            has_adopted: self.shared.writers.iter().any(|writer| writer.store().is_adopted()),
         };
         let Report { number, term, first, .. } = *report;
         Page { request, rest: Report { number, term, disk, after, first } }

@@ -26,7 +26,8 @@ use crate::pb;
 use crate::seam::{self, Disk, rng, work::JoinHandle};
 use crate::seam::{Mutex, MutexGuard};
 use crate::store::{
-    Append, Assembled, Claimed, DiskError, ReplicaId, Store, StoreError, Writer, assemble,
+    ADOPT_FLAG, Append, Assembled, Claimed, DiskError, ReplicaId, Store, StoreError, Writer, adopt,
+    assemble,
 };
 use crate::trust::Stage;
 use crate::trust::credential::Place;
@@ -59,6 +60,8 @@ pub struct ChunkserverConfig {
     pub cluster: Option<Uuid>,
     /// Registered disks that are lost for good. Any other registered disk that is missing aborts the start.
     pub forget_disks: Vec<Uuid>,
+    /// Disks of other servers of the cluster that join this one with their replicas. Unknown ids are ignored.
+    pub adopt_disks: Vec<Uuid>,
     /// How the server gets its credential. Without this it talks in clear and answers every caller.
     pub admission: Option<Admission>,
 }
@@ -73,6 +76,7 @@ impl Default for ChunkserverConfig {
             limits: Arc::new(Limits::production()),
             cluster: None,
             forget_disks: Vec::new(),
+            adopt_disks: Vec::new(),
             admission: None,
         }
     }
@@ -177,9 +181,7 @@ impl Chunkserver {
         if disks.is_empty() {
             return Err(StartError::NoDisk);
         }
-        let (cluster, forget) = (config.cluster, config.forget_disks.clone());
-        let Assembled { uuid, server, cluster: found, disks } =
-            seam::blocking(move || assemble(disks, cluster, &forget)).await?;
+        let Assembled { uuid, server, cluster: found, disks } = claim(&config, disks).await?;
         let known = Known { cluster: config.cluster.or(found), server };
         let incarnation = Incarnation(rng::random_u64() | 1);
         let identity = known.identity(incarnation);
@@ -232,7 +234,9 @@ impl Chunkserver {
             // The server was stopped, so no refusal will come.
             Err(_) => std::future::pending().await,
         };
-        why.unwrap_or_default()
+        let ids: Vec<String> =
+            self.shared.writers.iter().map(|it| it.store().uuid().to_string()).collect();
+        why.unwrap_or_default().replace(ADOPT_FLAG, &format!("--adopt-disk {}", ids.join(",")))
     }
 
     /// The address on which the server listens.
@@ -301,6 +305,23 @@ impl Chunkserver {
             tracing::warn!("stopped while work under way still holds the disks");
         }
     }
+}
+
+/// Adopts and forgets disks as configured, and claims all.
+async fn claim(
+    config: &ChunkserverConfig,
+    disks: Vec<Arc<dyn Disk>>,
+) -> Result<Assembled, DiskError> {
+    let (cluster, moved) = (config.cluster, config.adopt_disks.clone());
+    // An adopted disk has a new id, so its old one is missing if it returns to its own server.
+    let forget = [&config.forget_disks[..], &moved].concat();
+    let has_token = config.admission.as_ref().is_some_and(|it| it.token.is_some());
+    let knows_masters = has_token || !config.masters.is_empty();
+    seam::blocking(move || {
+        adopt(&disks, cluster, &moved, knows_masters)?;
+        assemble(disks, cluster, &forget)
+    })
+    .await
 }
 
 /// Loads the server's credential, and keeps it up to date. Returns the pool for the server's calls.

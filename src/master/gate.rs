@@ -6,6 +6,7 @@ use crate::guard;
 use crate::ids::{InodeId, ServerId, SessionId};
 use crate::namespace::tables::{Counters, Exports, Inodes, Parties, Servers, Sessions};
 use crate::pb::{self, NodeRole};
+use crate::store::ADOPT_FLAG;
 use crate::tables::{Read, Table, View};
 use crate::trust::{self, Stage};
 use crate::wire::{Peer, Refusal, RefusalCode, Role, address};
@@ -86,8 +87,26 @@ fn standing(shared: &Shared, view: &View, peer: &Peer) -> Result<Standing, Refus
             "the cluster takes no more calls in clear",
         ));
     }
+    if peer.identity.role == Role::Chunkserver {
+        return Err(unknown_server(shared, view, peer)?);
+    }
     let named = row::<Exports>(shared, view, &peer.export.clone().into_bytes())?;
     exported(named.filter(|export| !guard!(ALLOPEN, !export.key.is_empty())), peer)
+}
+
+/// The refusal of a chunkserver whose key is not admitted. Only a removed one is known to hold nothing that is needed.
+fn unknown_server(shared: &Shared, view: &View, peer: &Peer) -> Result<Refusal, Refusal> {
+    let (server, key) = (ServerId(peer.identity.node), trust::short(&peer.key()));
+    let state = row::<Servers>(shared, view, &server)?.map(|row| row.state());
+    let given = 1..row::<Counters>(shared, view, &0)?.unwrap_or_default().next_server;
+    if given.contains(&server.get()) && state.is_none_or(|it| it == pb::ServerState::Removed) {
+        return Ok(denied(super::servers::was_removed(server)));
+    }
+    Ok(denied(format!(
+        "the key {key} of chunkserver {server} was replaced or revoked, but these disks may hold \
+         the only replicas of chunks: to keep them as a new chunkserver, start with --join TOKEN \
+         and {ADOPT_FLAG}"
+    )))
 }
 
 fn exported(export: Option<pb::ExportRow>, peer: &Peer) -> Result<Standing, Refusal> {
@@ -97,12 +116,6 @@ fn exported(export: Option<pb::ExportRow>, peer: &Peer) -> Result<Standing, Refu
         Some(export) => Err(denied(format!(
             "export {0} is not for the address {1}: see `mooseng export set {0} --from`",
             export.name, peer.address
-        ))),
-        None if peer.identity.role == Role::Chunkserver => Err(denied(format!(
-            "chunkserver {} was removed from the cluster, or its key {} was replaced: start it \
-             with empty data directories to join anew",
-            ServerId(peer.identity.node),
-            key()
         ))),
         None => Err(denied(format!(
             "the cluster does not know the key {}, or its export was removed: get a new credential",

@@ -80,10 +80,19 @@ async fn ask(shared: &Arc<Shared>, server: ServerId, lacking: Vec<(pb::ReplicaId
     let Ok((reply, _)) = reply else { return false };
     // The server gives a replica that it does not have the length 0.
     for ((id, length), state) in lacking.iter().zip(&reply.states) {
-        if state.replica.as_ref() == Some(id) && state.length < *length {
+        if state.replica.as_ref() == Some(id)
+            && state.length < *length
+            && is_still_on(shared, server, id)
+        {
             crate::mark!("replica missing from a full report");
             repair::found_bad(shared, id);
         }
     }
     true
+}
+
+/// Whether the replica has not moved to another server with its disk, while the leader waited for the answer.
+fn is_still_on(shared: &Shared, server: ServerId, id: &pb::ReplicaId) -> bool {
+    let chunk = shared.raft.view().get::<Chunks>(&ChunkId(id.chunk)).ok().flatten();
+    chunk.is_some_and(|it| it.stored().any(|r| r.key() == id.key() && r.server == server.get()))
 }

@@ -11,6 +11,7 @@
 //!   operations that grow the metadata while the disk is nearly full.
 
 pub mod admin;
+mod adoption;
 mod alone;
 mod authority;
 mod clones;

@@ -173,7 +173,8 @@ async fn audit_if_needed(shared: &Shared, audited: &mut Option<Assumed>) -> Resu
     };
     // Copies may be left of a policy that was taken away, but only where servers have labels.
     let has_labels = servers.values().any(|server| !server.labels.is_empty());
-    if has_labels && (is_due || audited.as_ref() != Some(&present)) {
+    let has_adopted = servers::rows(shared)?.iter().any(|row| row.has_adopted);
+    if (has_labels || has_adopted) && (is_due || audited.as_ref() != Some(&present)) {
         audit(shared, &view, &present.0, &servers).await?;
     }
     *audited = Some(present);

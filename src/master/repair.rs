@@ -231,13 +231,14 @@ pub(super) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
         let bad = known_bad(shared, &chunk);
         let (mut health, regions) =
             (placement::health(&chunk, &views, &bad), policies.of(chunk.class, &views));
-        if regions.policy.survive_region && regions.is_below_policy(&chunk) {
+        if regions.policy.survive_region && regions.is_misplaced(&chunk) {
             // One more loss, that of a region, would be too many.
             health.spare = health.spare.min(0);
         }
         found.push((health, chunk));
     }
-    found.sort_by_key(|(health, chunk)| (health.spare, chunk.id));
+    // A chunk that lacks a shard comes before one that only moves one.
+    found.sort_by_key(|(health, chunk)| (health.spare, health.missing == 0, chunk.id));
     for (_, chunk) in found {
         // A bad replica stays in the chunk until a verified copy takes its place. The other replicas may turn out to
         // be bad too, and a replica on a failed disk may be good again after its server has restarted.
@@ -386,7 +387,7 @@ pub(super) fn is_bad(shared: &Shared, replica: &pb::ReplicaId) -> bool {
 }
 
 /// Forgets that a replica is bad, because it is good again or has been replaced.
-fn forget_bad(shared: &Shared, chunk: u64, replica: ReplicaKey) {
+pub(super) fn forget_bad(shared: &Shared, chunk: u64, replica: ReplicaKey) {
     let mut soft = shared.soft();
     if let Some(bad) = soft.bad.get_mut(&chunk) {
         bad.remove(&replica);

@@ -219,10 +219,15 @@ fn refuse_removed(
         return Ok(None);
     }
     crate::mark!("removed chunkserver refused");
-    Ok(Some(format!(
-        "chunkserver {server} was removed from the cluster: start it with empty data directories \
-         to join anew"
-    )))
+    Ok(Some(was_removed(server)))
+}
+
+/// The refusal of a removed server. A removal succeeds only when no chunk has a replica on the server.
+pub(super) fn was_removed(server: ServerId) -> String {
+    format!(
+        "chunkserver {server} was removed from the cluster, and no chunk needs its replicas: start \
+         it with empty data directories to join anew"
+    )
 }
 
 /// Whether `row` is another server that is not dead, and has the address of the one that registers.
@@ -323,6 +328,7 @@ pub(super) async fn report(
     request: pb::ReportRequest,
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
+    super::adoption::take_over(shared, &request).await?;
     let server = ServerId(request.server);
     let view = shared.raft.view();
     let fatal = |error: TableError| shared.broken(&error);
@@ -333,7 +339,7 @@ pub(super) async fn report(
             unknown.push(*id);
             continue;
         };
-        if !chunk.stored().any(|r| r.r#gen == id.r#gen && r.shard == id.shard) {
+        if !chunk.stored().any(|r| r.key() == id.key() && r.server == server.get()) {
             continue;
         }
         let sealed = chunk.state() == pb::ChunkState::Sealed;

@@ -148,7 +148,7 @@ impl State<'_> {
     }
 
     /// Refuses a server that can not be given replicas: an unknown one (EINVAL), a dead or removed one (EAGAIN).
-    fn vet_server(&self, server: u64) -> Outcome<()> {
+    pub(super) fn vet_server(&self, server: u64) -> Outcome<()> {
         let row = self.db.get::<Servers>(&ServerId(server))?.ok_or(Errno::EINVAL)?;
         match row.state() {
             ServerState::Active | ServerState::Draining => Ok(()),
@@ -241,12 +241,10 @@ impl State<'_> {
         }
         let Some(mut chunk) = self.db.get::<Chunks>(&id)? else { return Ok(0) };
         if chunk.state() == ChunkState::Deleting {
-            let before = chunk.replicas.len();
-            for gone in cmd.gone.iter().filter(|gone| chunk.replicas.contains(gone)) {
-                self.db.delete::<ServerChunks>(&(ServerId(gone.server), id))?;
-            }
-            chunk.replicas.retain(|replica| !cmd.gone.contains(replica));
-            if chunk.replicas.len() < before {
+            let gone: Vec<Replica> =
+                chunk.replicas.extract_if(.., |one| cmd.gone.contains(one)).collect();
+            gone.iter().try_for_each(|gone| self.unlist(&chunk, gone.server))?;
+            if !gone.is_empty() {
                 self.put_chunk(&chunk)?;
                 self.forget_if_no_replicas(&chunk)?;
             }
@@ -367,9 +365,9 @@ impl State<'_> {
         }
         self.db.delete::<PendingReplicas>(&pending)?;
         if let Some(old) = old {
-            self.db.delete::<ServerChunks>(&(ServerId(old.server), id))?;
-            self.doom(&chunk, old)?;
             chunk.replicas.retain(|r| r.shard != new.shard);
+            self.unlist(&chunk, old.server)?;
+            self.doom(&chunk, old)?;
         }
         self.db.put::<ServerChunks>(&(ServerId(new.server), id), &EmptyRow {})?;
         chunk.replicas.push(new);
@@ -413,7 +411,7 @@ impl State<'_> {
             return Err(Errno::EBUSY.into());
         }
         let old = chunk.replicas.remove(at);
-        self.db.delete::<ServerChunks>(&(ServerId(old.server), id))?;
+        self.unlist(&chunk, old.server)?;
         self.doom(&chunk, old)?;
         chunk.epoch += 1;
         self.put_chunk(&chunk)?;

@@ -35,7 +35,7 @@ impl State<'_> {
     pub(super) fn remove_copy(&mut self, chunk: &mut Chunk, generation: u64) -> Outcome<()> {
         let at = chunk.copies.iter().position(|copy| copy.r#gen == generation);
         let old = chunk.copies.remove(at.ok_or(Errno::ESTALE)?);
-        self.db.delete::<ServerChunks>(&(ServerId(old.server), ChunkId(chunk.id)))?;
+        self.unlist(chunk, old.server)?;
         self.doom(chunk, old)
     }
 

@@ -13,6 +13,7 @@
 //! commit fails that a rename of the same file needs, the rename and the rest of the batch are refused (rule B5).
 
 mod access;
+mod adoption;
 mod check;
 mod chunks;
 mod copies;
@@ -92,6 +93,8 @@ pub const RULES_REGIONS: u32 = 2;
 /// From these rules on, chunks can have copies in other regions, masters can be observers, regions have an order and
 /// limits, and a master can begin a new epoch.
 pub const RULES_COPIES: u32 = 3;
+/// From these rules on, replicas move to another chunkserver with their disk.
+pub const RULES_ADOPTION: u32 = 4;
 /// From these rules on, the tables keep several addresses of a chunkserver or master.
 pub const RULES_ADDRESSES: u32 = 4;
 /// From these rules on, locks of flock do not exclude those of fcntl.
@@ -171,6 +174,7 @@ impl State<'_> {
             Kind::RemoveServer(cmd) => Reply::Id(self.remove_server(cmd)?),
             Kind::AllocReplica(cmd) => Reply::Id(self.alloc_replica(cmd)?),
             Kind::ReplaceReplica(cmd) => Reply::Chunk(self.replace_replica(cmd)?),
+            Kind::AdoptReplicas(cmd) => Reply::Id(self.adopt_replicas(cmd)?),
             Kind::DropReplica(cmd) => Reply::Chunk(self.drop_replica(cmd)?),
             Kind::DeleteChunk(cmd) => Reply::Chunk(self.delete_chunk(cmd)?),
             Kind::ForgetReplicas(cmd) => Reply::Id(self.forget_replicas(cmd)?),

@@ -55,15 +55,20 @@ impl Regions<'_> {
         self.misplaced(&servers_of(&chunk.replicas), data).is_some()
     }
 
-    /// Whether the chunk is misplaced or crowded. Servers that are silent, dead or full count as places for its shards,
+    /// Whether the chunk is misplaced or crowded, or has two shards on one server. Servers that are silent, dead or full count as places for its shards,
     /// because they may return or get room; those that are being emptied or are removed do not.
     pub fn is_below_policy(&self, chunk: &pb::Chunk) -> bool {
         let counts = |server| {
             let state = self.servers.get(&server).map(|view| view.state);
             matches!(state, Some(pb::ServerState::Active | pb::ServerState::Dead))
         };
+        let set = &chunk.replicas;
+        let is_doubled =
+            (1..set.len()).any(|at| set[..at].iter().any(|one| one.server == set[at].server));
         chunk.state() != pb::ChunkState::Deleting
-            && (self.is_misplaced(chunk) || self.domains.crowded(chunk, counts).is_some())
+            && (is_doubled
+                || self.is_misplaced(chunk)
+                || self.domains.crowded(chunk, counts).is_some())
     }
 
     /// All servers, of which only those that pass `test` can be chosen.

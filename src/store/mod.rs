@@ -38,7 +38,7 @@ pub use inspect::{inspect, inspect_replica};
 pub use open::Store;
 pub use read::Blocks;
 pub use rebuild::Build;
-pub use superblock::{Assembled, Claimed, DiskError, assemble};
+pub use superblock::{ADOPT_FLAG, Assembled, Claimed, DiskError, adopt, assemble};
 pub use write::Append;
 pub use writer::{Admitted, Writer};
 

@@ -5,6 +5,7 @@ use crate::codec::{self, kind};
 use crate::ids::{NodeId, ServerId, Uuid};
 use crate::pb;
 use crate::seam::{self, Disk, DiskLock, Pulse, rng};
+use crate::trust::credential;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -14,6 +15,12 @@ const LOCK: &str = "LOCK";
 /// Names that a directory may contain and still count as empty.
 const IGNORED_NAMES: [&str; 5] =
     [LOCK, "lost+found", "superblock.new", "term", super::format::CHUNKS];
+
+/// Stands in the masters' refusals. The chunkserver puts the ids of its disks in the place of `ID`.
+pub const ADOPT_FLAG: &str = "--adopt-disk ID";
+/// The remedy for a disk that cannot be used. The program cannot know whether other servers have its data.
+const SET_ASIDE: &str =
+    "start without this disk, and keep it until `mooseng status` shows no unreadable chunks";
 
 /// Why a disk cannot be used, in one line that names the path and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -101,7 +108,8 @@ pub fn assemble(
     let known = claimed.iter().find(|disk| !disk.fresh).map(|disk| disk.superblock.clone());
     let uuid = known.as_ref().and_then(|known| Uuid::from_bytes(&known.uuid));
     let uuid = uuid.unwrap_or_else(rng::random_uuid);
-    check_owner(&claimed, uuid, cluster)?;
+    check_cluster(&claimed, cluster)?;
+    check_owner(&claimed)?;
     let registered = check_complete(&claimed, forget)?;
     for disk in claimed.iter_mut().filter(|disk| disk.fresh) {
         // At first the superblock of each new disk lists only that disk. After a crash here, none lists a disk that has
@@ -123,6 +131,72 @@ pub fn assemble(
     Ok(assembled)
 }
 
+/// Makes the disks whose ids are in `moved` leave their server (rule A11). They join the server of the other disks, or
+/// if these have none, form a new one. Each keeps its replicas and its cluster, loses the credential of its former
+/// server, and gets a new id, so a second call does nothing. [`assemble`] completes the move.
+///
+/// Changes nothing and fails if a disk belongs to another cluster, or if a new server would be formed although
+/// `knows_masters` is false.
+pub fn adopt(
+    disks: &[Arc<dyn Disk>],
+    cluster: Option<Uuid>,
+    moved: &[Uuid],
+    knows_masters: bool,
+) -> Result<(), DiskError> {
+    if moved.is_empty() {
+        return Ok(());
+    }
+    let claims = seam::concurrently(disks.len(), disks.to_vec(), claim);
+    let claimed = claims.into_iter().collect::<Result<Vec<_>, _>>()?;
+    check_cluster(&claimed, cluster)?;
+    let used = claimed.into_iter().filter(|disk| !disk.fresh);
+    let (mut guests, hosts): (Vec<_>, Vec<_>) = used.partition(|disk| moved.contains(&disk.uuid()));
+    check_owner(&hosts)?;
+    let uuid = match (hosts.first(), guests.first()) {
+        (Some(host), _) => host.superblock.uuid.clone(),
+        (None, Some(guest)) if !knows_masters => {
+            let remedy = "add --join with the word of `mooseng token chunkserver`";
+            return Err(DiskError::new(
+                &*guest.disk,
+                "",
+                "a new chunkserver must be admitted",
+                remedy,
+            ));
+        }
+        _ => rng::random_uuid().bytes(),
+    };
+    for guest in &mut guests {
+        let disk = &*guest.disk;
+        let removed = match disk.remove(credential::FILE) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        };
+        removed.and_then(|()| disk.sync_dir("")).map_err(|error| {
+            DiskError::new(
+                disk,
+                credential::FILE,
+                &error.to_string(),
+                "make the directory writable",
+            )
+        })?;
+        let id = rng::random_uuid().bytes();
+        guest.superblock = pb::ChunkDiskSuperblock {
+            cluster: guest.superblock.cluster.clone(),
+            server: 0,
+            uuid: uuid.clone(),
+            disk: id.clone(),
+            disks: vec![id],
+            adopted: true,
+        };
+        guest.write()?;
+        tracing::info!(
+            "{}: has left its former chunkserver, and keeps its replicas",
+            guest.describe()
+        );
+    }
+    Ok(())
+}
+
 impl Assembled {
     /// Writes cluster, server and the list of all disks to the superblocks that do not have them yet.
     fn record(&mut self, mut registered: BTreeSet<Uuid>) -> Result<(), DiskError> {
@@ -134,6 +208,7 @@ impl Assembled {
                 uuid: self.uuid.0.to_vec().into(),
                 disk: disk.superblock.disk.clone(),
                 disks: registered.iter().map(|uuid| uuid.0.to_vec().into()).collect(),
+                adopted: disk.superblock.adopted,
             };
             if all != disk.superblock {
                 disk.superblock = all;
@@ -156,6 +231,11 @@ impl super::Store {
         write_superblock(&**self.disk(), &superblock)
     }
 
+    /// Whether the disk once belonged to another server, so that it may hold replicas which the masters have forgotten.
+    pub fn is_adopted(&self) -> bool {
+        self.superblock().adopted
+    }
+
     fn superblock(&self) -> &pb::ChunkDiskSuperblock {
         &self.claimed().superblock
     }
@@ -176,13 +256,11 @@ fn claim(disk: Arc<dyn Disk>) -> Result<Claimed, DiskError> {
         if let Some(refusal) = refusal_of_master(&*disk) {
             return refusal;
         }
-        let remedy = if error.is_damage() {
-            "start the program version that wrote it, or take the disk out: \
-             other servers have its data"
+        DiskError(if error.is_damage() {
+            format!("{error}; start the program version that wrote it, or {SET_ASIDE}")
         } else {
-            "check the disk and its permissions"
-        };
-        DiskError(format!("{error}; {remedy}"))
+            format!("{error}; check the disk and its permissions")
+        })
     })?;
     let pulse = Arc::default();
     let Some(superblock) = found else {
@@ -197,7 +275,7 @@ fn claim(disk: Arc<dyn Disk>) -> Result<Claimed, DiskError> {
     };
     let ids = [&superblock.uuid, &superblock.disk].into_iter().chain(&superblock.disks);
     if ids.into_iter().any(|id| Uuid::from_bytes(id).is_none()) {
-        return Err(refuse(SUPERBLOCK, "names no server or disk", "take the disk out"));
+        return Err(refuse(SUPERBLOCK, "names no server or disk", SET_ASIDE));
     }
     disk.keep_blocks();
     Ok(Claimed { disk, _lock: lock, superblock, fresh: false, pulse })
@@ -228,15 +306,30 @@ fn refuse_unless_empty(disk: &dyn Disk) -> Result<(), DiskError> {
     let chunks = super::format::CHUNKS;
     if names.iter().any(|name| name == chunks) && !listed(chunks)?.is_empty() {
         let what = "holds replicas, but the superblock beside it is missing";
-        return Err(DiskError::new(disk, chunks, what, remedy));
+        return Err(DiskError::new(disk, chunks, what, SET_ASIDE));
     }
     Ok(())
 }
 
-/// Refuses a disk that belongs to another server than `uuid` or another cluster than the others, and one that was given
-/// twice.
-fn check_owner(disks: &[Claimed], uuid: Uuid, cluster: Option<Uuid>) -> Result<(), DiskError> {
-    let mut cluster = cluster;
+/// Refuses a disk that belongs to another cluster than `cluster`, or than the other disks.
+fn check_cluster(disks: &[Claimed], mut cluster: Option<Uuid>) -> Result<(), DiskError> {
+    for disk in disks {
+        let theirs = Uuid::from_bytes(&disk.superblock.cluster);
+        if let (Some(ours), Some(theirs)) = (cluster, theirs)
+            && ours != theirs
+        {
+            let what = format!("belongs to cluster {theirs}, not to {ours}");
+            let remedy = "correct the cluster id or the data directory";
+            return Err(DiskError::new(&*disk.disk, SUPERBLOCK, &what, remedy));
+        }
+        cluster = cluster.or(theirs);
+    }
+    Ok(())
+}
+
+/// Refuses a disk that belongs to another server than the others, and one that was given twice.
+fn check_owner(disks: &[Claimed]) -> Result<(), DiskError> {
+    let Some(first) = disks.iter().find(|disk| !disk.fresh) else { return Ok(()) };
     let mut seen = BTreeSet::new();
     for disk in disks {
         let refuse =
@@ -244,22 +337,18 @@ fn check_owner(disks: &[Claimed], uuid: Uuid, cluster: Option<Uuid>) -> Result<(
         if !seen.insert(disk.uuid()) {
             return refuse("this disk was given twice, or is a copy", "name each disk once");
         }
-        if disk.fresh {
-            continue;
+        if !disk.fresh && disk.superblock.uuid != first.superblock.uuid {
+            let [owner, other] = [disk, first].map(|one| ServerId(one.superblock.server));
+            let path = first.describe();
+            let what = format!("belongs to chunkserver {owner}, {path} to another one ({other})");
+            let remedy = format!(
+                "give each chunkserver its own disks; or if this disk has moved here, add \
+                 --adopt-disk {}; if {path} has, --adopt-disk {}",
+                disk.uuid(),
+                first.uuid()
+            );
+            return refuse(&what, &remedy);
         }
-        let owner = Uuid::from_bytes(&disk.superblock.uuid).unwrap_or(uuid);
-        if owner != uuid {
-            let what = format!("belongs to chunkserver {owner}, another disk to {uuid}");
-            return refuse(&what, "give each chunkserver its own disks");
-        }
-        let theirs = Uuid::from_bytes(&disk.superblock.cluster);
-        if let (Some(ours), Some(theirs)) = (cluster, theirs)
-            && ours != theirs
-        {
-            let what = format!("belongs to cluster {theirs}, not to {ours}");
-            return refuse(&what, "correct the cluster id or the data directory");
-        }
-        cluster = cluster.or(theirs);
     }
     Ok(())
 }
@@ -273,8 +362,13 @@ fn check_complete(disks: &[Claimed], forget: &[Uuid]) -> Result<BTreeSet<Uuid>, 
         for uuid in listed.filter(|uuid| !forget.contains(uuid)) {
             if !here.contains(&uuid) {
                 let what = format!("this server's disk {uuid} is missing");
-                let remedy = "mount it and name its directory, or give it up for good with --forget-disk and that id";
-                return Err(DiskError::new(&*disk.disk, SUPERBLOCK, &what, remedy));
+                let remedy = format!(
+                    "mount it and name its directory; if it is lost or in another machine, add \
+                     --forget-disk {uuid}; if this server runs on with it elsewhere, make a new \
+                     one of this disk with --join TOKEN and --adopt-disk {}",
+                    disk.uuid()
+                );
+                return Err(DiskError::new(&*disk.disk, SUPERBLOCK, &what, &remedy));
             }
             registered.insert(uuid);
         }

@@ -31,5 +31,6 @@ mod races;
 mod regions;
 mod released;
 mod rot;
+mod settings;
 mod stored;
 mod unmounting;

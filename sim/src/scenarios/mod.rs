@@ -54,6 +54,7 @@ mod made_anew;
 mod master_full;
 mod members_chaos;
 mod moved_away;
+mod moved_disks;
 mod moving;
 mod mutants;
 mod namespace_chaos;
@@ -68,6 +69,7 @@ mod outlived;
 mod placement_model;
 mod programs;
 mod quiet_mount;
+mod racks;
 mod raft_chaos;
 mod region_burns;
 mod region_chaos;
@@ -139,6 +141,7 @@ pub static ALL: &[Scenario] = &[
     servers_fail::SCENARIO,
     servers_full::SCENARIO,
     fewer_copies::SCENARIO,
+    racks::SCENARIO,
     hung_disk::SCENARIO,
     silent_disk::SCENARIO,
     cold_start::SCENARIO,
@@ -155,6 +158,7 @@ pub static ALL: &[Scenario] = &[
     burnt_down::SCENARIO,
     rotten_source::SCENARIO,
     another_disk::SCENARIO,
+    moved_disks::SCENARIO,
     same_address::SCENARIO,
     moving::SCENARIO,
     clones::SCENARIO,

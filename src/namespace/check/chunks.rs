@@ -26,9 +26,12 @@ pub(super) fn check(read: &impl Read) -> Verdict {
     same("server by uuid", &stored, &by_uuid)?;
     for (id, chunk) in &chunks {
         replicas(*id, chunk)?;
-        for replica in chunk.stored() {
-            let known = servers.contains_key(&ServerId(replica.server));
-            hold!(known, "{id} has a replica on the unknown server {}", replica.server);
+        for (i, replica) in chunk.stored().enumerate() {
+            let row = servers.get(&ServerId(replica.server));
+            hold!(row.is_some(), "{id} has a replica on the unknown server {}", replica.server);
+            let is_first = chunk.stored().take(i).all(|r| r.server != replica.server);
+            let has_adopted = row.is_some_and(|row| row.has_adopted);
+            hold!(is_first || has_adopted, "{id} has two replicas on server {}", replica.server);
         }
     }
     let next = read.get::<Counters>(&0)?.unwrap_or_default().next_id;
@@ -123,10 +126,6 @@ fn replicas(id: ChunkId, chunk: &Chunk) -> Verdict {
         let others = &chunk.replicas[..i];
         let shard_twice = others.iter().any(|r| r.shard == replica.shard);
         hold!(!shard_twice, "{id} has shard {} twice", replica.shard);
-    }
-    for (i, replica) in chunk.stored().enumerate() {
-        let server_twice = chunk.stored().take(i).any(|r| r.server == replica.server);
-        hold!(!server_twice, "{id} has two replicas on server {}", replica.server);
     }
     for copy in &chunk.copies {
         hold!(chunk.state() == ChunkState::Sealed, "{id} has a copy but is {:?}", chunk.state());

@@ -1,0 +1,121 @@
+//! Disks move between chunkservers of two disks each: two servers swap a disk; or one disk goes to a new machine; or
+//! both do, and their server never returns. The disks are away for a moment, or until their server counts as dead.
+//!
+//! Checked: files hold what was written, also those with a single copy (O3); no server keeps two shards of a chunk, or
+//! a replica that no chunk needs (O6); the tables agree (O10). Not checked: credentials and flags (the system tests).
+
+use super::calm_day::{CalmDay, Day};
+use super::files::{MADE, READ, REPAIRED, makes_and_reads_long};
+use crate::cluster::rows::chunks_with_data;
+use crate::disk::{DISK_BYTES, SimDisk};
+use crate::harness::Scenario;
+use crate::oracles::chunks;
+use crate::oracles::liveness::{CONVERGED, within};
+use crate::world::World;
+use crate::{stats, trace};
+use mooseng::ids::Uuid;
+use mooseng::seam::Disk;
+use mooseng::{codec, marks, pb, store};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+const MOVED: &str = "replicas moved with their disk";
+const DOOMED: &str = "needless replicas of an adopted disk doomed";
+
+pub const SCENARIO: Scenario = Scenario {
+    name: "moved_disks",
+    about: "disks join other chunkservers, new ones or existing ones, and their replicas count again",
+    seeds: 12,
+    limit: Duration::from_secs(600),
+    must_count: &[MOVED, DOOMED, "chunks with two shards on a server", "files read again"],
+    run: |seed| Box::pin(run(seed)),
+};
+
+async fn run(seed: u64) {
+    let (data, parity) = [(1, 0), (1, 1), (2, 1), (1, 2)][(seed % 4) as usize];
+    let day = CalmDay::new(seed).chunkservers(4).server_disks(2).layout(data, parity).begin().await;
+    let Day { world, cluster, steps } = &day;
+    let bytes = if data == 1 { 5_000 } else { 140_000 };
+    day.program(1, move |machine| makes_and_reads_long(machine, 8, bytes));
+    steps.wait_for(MADE).await;
+    let kind = seed / 4 % 3;
+    if kind > 0 {
+        cluster.add_server(world, 5);
+        // A disk serves only a process that has started as often as that of its former machine.
+        while world.incarnation("s5") == 0 {
+            tokio::task::yield_now().await;
+        }
+    }
+    let machines = ["s1", if kind == 0 { "s2" } else { "s5" }].map(str::to_owned);
+    machines.iter().for_each(|name| world.kill(name));
+    let [from, to] = &machines;
+    let before = machines.each_ref().map(|name| ids(world, name));
+    if kind == 2 || world.rng("away").chance(1, 3) {
+        tokio::time::sleep(world.limits().server_dead + Duration::from_secs(2)).await;
+    }
+    for index in if kind == 2 { 0..2 } else { 1..2 } {
+        let spare = SimDisk::new(&format!("spare {index}"), DISK_BYTES, seed);
+        let displaced = world.replace_disk(to, index, world.replace_disk(from, index, spare));
+        if kind == 0 {
+            world.replace_disk(from, index, displaced);
+        }
+    }
+    prepare(world, from, &before[0]);
+    prepare(world, to, &before[1]);
+    day.restart(&machines).await;
+    spreads(&day).await;
+    steps.reach(REPAIRED);
+    steps.wait_for(READ).await;
+    chunks::check(world, cluster).await;
+    for mark in [MOVED, DOOMED] {
+        stats::add(mark, marks::hits().get(mark).copied().unwrap_or(0));
+    }
+}
+
+/// The disks of a machine that is down, as its next process sees them.
+fn disks(world: &World, machine: &str) -> Vec<Arc<dyn Disk>> {
+    world.disks(machine).iter().map(|disk| disk.handle(world.incarnation(machine) + 1)).collect()
+}
+
+/// The ids of those disks of a machine that have one.
+fn ids(world: &World, machine: &str) -> Vec<Uuid> {
+    let id = |disk: Arc<dyn Disk>| {
+        let read = codec::read_file(&*disk, "superblock", codec::kind::CHUNK_DISK_SUPERBLOCK);
+        read.expect("intact").and_then(|it: pb::ChunkDiskSuperblock| Uuid::from_bytes(&it.disk))
+    };
+    disks(world, machine).into_iter().filter_map(id).collect()
+}
+
+/// Does what `--adopt-disk` does for the disks that are new in this machine, and `--forget-disk` for those that left.
+fn prepare(world: &World, machine: &str, before: &[Uuid]) {
+    let now = ids(world, machine);
+    let without = |all: &[Uuid], these: &[Uuid]| -> Vec<Uuid> {
+        all.iter().filter(|id| !these.contains(id)).copied().collect()
+    };
+    let disks = disks(world, machine);
+    store::adopt(&disks, None, &without(&now, before), true).expect("the disks are adopted");
+    store::assemble(disks, None, &without(before, &now)).expect("the disks belong together");
+}
+
+/// Waits until all servers have reported, and none has two shards of a chunk.
+async fn spreads(day: &Day) {
+    let Day { world, cluster, .. } = day;
+    let doubled = || {
+        let mut chunks = chunks_with_data(&cluster.leader_view(world)?).into_iter();
+        match chunks.find(|(_, homes)| BTreeSet::from_iter(homes).len() < homes.len()) {
+            Some((id, homes)) => Err(format!("chunk {id} lies on {homes:?}")),
+            None => Ok(()),
+        }
+    };
+    for _ in 0..100 {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        if doubled().is_err() {
+            stats::count("chunks with two shards on a server");
+            cluster.check_tables(world);
+        }
+    }
+    cluster.converge(world).await;
+    within("ms until spread", CONVERGED, trace::now_ns(), doubled).await;
+    cluster.check_tables(world);
+}

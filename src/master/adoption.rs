@@ -1,0 +1,119 @@
+//! Disks that have moved to another chunkserver (rule A11). Only full reports tell which replicas lie on a disk, so the
+//! leader compares each page with its tables.
+
+use super::rpc::refusal;
+use super::{Shared, repair};
+use crate::ids::{ChunkId, ServerId};
+use crate::namespace::RULES_ADOPTION;
+use crate::namespace::tables::Chunks;
+use crate::pb;
+use crate::tables::Read;
+use crate::wire::{Refusal, calls};
+use std::collections::BTreeMap;
+
+/// Most replicas in one command, and in one question to the server that had them.
+const REPLICAS_MAX: usize = 256;
+
+/// A reported replica that the tables give to another server.
+struct Elsewhere {
+    id: pb::ReplicaId,
+    /// The least length of a good replica, bytes.
+    length: u64,
+    /// Whether the reporting server's is good.
+    is_good: bool,
+}
+
+fn is_good(state: &pb::ReplicaState, length: u64) -> bool {
+    state.present && !state.corrupt && state.length >= length
+}
+
+/// Commits that the reporting server holds those replicas of the page which their former server has lost. If it has
+/// adopted a disk, also has it delete the replicas that no chunk needs any more.
+pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Result<(), Refusal> {
+    if shared.raft.rules() < RULES_ADOPTION {
+        return Ok(());
+    }
+    let view = shared.raft.view();
+    let (mut elsewhere, mut strays) = (BTreeMap::<u64, Vec<Elsewhere>>::new(), Vec::new());
+    for (id, state) in page.replicas.iter().filter_map(|state| Some((state.replica?, state))) {
+        let chunk =
+            view.get::<Chunks>(&ChunkId(id.chunk)).map_err(|error| shared.broken(&error))?;
+        let chunk = chunk.unwrap_or_default();
+        match chunk.stored().find(|replica| replica.key() == id.key()) {
+            Some(replica) if replica.server != page.server => {
+                let length = repair::shard_len(&chunk);
+                let found = Elsewhere { id, length, is_good: is_good(state, length) };
+                elsewhere.entry(replica.server).or_default().push(found);
+            }
+            None if page.has_adopted => strays.push(id),
+            _ => {}
+        }
+    }
+    for (from, found) in elsewhere {
+        for some in found.chunks(REPLICAS_MAX) {
+            let moved = lost_by(shared, ServerId(from), some).await;
+            commit(shared, (from, page.server), moved.iter().map(|one| one.id).collect()).await?;
+            for one in moved {
+                if one.is_good {
+                    repair::forget_bad(shared, one.id.chunk, one.id.key());
+                }
+                // The chunk may be crowded now, or have two shards on this server.
+                shared.soft().due.add(one.id.chunk);
+            }
+        }
+    }
+    for some in strays.chunks(REPLICAS_MAX) {
+        commit(shared, (0, page.server), some.to_vec()).await?;
+    }
+    Ok(())
+}
+
+/// Those replicas whose place the reported ones should take. A copy of a disk leaves its server its good replicas, and
+/// a bad replica never displaces one that may be good.
+async fn lost_by<'a>(
+    shared: &Shared,
+    from: ServerId,
+    found: &'a [Elsewhere],
+) -> Vec<&'a Elsewhere> {
+    let Some(address) = repair::address(shared, from) else { return found.iter().collect() };
+    let replicas = found.iter().map(|one| one.id).collect();
+    let request = pb::StatRequest { replicas, verify: false, holes: false };
+    // The reporting server waits twice as long for the answer to its page.
+    let deadline = shared.limits.server_heartbeat;
+    let is_alive = shared.soft().alive(from, &shared.limits);
+    let mut states = Vec::new();
+    if is_alive
+        && let Ok((reply, _)) =
+            shared.pool.call::<calls::Stat>(&address, &request, vec![], deadline).await
+    {
+        states = reply.states;
+    }
+    let is_lost = |(at, one): &(usize, &Elsewhere)| match states.get(*at) {
+        Some(state) => !state.present || (one.is_good && !is_good(state, one.length)),
+        None => one.is_good,
+    };
+    found.iter().enumerate().filter(is_lost).map(|(_, one)| one).collect()
+}
+
+async fn commit(
+    shared: &Shared,
+    (from, to): (u64, u64),
+    replicas: Vec<pb::ReplicaId>,
+) -> Result<(), Refusal> {
+    if replicas.is_empty() {
+        return Ok(());
+    }
+    let command = pb::AdoptReplicasCmd { from, to, replicas };
+    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::AdoptReplicas(command)) };
+    let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
+    let Some(pb::outcome::Kind::Id(count @ 1..)) = outcome.kind else { return Ok(()) };
+    let (server, former) = (ServerId(to), ServerId(from));
+    if from == 0 {
+        crate::mark!("needless replicas of an adopted disk doomed");
+        tracing::info!(%server, count, "replicas of an adopted disk are not needed, and are deleted");
+    } else {
+        crate::mark!("replicas moved with their disk");
+        tracing::info!(%server, %former, count, "replicas have moved with their disk, and count again");
+    }
+    Ok(())
+}
