@@ -1,6 +1,6 @@
 //! The newcomer's side of an admission (rule H3).
 
-use super::{Keeper, NotAdmitted, refresh};
+use super::{Keeper, NotAdmitted, master_credential, refresh};
 use crate::pb::{self, Credential, NodeRole};
 use crate::trust::credential::Place;
 use crate::trust::{self, Proof, Stage, Trust};
@@ -82,7 +82,7 @@ impl Keeper {
     async fn enrol_at(&mut self, peer: &Peer) -> Result<(), NotAdmitted> {
         if let Some((place, kept)) = self.kept(peer) {
             match self.enter_by(&place, kept, &peer.address).await {
-                // A master on this machine knows the process's user, and may admit it without the file.
+                // A master on this machine admits a process that can read its directory.
                 Err(_) if is_here(peer) => {}
                 Err(NotAdmitted::Unreachable(why)) => {
                     return Err(NotAdmitted::Unreachable(format!("{place}: {why}")));
@@ -142,7 +142,8 @@ impl Keeper {
         // The request, which may hold a token, goes only to the master that was met.
         let masters = vec![pb::RosterMaster { key: proof.key.clone(), ..Default::default() }];
         let roster = Some(pb::Roster { masters, enforced: true, ..Default::default() });
-        let pool = self.pool_as(Trust::fixed(Credential { roster, ..own.clone() }));
+        let showing =
+            |shown| self.pool_as(Trust::fixed(Credential { roster: roster.clone(), ..shown }));
         let request = pb::EnrolRequest {
             token: self
                 .admission
@@ -155,7 +156,15 @@ impl Keeper {
             renewal: false,
             ..request_for(&own)
         };
-        let reply = self.call(&pool, master, &request).await?;
+        let mut reply = self.call(&showing(own.clone()), master, &request).await?;
+        // With the master's own key the handshake proves that this process can read the master's directory.
+        if reply.certificate.is_empty()
+            && request.export.is_empty()
+            && let Some(found) = master_credential(&reply.directory)
+            && found.key() == proof.key
+        {
+            reply = self.call(&showing(found), master, &request).await?;
+        }
         if reply.roster.is_none() {
             let root = proof.root.clone().unwrap_or_default();
             return Err(NotAdmitted::Waiting(trust::admission_code(&own.key(), &root)));

@@ -8,7 +8,7 @@ mod keeper;
 mod shelf;
 
 pub use keeper::{Keeper, Keeping, Process, refresh};
-pub use shelf::Shelf;
+pub use shelf::{Shelf, master_credential};
 
 use crate::pb;
 use crate::trust::credential::Place;

@@ -69,3 +69,19 @@ impl Shelf {
         fitting.max_by_key(|(_, credential)| (is_shown(credential), credential.roster().version))
     }
 }
+
+/// The credential in the directory that a master on this machine has named as its own; `None` if this process cannot
+/// read it. Any listener can name any directory, so the caller must send requests only to a peer with the same key.
+#[cfg(not(feature = "sim"))]
+pub fn master_credential(directory: &[u8]) -> Option<Credential> {
+    use std::os::unix::ffi::OsStrExt;
+    let disk: Arc<dyn Disk> =
+        crate::seam::real::RealDisk::open(std::ffi::OsStr::from_bytes(directory)).ok()?;
+    Place::on(&disk).load().ok()?.filter(|found| found.role() == NodeRole::Master)
+}
+
+/// No two simulated processes share a directory.
+#[cfg(feature = "sim")]
+pub fn master_credential(_: &[u8]) -> Option<Credential> {
+    None
+}

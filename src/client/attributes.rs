@@ -42,6 +42,9 @@ impl Client {
     /// How long the cached attributes of `ino` stay valid, and with `parent` also the cached names of that directory.
     /// The kernel must not get a longer time to live.
     pub fn usable_for(&self, parent: Option<InodeId>, ino: InodeId) -> std::time::Duration {
+        if parent.is_some_and(|dir| self.judges_each_lookup(dir)) {
+            return std::time::Duration::ZERO;
+        }
         self.meta.usable_for(parent, ino)
     }
 

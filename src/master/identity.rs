@@ -218,13 +218,15 @@ fn any_other_file(disk: &Arc<dyn Disk>) -> std::io::Result<Option<String>> {
 
 /// The superblock of a running master.
 pub(super) struct Superblock {
+    /// The path of the data directory, as [`Disk::location`] gives it.
+    pub(super) directory: bytes::Bytes,
     disk: Arc<dyn Disk>,
     member: Mutex<pb::MasterSuperblock>,
 }
 
 impl Superblock {
     pub(super) fn new(disk: Arc<dyn Disk>, member: pb::MasterSuperblock) -> Arc<Superblock> {
-        Arc::new(Superblock { disk, member: Mutex::new(member) })
+        Arc::new(Superblock { directory: disk.location().into(), disk, member: Mutex::new(member) })
     }
 
     pub(super) fn member(&self) -> pb::MasterSuperblock {

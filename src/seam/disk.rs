@@ -74,6 +74,10 @@ pub trait Disk: Send + Sync + 'static {
     fn lock(&self, path: &str) -> io::Result<Box<dyn DiskLock>>;
     /// The location of the disk, for messages.
     fn describe(&self) -> String;
+    /// The absolute path by which other processes of this machine find the disk; empty if there is none.
+    fn location(&self) -> Vec<u8> {
+        Vec::new()
+    }
 }
 
 /// A lock that is held until this value is dropped.

@@ -1,12 +1,14 @@
-//! Connects to a master's gRPC service: with TLS if this user has an administrator's credential, otherwise in clear.
-//! In clear a master answers root and its own user on its machine.
+//! Connects to a master's gRPC service: with TLS if this user has an administrator's credential or can read the
+//! master's own, otherwise in clear.
 
 use crate::credentials;
 use crate::fail::Fail;
 use hyper_util::rt::TokioIo;
-use mooseng::admission::{Admission, Keeper, Process, Shelf};
+use mooseng::admission::{Admission, Keeper, Process, Shelf, master_credential};
 use mooseng::limits::Limits;
-use mooseng::pb::{Credential, NodeRole};
+use mooseng::master::admin::DIRECTORY_HEADER;
+use mooseng::pb::admin_client::AdminClient;
+use mooseng::pb::{Credential, HealthRequest, NodeRole};
 use mooseng::trust::credential::Place;
 use mooseng::wire::{Identity, Role, tls};
 use std::io;
@@ -81,8 +83,12 @@ impl Login {
         if self.masters.is_empty() {
             return Err(Fail::new(why));
         }
-        let mut keeper =
-            self.keeper(credentials::admission("mooseng", &self.survivor)).map_err(Fail::new)?;
+        let (usual, why) = (credentials::admission("mooseng", &self.survivor), why.to_owned());
+        let announce = Arc::new(move |code: &str| {
+            eprintln!("note: {why}");
+            (usual.announce)(code);
+        });
+        let mut keeper = self.keeper(Admission { announce, ..usual }).map_err(Fail::new)?;
         keeper.enter(CONNECT).await.map_err(Fail::new)?;
         (self.keeper, self.is_named) = (Some(keeper), true);
         Ok(())
@@ -93,7 +99,7 @@ impl Login {
         if self.keeper.is_none() && !self.is_refused {
             self.look_for_credential(grpc, master).await?;
         }
-        let Some(keeper) = &mut self.keeper else { return clear(grpc).await };
+        let Some(keeper) = &mut self.keeper else { return without_credential(grpc).await };
         if !keeper.pool().trust().is_usable() {
             // `mooseng status` must also work while no majority of the masters answers.
             let _ = keeper.step().await;
@@ -105,7 +111,7 @@ impl Login {
             Ok((stream, proof)) if own.roster().has_key(&proof.key) => {
                 channel(grpc, Box::new(stream)).await
             }
-            _ if may_be_clear => clear(grpc).await,
+            _ if may_be_clear => without_credential(grpc).await,
             Ok(_) => Err(io::Error::other(
                 "the credential names no master with its key; if the cluster was made anew, remove the old credential",
             )),
@@ -132,6 +138,28 @@ async fn dial(address: &str) -> io::Result<TcpStream> {
     let stream = tokio::time::timeout(CONNECT, TcpStream::connect(address)).await??;
     stream.set_nodelay(true)?;
     Ok(stream)
+}
+
+/// Connects with the master's own credential if this user can read it, otherwise in clear.
+async fn without_credential(address: &str) -> io::Result<Channel> {
+    let stream = dial(address).await?;
+    let is_here = tls::is_one_machine(&stream);
+    let clear = channel(address, Box::new(stream)).await?;
+    if !is_here {
+        return Ok(clear);
+    }
+    let health = AdminClient::new(clear.clone()).health(HealthRequest {}).await;
+    let directory =
+        health.ok().and_then(|reply| reply.metadata().get_bin(DIRECTORY_HEADER)?.to_bytes().ok());
+    let Some(own) = directory.and_then(|directory| master_credential(&directory)) else {
+        return Ok(clear);
+    };
+    let shake = tls::connect(dial(address).await?, &own, tls::GRPC);
+    match tokio::time::timeout(CONNECT, shake).await? {
+        Ok((stream, proof)) if proof.key == own.key() => channel(address, Box::new(stream)).await,
+        // The listener has named the directory of another master. The handshake's signature is of no use to it.
+        _ => Ok(clear),
+    }
 }
 
 /// Connects without TLS.

@@ -3,12 +3,14 @@
 use crate::common::cluster::{Cluster, Mount, Options, count, mounted};
 use crate::common::identity::credential;
 use crate::common::{
-    Stop, free_ports, noise, one_line, pause, refused, run, text, turn, unprivileged, until,
+    Stop, alone, free_ports, noise, one_line, pause, program, refused, run, text, turn,
+    unprivileged, until,
 };
 use mooseng::pb::{self, admin_client::AdminClient};
 use std::fs::{self, Permissions};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -199,4 +201,76 @@ fn a_running_cluster_gets_its_identity_and_programs_notice_nothing() {
         (&cluster.status()["enforced"], count(&cluster.admin("ca list"), |_| true)),
         (&true.into(), 7)
     );
+}
+
+/// Passes the connections to a free port on to `target` as this user, like the port forwarder of a container runtime.
+fn forward(runtime: &tokio::runtime::Runtime, target: String) -> String {
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    runtime.spawn(async move {
+        while let Ok((mut from, _)) = listener.accept().await {
+            let Ok(mut to) = tokio::net::TcpStream::connect(&target).await else { continue };
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut from, &mut to).await });
+        }
+    });
+    address
+}
+
+#[test]
+fn a_port_forwarder_makes_no_administrator() {
+    let _turn = turn();
+    let mut cluster = Cluster::start("forwarder", Options::new(2, 0));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let ports = [0, 1].map(|master| forward(&runtime, cluster.master_grpc(master)));
+    let stranger = unprivileged(&cluster.temp, "mooseng").get_program().to_owned();
+    let call = |uid: u32, port: &str, words: &str| {
+        let mut command = Command::new(&stranger);
+        command.uid(uid).current_dir("/").env("MOOSENG_CREDENTIALS", "/proc/none");
+        command.args(["--grpc", port]).args(words.split(' '));
+        command
+    };
+    let succeeds = |mut command: Command| {
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{command:?}: {}", text(&output.stderr));
+    };
+    // One master leads, and the other passes the calls on.
+    for port in &ports {
+        for words in ["status", "class list"] {
+            succeeds(call(65_534, port, words));
+        }
+        for words in ["token master", "class create one 1+0", "file info /", "export list"] {
+            let line = refused("mooseng", &mut call(65_534, port, words), 1);
+            assert!(line.contains("trust_local_users"), "{words}: {line}");
+        }
+        succeeds(call(0, port, "token master"));
+    }
+    cluster.stop_all();
+    cluster.options = cluster.options.clone().limit("trust_local_users", 1);
+    cluster.start_all();
+    cluster.wait_until_up();
+    succeeds(call(65_534, &ports[0], "token master"));
+}
+
+#[test]
+fn root_is_admitted_only_if_it_can_read_the_masters_directory() {
+    // A new namespace of mounts would keep those of other tests alive.
+    let _turn = alone();
+    let cluster = Cluster::start("container", Options::new(1, 0));
+    // Root in a container that shares the machine's network, with or without the master's directory.
+    let start = |name: &str, prepare: &str| {
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-ec", &format!("{prepare}; exec \"$@\""), "sh"]);
+        command.arg(program("mooseng-chunkserver")).arg("--data").arg(cluster.temp.dir(name));
+        command.args(["--listen", &format!("127.0.0.1:{}", free_ports(1))]);
+        command.args(["--masters", &cluster.masters_flag()]);
+        cluster.run_beside(name, command.env("MOOSENG_CREDENTIALS", "/proc/none"))
+    };
+    let hide = format!("mount -t tmpfs none '{}'", cluster.master_dir(0).display());
+    let (outside, _inside) = (start("outside", &hide), start("inside", "true"));
+    outside.code();
+    let servers = || count(&cluster.status()["servers"], |_| true);
+    until("the chunkserver that sees the directory has joined", 30, || {
+        (servers() > 0).then_some(())
+    });
+    assert_eq!(servers(), 1);
 }

@@ -198,7 +198,8 @@ fn no_capability_and_no_group_0_opens_the_files_of_root() {
     let work = "cat staff; echo more >> drop; ls team open; touch a b c team/a team/b; rm a team/a";
     capable(&home, member, work).unwrap();
     shell(&home, 1001, "cat wheel public").unwrap();
-    let denied = "cat secret;cat staff;cat wheel;cat drop;echo >> public;echo >> wheel;ls closed;ls team;\
+    capable(&home, member, "cat team/x").unwrap();
+    let denied = "cat team/x;cat secret;cat staff;cat wheel;cat drop;echo >> public;echo >> wheel;ls closed;ls team;\
         stat closed/x;touch open/new;touch team/new;mkdir team/dir;rm -f open/x;rm -f team/b;\
         mv b open;mv team/b taken;truncate -s0 public";
     let not_permitted = "rm -f public;mv public mine;chmod 666 secret;chmod 666 wheel;\

@@ -39,15 +39,22 @@ pub(in crate::master) async fn enrol(
     if peer.proof.is_none() || incoming.body.len() > REQUEST_BYTES_MAX {
         return Err(Refusal::new(RefusalCode::BadRequest, "an enrolment is short and needs TLS"));
     }
-    let request = Some(incoming.decode::<calls::Enrol>()?);
+    let request = incoming.decode::<calls::Enrol>()?;
+    // A local caller that has read this master's key from its directory shows that key, and names its own in the request.
+    let has_read = peer.is_own_user && peer.key() == shared.pool.trust().credential().key();
     let enrolment = pb::Enrolment {
-        request,
-        key: peer.key(),
+        key: if has_read { fingerprint(&request.public_key) } else { peer.key() },
+        request: Some(request),
         address: peer.address.clone(),
-        local: peer.is_own_user,
+        local: has_read || (shared.limits.trust_local_users && peer.is_own_user),
     };
     match Admin::new(shared.clone()).call(Call::Enrol(enrolment)).await {
-        Ok(Answer::Enrolled(reply)) => Ok(Outgoing::new::<calls::Enrol>(&reply)),
+        Ok(Answer::Enrolled(mut reply)) => {
+            if peer.is_own_user {
+                reply.directory = shared.superblock.directory.clone();
+            }
+            Ok(Outgoing::new::<calls::Enrol>(&reply))
+        }
         Ok(_) => {
             Err(Refusal::new(RefusalCode::Internal, "the leader's answer does not fit the call"))
         }

@@ -16,16 +16,26 @@ use tonic::Code;
 /// The caller of the administration.
 #[derive(Clone, Debug)]
 pub(super) enum Caller {
-    /// This process itself, root or the master's user on its machine, or a caller that was judged before.
+    /// This process itself, a process that has read this master's key from its directory, or a caller that was judged
+    /// before.
     Trusted,
+    /// A process in clear whose connection comes from root or the master's user on this machine. That may be a port
+    /// forwarder which works for a stranger, so the caller may only read the status and the classes.
+    #[cfg_attr(feature = "sim", expect(dead_code, reason = "simulations have no gRPC"))]
+    Neighbour,
     /// A process with this key, which is empty if it talks in clear.
     Key(Bytes),
 }
 
 impl Caller {
-    /// The caller as a follower names it to the leader.
-    pub(super) fn key(&self) -> Option<Bytes> {
-        if let Caller::Key(key) = self { Some(key.clone()) } else { None }
+    /// The key by which the leader must judge this call, empty for a stranger; `None` if the call is allowed.
+    pub(super) fn key(&self, call: &Call) -> Option<Bytes> {
+        match (self, call) {
+            (Caller::Trusted, _) => None,
+            (Caller::Neighbour, Call::Status(_) | Call::ListClasses(_)) => None,
+            (Caller::Neighbour, _) => Some(Bytes::new()),
+            (Caller::Key(key), _) => Some(key.clone()),
+        }
     }
 
     /// The caller of a call that came as a frame. Only a master may say for whom it calls.
@@ -56,12 +66,15 @@ impl Caller {
         shared: &Arc<Shared>,
         call: Call,
     ) -> Result<Answer, Failure> {
-        if let Caller::Key(_) = self {
+        if self.key(&call).is_some() {
             ops::linearizable_view(shared).await?;
         }
         if !self.may(shared, &call)? {
             let text = "this call needs an administrator's credential: name it with \
-             --credential, or call as root on a master's machine";
+             --credential, or run `mooseng` on a master's machine as a user who can read the \
+             master's directory; a master with `[limits] trust_local_users = 1` \
+             (MOOSENG_LIMITS__TRUST_LOCAL_USERS=1) trusts every local connection of root and of \
+             its own user, also those of a port forwarder";
             return Err(Failure::new(Code::Unauthenticated, text));
         }
         ops::carry_out(shared, call).await
@@ -77,7 +90,7 @@ impl Caller {
     }
 
     fn may(&self, shared: &Shared, call: &Call) -> Result<bool, Failure> {
-        let Caller::Key(key) = self else { return Ok(true) };
+        let Some(key) = self.key(call) else { return Ok(true) };
         let view = shared.raft.view();
         let party =
             view.get::<Parties>(&key.to_vec()).map_err(|error| Failure::broken(shared, &error))?;

@@ -2,10 +2,10 @@
 
 mod health;
 
-use super::{Admin, Caller};
+use super::{Admin, Caller, Shared};
 use crate::pb::admin_server::AdminServer as Service;
 use crate::seam::{self, real};
-use crate::trust::{Stage, Trust};
+use crate::trust::Stage;
 use crate::wire::{Handshakes, tls};
 use bytes::Bytes;
 use futures_util::stream::poll_fn;
@@ -58,7 +58,7 @@ impl AdminServer {
         let (stop, mut stopped) = watch::channel(false);
         let health = HealthServer::new(Health::new(admin.clone(), stopped.clone()));
         let health = health.max_decoding_message_size(REQUEST_BYTES_MAX);
-        let trust = admin.shared.pool.trust().clone();
+        let shared = admin.shared.clone();
         // Each request names its caller. Without that it would count as a stranger's.
         let admin = Admin { caller: Caller::Key(Bytes::new()), ..admin };
         let service = Service::new(admin).max_decoding_message_size(REQUEST_BYTES_MAX);
@@ -79,7 +79,7 @@ impl AdminServer {
                 poll_fn(move |cx| incoming.poll_recv(cx).map(|io| io.map(io::Result::Ok)));
             let served = tokio::select! {
                 served = server.serve_with_incoming_shutdown(incoming, stopped) => served,
-                never = accept(listener, trust, accepted) => match never {},
+                never = accept(listener, shared, accepted) => match never {},
             };
             if let Err(error) = served {
                 tracing::error!(%error, "the gRPC service ended");
@@ -106,7 +106,7 @@ impl AdminServer {
 /// Accepts connections and finds out who calls. At most [`CONNECTIONS_MAX`] are served at once.
 async fn accept(
     listener: TcpListener,
-    trust: Arc<Trust>,
+    shared: Arc<Shared>,
     accepted: mpsc::Sender<Bounded>,
 ) -> Infallible {
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
@@ -121,7 +121,7 @@ async fn accept(
             }
         };
         let (displaced, room, accepted) = (handshakes.begin(), room.clone(), accepted.clone());
-        let greeting = tokio::time::timeout(PREFACE_DEADLINE, greet(stream, trust.clone()));
+        let greeting = tokio::time::timeout(PREFACE_DEADLINE, greet(stream, shared.clone()));
         seam::spawn(async move {
             let greeted = tokio::select! {
                 _ = displaced => return,
@@ -136,20 +136,27 @@ async fn accept(
     }
 }
 
-/// A caller is known by its certificate, or in clear by the user that this machine's kernel names.
-async fn greet(stream: TcpStream, trust: Arc<Trust>) -> io::Result<(Box<dyn tls::Io>, Caller)> {
+/// A caller is known by its certificate. In clear, this machine's kernel names only the user of the last hop.
+async fn greet(stream: TcpStream, shared: Arc<Shared>) -> io::Result<(Box<dyn tls::Io>, Caller)> {
+    let trust = shared.pool.trust();
     stream.set_nodelay(true)?;
     if tls::begins(&stream).await? {
         if trust.stage() != Stage::Member {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        let (stream, proof) = tls::accept(stream, &trust.credential(), tls::GRPC).await?;
-        return Ok((Box::new(stream), Caller::Key(proof.key)));
+        let own = trust.credential();
+        let (stream, proof) = tls::accept(stream, &own, tls::GRPC).await?;
+        let caller = if proof.key == own.key() { Caller::Trusted } else { Caller::Key(proof.key) };
+        return Ok((Box::new(stream), caller));
     }
     let (peer, local) = (stream.peer_addr()?, stream.local_addr()?);
     let user = || seam::blocking(move || real::tcp_peer_user(peer, local));
-    let is_trusted = tls::is_one_machine(&stream) && user().await.is_some_and(real::is_own_user);
-    Ok((Box::new(stream), if is_trusted { Caller::Trusted } else { Caller::Key(Bytes::new()) }))
+    let caller = match tls::is_one_machine(&stream) && user().await.is_some_and(real::is_own_user) {
+        true if shared.limits.trust_local_users => Caller::Trusted,
+        true => Caller::Neighbour,
+        false => Caller::Key(Bytes::new()),
+    };
+    Ok((Box::new(stream), caller))
 }
 
 /// A connection that counts against [`CONNECTIONS_MAX`], and is closed if its preface does not arrive in time.

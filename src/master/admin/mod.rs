@@ -34,8 +34,11 @@ use crate::wire::{CallError, Incoming, Outgoing, Peer, Refusal, RefusalCode, cal
 use callers::Caller;
 use std::sync::Arc;
 use std::time::Duration;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
 
+/// The header of the reply to Health in which a master names its directory to root and its own user on its machine.
+pub const DIRECTORY_HEADER: &str = "mooseng-directory-bin";
 /// How long a follower waits for the leader's reply: longer than the leader itself waits in any call.
 const FORWARD_DEADLINE: Duration = Duration::from_secs(25);
 /// How long `status` waits for the leader. After that the master that was asked answers from its own state.
@@ -142,7 +145,7 @@ impl Admin {
     }
 
     async fn forward(&self, leader: &str, call: Call) -> Result<Answer, Failure> {
-        let request = pb::AdminCall { call: Some(call), caller: self.caller.key() };
+        let request = pb::AdminCall { caller: self.caller.key(&call), call: Some(call) };
         let pool = &self.shared.pool;
         let answer = pool.call::<calls::Admin>(leader, &request, vec![], FORWARD_DEADLINE).await;
         let answer = match answer {
@@ -246,13 +249,18 @@ impl pb::admin_server::Admin for Admin {
 
     async fn health(
         &self,
-        _: Request<pb::HealthRequest>,
+        request: Request<pb::HealthRequest>,
     ) -> Result<Response<pb::HealthReply>, Status> {
         let reason = match self.shared.raft.leader() {
             Some(_) => String::new(),
             None => "no leader is known".to_owned(),
         };
-        Ok(Response::new(pb::HealthReply { serving: reason.is_empty(), reason }))
+        let mut reply = Response::new(pb::HealthReply { serving: reason.is_empty(), reason });
+        if matches!(self.of(&request).caller, Caller::Neighbour) {
+            let directory = MetadataValue::from_bytes(&self.shared.superblock.directory);
+            reply.metadata_mut().insert_bin(DIRECTORY_HEADER, directory);
+        }
+        Ok(reply)
     }
 
     async fn add_master(

@@ -169,6 +169,10 @@ impl Disk for RealDisk {
     fn describe(&self) -> String {
         self.path.display().to_string()
     }
+
+    fn location(&self) -> Vec<u8> {
+        self.path.canonicalize().unwrap_or_default().into_os_string().into_encoded_bytes()
+    }
 }
 
 /// Sets the flag NOCOW on a directory and all directories below. New files inherit it; a file that has content
