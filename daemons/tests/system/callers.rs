@@ -209,6 +209,7 @@ fn calls_of_mounts(trial: &mut Trial, session: u64, inode: u64) {
     trial.none_but::<calls::SubmitBatch>(owner, truncation(session, inode));
     trial.none_but::<calls::SubmitBatch>(&[], truncation(session + 1, inode));
     trial.only::<calls::Query>(&MOUNTS, Default::default());
+    trial.only::<calls::Servers>(&MOUNTS, Default::default());
     trial.only::<calls::Query>(
         owner,
         pb::QueryRequest { session, queries: Vec::new(), ..Default::default() },
@@ -256,6 +257,7 @@ fn calls_of_daemons(trial: &mut Trial) {
     trial.only::<calls::RaftSnapshot>(master, Default::default());
     trial.only::<calls::StandForElection>(master, Default::default());
     trial.only::<calls::Committed>(master, Default::default());
+    trial.only::<calls::Meet>(master, Default::default());
     trial.only::<calls::Join>(master, Default::default());
     trial.none_but::<calls::Join>(
         master,
