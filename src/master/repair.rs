@@ -27,7 +27,7 @@ const RESEND_CHUNKS: usize = 32;
 const BAD_MAX: usize = 16 << 10;
 /// Most chunks that tasks claim at the same time.
 const CLAIMS_MAX: usize = 256;
-/// Deadline of one rebuild. It suffices for the longest chunk at 2 MB/s.
+/// Deadline of one command Rebuild. Over a slow link a rebuild takes several.
 const REBUILD_DEADLINE: Duration = Duration::from_secs(32);
 /// Deadline for a server to read a whole replica and verify it.
 const VERIFY_DEADLINE: Duration = Duration::from_secs(10);
@@ -566,8 +566,15 @@ async fn rebuild(shared: &Shared, claim: &Claim, job: &Job) -> Result<(), String
     if let Some(region) = &job.region {
         transfer::build(shared, claim, (job, region), replica).await?;
     } else {
-        let reply = ask_to_build(shared, claim, job, replica, 0).await?;
-        let reply = reply.map_err(|error| error.to_string())?;
+        let mut built = 0;
+        let reply = loop {
+            let reply = ask_to_build(shared, claim, job, replica, 0).await?;
+            let reply = reply.map_err(|error| error.to_string())?;
+            if reply.built <= built || !claim.holds() || !transfer::is_current(shared, job) {
+                break reply;
+            }
+            built = reply.built;
+        };
         if reply.length < shard_len(chunk) {
             return Err(format!(
                 "the new replica has {} bytes instead of {}",
