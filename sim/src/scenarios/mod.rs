@@ -89,6 +89,7 @@ mod servers_fail;
 mod servers_full;
 mod silent_disk;
 mod single_fault;
+mod slow_links;
 mod small_raft;
 mod stale_cut;
 mod store_model;
@@ -102,6 +103,7 @@ mod upgrade;
 mod wal_model;
 mod written_again;
 mod wrong_clock;
+mod wrong_mtu;
 
 use crate::harness::{Mutant, Planted, Scenario, Share};
 
@@ -214,6 +216,9 @@ pub static ALL: &[Scenario] = &[
     alone::SCENARIO,
     locks::SPREAD,
     leases::SPREAD,
+    slow_links::MOUNTS,
+    slow_links::SERVERS,
+    wrong_mtu::SCENARIO,
 ];
 
 /// Every planted bug.
