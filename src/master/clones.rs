@@ -10,7 +10,6 @@ use crate::ids::ServerId;
 use crate::limits::Limits;
 use crate::pb;
 use crate::seam::Mono;
-use crate::store::ADOPT_FLAG;
 use crate::wire::{Peer, Pool, Refusal, RefusalCode, Role, address};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -114,12 +113,8 @@ pub(super) async fn refusal(
     let shares_a_disk = request.disks.iter().any(|one| row.disks.contains(&one.disk));
     let is_free = match at_its_address(shared, row).await {
         Answer::Process(peer) if peer.identity.incarnation != own && !shares_a_disk => {
-            return Ok(Some(format!(
-                "chunkserver {server} runs at {} without these disks, which may hold the only \
-                 replicas of chunks: to keep them as a new chunkserver, start with --join TOKEN \
-                 and {ADOPT_FLAG}",
-                row.address
-            )));
+            let why = format!("chunkserver {server} runs at {} with other disks", row.address);
+            return Ok(Some(super::servers::keep_disks(&why)));
         }
         Answer::Process(peer) if peer.identity.incarnation != own => {
             crate::mark!("copy of a running chunkserver refused");

@@ -6,7 +6,6 @@ use crate::guard;
 use crate::ids::{InodeId, ServerId, SessionId};
 use crate::namespace::tables::{Counters, Exports, Inodes, Parties, Servers, Sessions};
 use crate::pb::{self, NodeRole};
-use crate::store::ADOPT_FLAG;
 use crate::tables::{Read, Table, View};
 use crate::trust::{self, Stage};
 use crate::wire::{Peer, Refusal, RefusalCode, Role, address};
@@ -102,11 +101,8 @@ fn unknown_server(shared: &Shared, view: &View, peer: &Peer) -> Result<Refusal, 
     if given.contains(&server.get()) && state.is_none_or(|it| it == pb::ServerState::Removed) {
         return Ok(denied(super::servers::was_removed(server)));
     }
-    Ok(denied(format!(
-        "the key {key} of chunkserver {server} was replaced or revoked, but these disks may hold \
-         the only replicas of chunks: to keep them as a new chunkserver, start with --join TOKEN \
-         and {ADOPT_FLAG}"
-    )))
+    let why = format!("the key {key} of chunkserver {server} was replaced or revoked");
+    Ok(denied(super::servers::keep_disks(&why)))
 }
 
 fn exported(export: Option<pb::ExportRow>, peer: &Peer) -> Result<Standing, Refusal> {

@@ -222,6 +222,15 @@ fn refuse_removed(
     Ok(Some(was_removed(server)))
 }
 
+/// The refusal of a chunkserver that cannot be what it was for the reason `why`, and whose disks may be needed.
+pub(super) fn keep_disks(why: &str) -> String {
+    format!(
+        "{why}, but these disks may hold the only replicas of chunks: to keep them as a new \
+         chunkserver, start with --join TOKEN and {}",
+        crate::store::ADOPT_FLAG
+    )
+}
+
 /// The refusal of a removed server. A removal succeeds only when no chunk has a replica on the server.
 pub(super) fn was_removed(server: ServerId) -> String {
     format!(

@@ -24,6 +24,7 @@ mod listings;
 mod locks;
 mod main_job;
 mod mounting;
+mod moving_disks;
 mod order;
 mod pages;
 mod programs;

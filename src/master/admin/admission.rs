@@ -1,6 +1,6 @@
 //! The masters' side of an admission (rule H3).
 
-use super::super::{Shared, authority, gate};
+use super::super::{Shared, authority, gate, servers};
 use super::ops::linearizable_view;
 use super::{Admin, Failure};
 use crate::ids::{NodeId, ServerId, SessionId};
@@ -96,6 +96,12 @@ pub(super) async fn decide(
                 predecessor: known.key,
             };
             authority::commit(shared, Kind::Admit(command)).await?;
+        }
+        _ if request.renewal && request.role() == NodeRole::Chunkserver => {
+            let key = trust::short(&enrolment.key);
+            return Err(refused(servers::keep_disks(&format!(
+                "the key {key} was replaced or revoked"
+            ))));
         }
         _ if request.renewal || party.key != enrolment.key => {
             return Err(refused("the cluster does not know this credential any more"));
