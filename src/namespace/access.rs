@@ -1,10 +1,9 @@
 //! The commands that change whom the cluster knows: its root and roster, admitted keys, tokens and exports. Keys and
 //! secrets arrive inside the commands.
 
-use super::RULES_ACCESS;
-use super::rights::RULES_GUARDS;
 use super::state::{Outcome, State};
 use super::tables::{Authority, Cluster, Exports, Gate, Masters, Parties, Servers, Sessions};
+use super::{RULES_ACCESS, RULES_GUARDS};
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{NodeId, ServerId, SessionId};

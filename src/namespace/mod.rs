@@ -99,6 +99,9 @@ pub const RULES_ADOPTION: u32 = 4;
 pub const RULES_ADDRESSES: u32 = 4;
 /// From these rules on, locks of flock do not exclude those of fcntl.
 const RULES_LOCK_FAMILIES: u32 = 4;
+/// From these rules on, an export that squashes root guards the inodes of uid 0 or gid 0 against every caller, and the
+/// removal of an export revokes all keys that name it.
+pub const RULES_GUARDS: u32 = 4;
 /// The first cookie of a directory entry; 1 and 2 are "." and "..".
 pub const FIRST_COOKIE: u64 = 3;
 

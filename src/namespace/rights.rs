@@ -8,7 +8,7 @@
 use super::leases::is_held;
 use super::state::{Outcome, State, inode, settle};
 use super::tables::Refs;
-use super::{Target, Touch, query_by, touched};
+use super::{RULES_GUARDS, Target, Touch, query_by, touched};
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{ChunkId, InodeId, SessionId};
@@ -16,9 +16,6 @@ use crate::pb::{self, Attr, FileKind, Grant, Owner, op::Op, query::Query, query_
 use crate::tables::{Read, TableError};
 use bytes::Bytes;
 
-/// From these rules on, an export that squashes root guards the inodes of uid 0 or gid 0 against every caller, and the
-/// removal of an export revokes all keys that name it.
-pub const RULES_GUARDS: u32 = 4;
 /// The user and group that stand for root where it is squashed.
 pub const SQUASHED: Owner = Owner { uid: 65_534, gid: 65_534 };
 /// Permission to read, as in a mode.

@@ -4,7 +4,7 @@ use super::super::{Shared, authority, gate, servers};
 use super::ops::linearizable_view;
 use super::{Admin, Failure};
 use crate::ids::{NodeId, ServerId, SessionId};
-use crate::namespace::rights::RULES_GUARDS;
+use crate::namespace::RULES_GUARDS;
 use crate::namespace::tables::{
     Exports, MasterIncarnations, Masters, Parties, ServerUuids, Servers, SessionNonces, Sessions,
 };
