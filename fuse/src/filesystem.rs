@@ -313,7 +313,7 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyLock,
     ) {
         let call = self.begin(request, ino, Kind::Lock);
-        self.find_lock(call, (handle, owner), KernelLock { start, end, typ, pid }, reply);
+        self.find_lock(call, (handle, owner), KernelLock::range(start, end, typ, pid), reply);
     }
 
     fn setlk(
@@ -330,7 +330,35 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyEmpty,
     ) {
         let call = self.begin(request, ino, Kind::Lock);
-        self.set_lock(call, (handle, owner), KernelLock { start, end, typ, pid }, sleep, reply);
+        self.set_lock(
+            (call, request.request_id()),
+            (handle, owner),
+            KernelLock::range(start, end, typ, pid),
+            sleep,
+            reply,
+        );
+    }
+
+    fn flock(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let call = (self.begin(request, ino, Kind::Lock), request.request_id());
+        self.set_lock(call, (handle, owner), KernelLock::whole(typ, pid), sleep, reply);
+    }
+
+    /// A signal ends only a wait for a lock, as on a local filesystem. If the handler of that request has not recorded it
+    /// yet, fuser calls this again when the handler has returned.
+    fn interrupt(&self, _: &Request, interrupted: RequestId) -> Result<(), Errno> {
+        self.shared.lock_waits.end(interrupted);
+        Ok(())
     }
 
     fn fsync(

@@ -21,7 +21,6 @@ mod notifier;
 mod options;
 mod point;
 mod shared;
-mod signals;
 mod syncing;
 mod virtual_xattr;
 mod xattrs;

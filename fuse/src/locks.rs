@@ -8,6 +8,9 @@ use fuser::*;
 use mooseng::client::Handle;
 use mooseng::client::kernel::{Call, LockFound, LockRequest};
 use mooseng::pb::{LockFamily, LockKind};
+use mooseng::seam::Mutex;
+use std::collections::BTreeMap;
+use tokio::sync::oneshot;
 
 /// The end offset that the kernel uses for a lock that reaches to the end of the file, however long the file becomes.
 const OFFSET_MAX: u64 = i64::MAX.cast_unsigned();
@@ -21,12 +24,31 @@ pub(crate) struct KernelLock {
     /// `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
     pub(crate) typ: i32,
     pub(crate) pid: u32,
+    pub(crate) family: LockFamily,
+}
+
+/// The requests that may wait for a lock, by the kernel's number. Dropping a sender ends the wait.
+#[derive(Default)]
+pub(crate) struct LockWaits(Mutex<BTreeMap<u64, oneshot::Sender<()>>>);
+
+impl LockWaits {
+    /// Returns a future that ends at [`LockWaits::end`].
+    fn begin(&self, request: RequestId) -> impl Future<Output = ()> + use<> {
+        let (sender, ended) = oneshot::channel();
+        self.0.lock().insert(request.0, sender);
+        async { _ = ended.await }
+    }
+
+    /// Ends the wait of this request, if it is one for a lock.
+    pub(crate) fn end(&self, request: RequestId) {
+        self.0.lock().remove(&request.0);
+    }
 }
 
 impl MooseFilesystem {
     pub(crate) fn set_lock(
         &self,
-        call: Call,
+        (call, id): (Call, RequestId),
         (handle, owner): (FileHandle, LockOwner),
         lock: KernelLock,
         sleep: bool,
@@ -35,12 +57,12 @@ impl MooseFilesystem {
         let Some(request) = lock.request(call, handle, owner) else {
             return reply.error(Errno::EINVAL);
         };
-        self.spawn(call, (reply, done), move |shared| async move {
-            let signal = async {
-                while !crate::signals::is_interrupted(call.caller.thread) {
-                    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-                }
-            };
+        let (signal, shared) = (self.shared.lock_waits.begin(id), self.shared.clone());
+        let send = move |reply, outcome| {
+            shared.lock_waits.end(id);
+            done(reply, outcome);
+        };
+        self.spawn(call, (reply, send), move |shared| async move {
             shared.frontend.lock(call, request, sleep, signal).await
         });
     }
@@ -58,7 +80,7 @@ impl MooseFilesystem {
         let send = move |reply: ReplyLock, found: Result<Option<LockFound>, _>| match found {
             Ok(found) => {
                 let free = KernelLock { typ: libc::F_UNLCK, ..lock };
-                let KernelLock { start, end, typ, pid } = found.map_or(free, KernelLock::of);
+                let KernelLock { start, end, typ, pid, .. } = found.map_or(free, KernelLock::of);
                 reply.locked(start, end, typ, pid);
             }
             Err(error) => reply.error(errno(error)),
@@ -72,6 +94,16 @@ impl MooseFilesystem {
 impl Outcome for Option<LockFound> {}
 
 impl KernelLock {
+    /// A lock of fcntl(2) on the bytes from `start` to `end`.
+    pub(crate) fn range(start: u64, end: u64, typ: i32, pid: u32) -> KernelLock {
+        KernelLock { start, end, typ, pid, family: LockFamily::Fcntl }
+    }
+
+    /// A lock of flock(2).
+    pub(crate) fn whole(typ: i32, pid: u32) -> KernelLock {
+        KernelLock { start: 0, end: OFFSET_MAX, typ, pid, family: LockFamily::Flock }
+    }
+
     /// `None` if the type of the lock is unknown.
     fn request(self, call: Call, handle: FileHandle, owner: LockOwner) -> Option<LockRequest> {
         let kind = match self.typ {
@@ -84,7 +116,7 @@ impl KernelLock {
             inode: call.ino,
             handle: Handle(handle.0),
             owner: owner.0,
-            family: LockFamily::Unspecified,
+            family: self.family,
             pid: self.pid,
             kind,
             start: self.start,
@@ -99,6 +131,7 @@ impl KernelLock {
             end: found.last.min(OFFSET_MAX),
             typ: if exclusive { libc::F_WRLCK } else { libc::F_RDLCK },
             pid: found.pid,
+            family: LockFamily::Fcntl,
         }
     }
 }

@@ -173,6 +173,7 @@ pub fn mount(
         granted: OnceLock::new(),
         kernel: notifier.clone(),
         orphans: Default::default(),
+        lock_waits: Default::default(),
         place: OnceLock::new(),
         refusal: Default::default(),
     });

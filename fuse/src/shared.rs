@@ -3,6 +3,7 @@
 use crate::answering::{self, Orphans, Outcome};
 use crate::attach::Place;
 use crate::convert::{Root, errno, file_attr, open_flags};
+use crate::locks::LockWaits;
 use crate::notifier::KernelNotifier;
 use crate::syncing::Refusal;
 use bytes::Bytes;
@@ -30,6 +31,7 @@ pub(crate) struct Shared {
     pub(crate) locks: bool,
     pub(crate) kernel: Arc<KernelNotifier>,
     pub(crate) orphans: Orphans,
+    pub(crate) lock_waits: LockWaits,
     /// Where the filesystem is mounted, as soon as it is.
     pub(crate) place: OnceLock<Place>,
     /// Set for a moment after umount(8) has found that not all is durable.

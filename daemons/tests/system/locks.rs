@@ -120,9 +120,15 @@ fn programs_on_two_mounts_lock_files_as_on_one_machine() {
         ranges_are_locked_one_by_one(call, &a.dir, &b.dir);
     }
     a_program_may_use_both_calls(&a.dir, &b.dir);
+    flock_and_fcntl_do_not_meet(&a.dir, &b.dir);
+    two_programs_make_their_flock_exclusive(&a.dir, &b.dir);
     a_child_has_the_locks_of_its_description(&a.dir, &b.dir);
     locks_end_with_their_program(&a.dir, &b.dir);
     signals_end_a_wait(&a.dir, &b.dir);
+    a_signal_for_the_process_leaves_other_threads_waiting(&a.dir, &b.dir);
+    let inside = crate::mounting::mount_in_container(&cluster, "inside");
+    a_program_may_use_both_calls(&inside.dir, &b.dir);
+    signals_end_a_wait(&inside.dir, &b.dir);
     without_the_masters_locks_are_local(&cluster, &a.dir);
 }
 
@@ -163,10 +169,54 @@ fn a_program_may_use_both_calls(a: &Path, b: &Path) {
     for (first, second) in [(Call::Flock, Call::Process), (Call::Process, Call::Flock)] {
         assert!(try_lock(&one, first, EXCLUSIVE) && try_lock(&one, second, EXCLUSIVE));
         assert!(try_lock(&one, first, NONE));
-        assert!(!try_lock(&two, first, SHARED), "the second lock is still there");
+        assert!(!try_lock(&two, second, SHARED), "the second lock is still there");
         assert!(try_lock(&one, second, NONE) && try_lock(&two, first, EXCLUSIVE));
         assert!(try_lock(&two, first, NONE));
     }
+}
+
+fn flock_and_fcntl_do_not_meet(a: &Path, b: &Path) {
+    let (one, two) = (open(a, "families").unwrap(), open(b, "families").unwrap());
+    assert!(try_lock(&one, Call::Flock, EXCLUSIVE));
+    assert_eq!(fcntl(&two, libc::F_GETLK, EXCLUSIVE, WHOLE).unwrap().0, NONE);
+    assert!(try_lock(&two, Call::Process, EXCLUSIVE));
+    assert!(!try_lock(&two, Call::Description, SHARED), "the two owners of fcntl do meet");
+    assert!(try_lock(&two, Call::Process, NONE));
+    assert!(try_lock(&one, Call::Description, SHARED) && try_lock(&one, Call::Description, NONE));
+    assert!(!try_lock(&two, Call::Flock, SHARED), "fcntl has changed the lock of flock");
+}
+
+/// Each gives up its shared lock first, so neither gets EDEADLK.
+fn two_programs_make_their_flock_exclusive(a: &Path, b: &Path) {
+    let files = [a, b].map(|dir| open(dir, "upgraded").unwrap());
+    assert!(files.iter().all(|file| try_lock(file, Call::Flock, SHARED)));
+    let programs = files.each_ref().map(|file| {
+        Forked::start(|| lock(file, Call::Flock, EXCLUSIVE).and(lock(file, Call::Flock, NONE)))
+    });
+    assert_eq!(programs.map(|program| program.end(20)), [0, 0]);
+}
+
+/// The kernel gives SIGCHLD to the thread that has started the child. Both threads wait for a lock then.
+fn a_signal_for_the_process_leaves_other_threads_waiting(a: &Path, b: &Path) {
+    extern "C" fn ignore(_: i32) {}
+    let held = open(b, "threads").unwrap();
+    assert!(try_lock(&held, Call::Flock, EXCLUSIVE));
+    let waits = || lock(&open(a, "threads")?, Call::Flock, SHARED);
+    let program = Forked::start(|| {
+        let handler: extern "C" fn(i32) = ignore;
+        // SAFETY: the handler does nothing. signal(3) makes the kernel restart interrupted calls.
+        unsafe { libc::signal(libc::SIGCHLD, handler as usize) };
+        std::thread::scope(|scope| {
+            let other = scope.spawn(|| {
+                let mut child = std::process::Command::new("sleep").arg("0.2").spawn()?;
+                waits().and(child.wait().map(drop))
+            });
+            waits().and(other.join().unwrap())
+        })
+    });
+    pause(700);
+    assert!(try_lock(&held, Call::Flock, NONE));
+    assert_eq!(program.end(20), 0);
 }
 
 /// A forked program uses the same open file description, but it is another process.
