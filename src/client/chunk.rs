@@ -203,6 +203,9 @@ impl OpenChunk {
         sync: bool,
     ) -> Result<(), NotAppended> {
         let start = self.len();
+        if start == 0 {
+            self.connect(pool).await;
+        }
         let offset = if self.layout.is_copies() { start } else { self.layout.shard_len(start) };
         let end = start + len;
         let calls = self.homes.iter().enumerate().map(|(i, home)| {
@@ -255,6 +258,20 @@ impl OpenChunk {
             state.durable = state.durable.max(state.len);
         }
         Ok(())
+    }
+
+    /// Dials all servers before the first one gets bytes. These would fill the queue of a slow link, and the handshakes
+    /// with the others would fail. A stripe always fills it, so k+m also needs the connections for its syncs now.
+    async fn connect(&self, pool: &Arc<Pool>) {
+        let dials = self.homes.iter().map(|home| async move {
+            let for_syncs = async {
+                if !self.layout.is_copies() {
+                    pool.prepare::<calls::Sync>(&home.address).await;
+                }
+            };
+            tokio::join!(pool.prepare::<calls::Append>(&home.address), for_syncs);
+        });
+        join_all(dials).await;
     }
 
     /// Makes at least `up_to` logical bytes durable on every server. Callers that come while a sync is under way share

@@ -44,7 +44,15 @@ impl Client {
             let Some(file) = &mut state.file else { return };
             while file.frozen == 0 && file.flights.len() < FLIGHTS_MAX {
                 let Some(due) = self.due(file, pressure) else { break };
-                let Some(flight) = begin_flight(file, due, layout) else { break };
+                // A slow link keeps the pressure up, and each flight would store its last part of a stripe as copies.
+                let keeps_tail = due == Due::Old
+                    && !layout.is_copies()
+                    && self.writers.dirty_bytes_max() < self.limits.dirty_bytes_max
+                    && self.due(file, false) == Some(Due::Enough);
+                let stripes = keeps_tail.then(|| begin_flight(file, Due::Enough, layout)).flatten();
+                let Some(flight) = stripes.or_else(|| begin_flight(file, due, layout)) else {
+                    break;
+                };
                 began.push((flight, due));
             }
         }

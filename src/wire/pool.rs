@@ -192,6 +192,12 @@ impl Pool {
         dialled.unwrap_or_else(|_| Err(no_connection(address))).map(|conn| conn.peer().clone())
     }
 
+    /// Waits until the connection for calls of kind `C` to `address` stands, or its dial has failed.
+    pub async fn prepare<C: Call>(self: &Arc<Pool>, address: &str) {
+        // The call that follows reports the failure.
+        let _ = self.connect(address, C::BULK).await;
+    }
+
     /// Most bytes that one call should carry to or from the peer at `address`, by the speed of the link (rule N2). At
     /// least 8 KiB.
     pub fn piece(&self, address: &str, way: Way) -> usize {

@@ -1,6 +1,6 @@
 //! Machines behind ports of 50, 10 or 2 Mbit/s, with the limits of production.
 //!
-//! In `slow_mounts` one mount writes 20 MiB, as copies or as 4+2, and another one opens the file as soon as it is closed
+//! In `slow_mounts` one mount writes 20 MiB, as copies or as k+m, and another one opens the file as soon as it is closed
 //! and reads it. Then the chunkservers stop under the writer. In `slow_servers` the ports of masters and chunkservers
 //! are slow: a burst of small files is logged, a follower needs a snapshot, and a chunk is repaired.
 //!
@@ -70,7 +70,8 @@ fn content(off: usize) -> Vec<u8> {
 async fn mounts(seed: u64) {
     let mbits = SLOW_MBITS[seed as usize % SLOW_MBITS.len()];
     let calm = calm_day(seed);
-    let day = if seed % 5 == 1 { calm.chunkservers(6).layout(4, 2) } else { calm }.begin().await;
+    let (data, parity) = [(1, 1), (4, 2), (1, 1), (1, 1), (3, 2)][seed as usize % 5];
+    let day = calm.chunkservers(data + parity + 1).layout(data, parity).begin().await;
     let writer = day.program(1, move |machine| writes(machine, mbits));
     day.program(2, move |machine| reads(machine, mbits));
     writer.ends(PATIENCE, "the writer does not end").await;
