@@ -28,6 +28,8 @@ use tokio::time::Sleep;
 /// connection's task takes over.
 const ROUNDS_MAX: usize = 4;
 
+/// If whole replies of so many bytes arrive, others may wait behind them.
+const MOVING_BYTES: usize = 1024;
 /// Added to a call's id, it gives the id of the pings that ask whether the call's reply is under way.
 const ASKS_FOR_REPLY: u64 = 1 << 63;
 /// Id of the pings that measure the round trip.
@@ -60,7 +62,7 @@ struct Unanswered {
 struct Calls {
     /// By their ids.
     waiting: BTreeMap<u64, Unanswered>,
-    /// When a part of a reply last arrived whose rest was still under way.
+    /// When a part of a reply last arrived, or [`MOVING_BYTES`] of whole ones.
     receiving_at: Option<Mono>,
     /// Why the connection has ended; `None` while calls can be made on it.
     dead: Option<Arc<str>>,
@@ -515,20 +517,20 @@ impl Task {
     }
 
     fn read(&mut self, cx: &mut Context<'_>) -> Result<(), String> {
-        let mut has_read = false;
+        let mut arrived = 0;
         while !self.ended {
             let read = pin!(self.io.read_buf(&mut self.decoder.target())).poll(cx);
             let ended = match read {
                 Poll::Pending => {
-                    if has_read && self.decoder.mid_frame() {
+                    if arrived >= MOVING_BYTES || arrived > 0 && self.decoder.mid_frame() {
                         self.conn.calls.lock().receiving_at = Some(seam::now());
                     }
                     return Ok(());
                 }
                 Poll::Ready(Ok(0)) => "closed by the peer".to_owned(),
-                Poll::Ready(Ok(_)) => {
+                Poll::Ready(Ok(bytes)) => {
                     self.conn.alive();
-                    (self.pinged, has_read) = (None, true);
+                    (self.pinged, arrived) = (None, arrived + bytes);
                     self.frames()?;
                     continue;
                 }
