@@ -7,7 +7,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
 /// Memory that a file takes beside its extents: its state, and the first node of its map of extents.
-const ENTRY_BYTES: u64 = size_of::<FileData>() as u64 + 10 * EXTENT_BYTES;
+const ENTRY_BYTES: u64 = size_of::<FileData>() as u64 + NODE_EXTENTS as u64 * EXTENT_BYTES;
+/// Extents that fit into that node.
+const NODE_EXTENTS: usize = 10;
 /// Memory that an extent takes beside its inline piece.
 const EXTENT_BYTES: u64 = 64;
 
@@ -65,7 +67,7 @@ impl InlineKept {
             let mut state = inode.lock();
             let Some(file) = state.file.as_mut().filter(|file| file.opens == 0) else { return };
             file.flights.shrink_to_fit();
-            let further = file.extents.entries().saturating_sub(1) as u64;
+            let further = file.extents.entries().saturating_sub(NODE_EXTENTS) as u64;
             let bytes = file.extents.inline_bytes() + further * EXTENT_BYTES;
             let mut queue = self.queue.lock();
             queue.count(inode, &mut file.inline_entry, bytes);
