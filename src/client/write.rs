@@ -46,7 +46,9 @@ impl Client {
         manner: Manner,
     ) -> Result<usize, Errno> {
         let open = self.handles.get(handle)?;
-        self.session.for_writing().await?;
+        if self.waits_for_session(&open.inode) {
+            self.session.for_writing().await?;
+        }
         if manner.appends {
             self.refresh_size(&open.inode).await?;
         }
@@ -72,10 +74,16 @@ impl Client {
             Err(errno) => return Some(Err(errno)),
         };
         let must_wait = manner.synchronous
-            || self.session.is_in_doubt()
+            || self.waits_for_session(&open.inode)
             || !self.has_room(data.len())
             || (manner.appends && !knows_size(&open.inode));
         if must_wait { None } else { Some(self.buffer(&open, off, Data::Borrowed(data), manner)) }
+    }
+
+    /// Whether a write must first learn if the session lives. A file with uncommitted bytes is bound to its session
+    /// already: if that is over, its descriptors report the loss in any case.
+    fn waits_for_session(&self, inode: &Inode) -> bool {
+        self.session.is_in_doubt() && !inode.lock().is_dirty()
     }
 
     /// Asks the masters for the file's size unless the cached one is still valid. An append needs the size, because it
