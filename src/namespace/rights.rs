@@ -45,7 +45,7 @@ impl Grant {
 
     /// Whose permissions the masters demand for a call; `None` if they leave the check to the mount's kernel.
     pub fn caller(&self, by_root: bool) -> Option<User> {
-        let ordinary = guard!(CAPABLE, self.squash).then_some(User::UNNAMED);
+        let ordinary = guard!(OVERRIDE, self.squash).then_some(User::UNNAMED);
         self.user(by_root).map(User::Mapped).or(ordinary)
     }
 

@@ -309,7 +309,7 @@ pub const ALL: &[Planted] = planted! {
         "a mount gets tickets for chunks of another volume";
     SECRETCHUNK in [rights 20]:
         "a mount gets tickets for chunks of files that its export may not read";
-    CAPABLE in [rights 20]:
+    OVERRIDE in [rights 20]:
         "where root is squashed, every other caller may use the inodes of root";
     LIKEKEY in [rights 20]:
         "a key that was admitted like an export outlasts its removal";
