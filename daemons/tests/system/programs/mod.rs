@@ -27,7 +27,7 @@ impl Use {
     fn compare(&self) -> Option<String> {
         if !Command::new("bash").args(["-c", self.probe]).output().unwrap().status.success() {
             // The test harness hides what `eprintln!` prints in a test that passes.
-            writeln!(std::io::stderr(), "SKIPPED: {} is not installed", self.name).unwrap();
+            let _ = writeln!(std::io::stderr(), "SKIPPED: {} is not installed", self.name);
             return None;
         }
         let _turn = turn();
