@@ -29,7 +29,11 @@ impl Cluster {
             let view = self.leader_view(world)?;
             let row = view.get::<Servers>(&server).expect("tables").unwrap_or_default();
             let mut chunks = view.range::<Chunks>(&ChunkId(0), None).flatten();
-            let has_replicas = chunks.any(|(_, chunk)| homes(&chunk).any(|home| home == server));
+            // A deleted chunk needs no repair. Its row names the replica until the server is back (rule A2).
+            let has_replicas = chunks.any(|(_, chunk)| {
+                chunk.state() != mooseng::pb::ChunkState::Deleting
+                    && homes(&chunk).any(|home| home == server)
+            });
             if row.state() == ServerState::Dead && !has_replicas {
                 Ok(())
             } else {

@@ -20,9 +20,6 @@ use crate::stats;
 use crate::trace;
 use crate::world::World;
 use mooseng::client::Client;
-use mooseng::ids::ChunkId;
-use mooseng::namespace::tables::Deleting;
-use mooseng::tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,12 +70,6 @@ async fn run(seed: u64) {
             violation("O7", format!("while a chunkserver was starting: {mark}"));
         }
     }
-    // A write that met the killed server has left an empty chunk. A dead server would keep its replica of that.
-    within("ms until empty chunks were deleted", CONVERGED, trace::now_ns(), || {
-        let left = cluster.leader_view(world)?.range::<Deleting>(&ChunkId(0), None).count();
-        (left == 0).then_some(()).ok_or_else(|| format!("{left} chunks are not deleted yet"))
-    })
-    .await;
     if seed.is_multiple_of(2) && restart_slowly(world, &name, ENDLESS).await {
         cluster.repaired(world, cold).await;
     }
