@@ -42,6 +42,11 @@ async fn trial(day: &Day, rng: &mut Rng) {
     rng.shuffle(&mut followers);
     let (loyal, distant) = followers.split_at(1);
     let before = terms(day);
+    if world.options.seed % 3 == 2 {
+        // The leader hands over to the follower whose clock is nearest to the median, which must be the one it reaches.
+        world.step_clock(&distant[0], -2_000);
+        sleep(Duration::from_millis(300)).await;
+    }
     world.cut(&leader, distant);
     sleep(Duration::from_millis(rng.range(700, 1_200))).await;
     if terms(day) != before {

@@ -146,7 +146,7 @@ const LATER_FILES: usize = 1_100;
 const CHUNK_BYTES: usize = 12 << 20;
 
 async fn servers(seed: u64) {
-    let mbits = if seed % 3 == 0 { 10 } else { 2 };
+    let mbits = if seed.is_multiple_of(3) { 10 } else { 2 };
     let day = calm_day(seed).masters(3).begin().await;
     let Day { world, cluster, .. } = &day;
     let (leader, masters) = (day.leader().await, world.names(Role::Master));
