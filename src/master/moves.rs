@@ -207,8 +207,8 @@ async fn accept(shared: &Shared, member: &Member, told: Presence) -> Result<(), 
     Ok(())
 }
 
-/// Keeps an old copy of a master that is down from taking its place. Only the leader knows what that master has
-/// acknowledged, so a follower leaves the decision to it, and learns the address from the membership.
+/// Keeps an old copy of a master that is down from taking its place. Only the leader knows what another follower
+/// has acknowledged, so a follower leaves the decision to it, and learns the address from the membership.
 fn check_not_stale(shared: &Shared, node: NodeId, lacks_entries: bool) -> Result<(), Refusal> {
     let raft = &shared.raft;
     let decider = raft.leader().filter(|(leader, _)| ![node, raft.node()].contains(leader));

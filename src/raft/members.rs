@@ -48,8 +48,12 @@ pub struct Member {
 }
 
 impl<M: Machine> super::RaftNode<M> {
-    /// On the leader: the last committed entry that `node` has acknowledged in this term; otherwise 0.
+    /// The last committed entry that `node` is known to have had; 0 if this master knows of none. A leader knows what
+    /// its followers have acknowledged in this term, and a follower that its leader has all committed entries.
     pub fn acknowledged_by(&self, node: NodeId) -> LogIndex {
+        if self.leader().is_some_and(|(leader, _)| leader == node) {
+            return self.applied();
+        }
         let metrics = self.core.raft.metrics();
         let matched = metrics.borrow().replication.as_ref().and_then(|all| *all.get(&node.0)?);
         LogIndex(matched.map_or(0, |id| id.index + 1)).min(self.applied())

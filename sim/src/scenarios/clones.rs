@@ -95,12 +95,31 @@ async fn old_copy_waits(day: &Day, original: &str, clone: &str) {
         day.program(2, |machine| async move { make(&machine.mount().await, "later").await });
     writer.ends(FOLLOWED, "no file was made").await;
     sleep(Duration::from_secs(2)).await;
+    if day.cluster.leader_name(world).is_some_and(|leader| leader == original) {
+        old_copy_does_not_vote(day, original, clone).await;
+    }
     world.kill(original);
     world.restart(clone).await;
     sleep(Duration::from_secs(5)).await;
     moving::followed(day).await;
     world.restart(original).await;
     refused(world, clone, "runs already").await;
+}
+
+/// The original has become the leader. Its followers refuse the clone until one of them leads. Afterwards the original
+/// follows that one.
+async fn old_copy_does_not_vote(day: &Day, original: &str, clone: &str) {
+    let world = &day.world;
+    world.kill(original);
+    world.restart(clone).await;
+    sleep(Duration::from_millis(200)).await;
+    world.kill(clone);
+    if !mooseng::marks::hits().contains_key("old copy of a master kept from moving") {
+        violation("O7", "the followers have accepted an old copy of their leader");
+    }
+    sleep(Duration::from_secs(3)).await;
+    world.restart(original).await;
+    sleep(Duration::from_secs(3)).await;
 }
 
 /// O7: the process of this machine ends, and its reason has these words.
