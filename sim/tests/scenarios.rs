@@ -12,6 +12,12 @@ const PROCESSES: u64 = 2;
 const GENERAL_SEEDS: u64 = 20;
 /// A bug that may need more seeds than this is left to `mooseng-sim bank`.
 const HUNT_SEEDS_MAX: u64 = 20;
+/// Seeds that sweeps have found to fail: what was wrong, the scenario and the seed.
+const REGRESSIONS: &[(&str, &str, u64)] = &[
+    ("a_new_name_is_used_only_when_the_other_mount_must_see_it", "programs", 661_141_634),
+    ("the_model_drops_capabilities_at_a_truncation", "client_model", 661_141_645),
+    ("an_old_copy_of_the_leader_does_not_vote", "clones", 133_901_588),
+];
 
 fn main() {
     harness::child_main(scenarios::ALL);
@@ -23,6 +29,10 @@ fn main() {
             let name = format!("determinism_{}", scenario.name);
             trials.push(Trial::test(name, || determinism(scenario)));
         }
+    }
+    for (name, scenario, seed) in REGRESSIONS {
+        let name = format!("regression_{name}");
+        trials.push(Trial::test(name, || Ok(harness::regression(scenario, *seed)?)));
     }
     for planted in scenarios::PLANTED {
         // A bug that is a patch needs another build of the sources. Only `mooseng-sim bank` hunts such bugs.

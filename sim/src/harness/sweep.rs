@@ -75,6 +75,13 @@ pub fn sweep(scenario: &Scenario, shares: &[Share]) -> Result<(), String> {
     Err(format!("no seed counted {}, which this scenario must reach", missing.join(", ")))
 }
 
+/// Runs one seed that has failed before. The error describes its failure.
+pub fn regression(scenario: &str, seed: u64) -> Result<(), String> {
+    let outcomes = run_all(scenario, None, seed..seed + 1, |_| false);
+    let failed = outcomes.iter().find(|outcome| outcome.report.failure.is_some());
+    failed.map_or(Ok(()), |failed| Err(describe(failed, scenario)))
+}
+
 /// A failed run in words, with the command that repeats it.
 fn describe(outcome: &Outcome, test: &str) -> String {
     let report = &outcome.report;

@@ -121,9 +121,16 @@ fn striped(seed: u64) -> bool {
     LAYOUTS[seed as usize % LAYOUTS.len()].0 > 1
 }
 
+/// A model with the rules that the masters follow.
+fn empty_model() -> ModelFs {
+    let mut model = ModelFs::new(0);
+    (model.rules, model.frugal) = (mooseng::limits::RULES, true);
+    model
+}
+
 /// All operations of the application, also those that the plan leaves out.
 fn operations(seed: u64) -> Vec<FsOp> {
-    let (mut draw, mut model) = (SplitMix(seed), ModelFs::new(0));
+    let (mut draw, mut model) = (SplitMix(seed), empty_model());
     let weights = Weights::swarm(&mut draw);
     let mut generator = OpGen { weights, clients: 1, ..OpGen::default() };
     if striped(seed) {
@@ -152,7 +159,7 @@ fn takes_a_used_number(model: &ModelFs, op: &FsOp) -> bool {
 /// replaces the mount, or compares the whole tree.
 async fn program(context: &NodeContext, config: &ClientConfig, seed: u64) -> Result<(), String> {
     let mut rng = Rng::new(seed).fork("around the program");
-    let mut model = ModelFs::new(0);
+    let mut model = empty_model();
     let mut app = App::new(connect(context, config).await);
     let said = |what: &'static str| move |errno: Errno| format!("{what}: {errno:?}");
     for (step, op) in operations(seed).into_iter().enumerate() {

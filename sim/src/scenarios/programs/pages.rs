@@ -64,6 +64,7 @@ async fn a_renamed_file_is_read_anew(reader: &mut Process, other: &mut Process) 
     let (first, second) = ("pages/first", "pages/second");
     make(reader, first).await;
     make(reader, second).await;
+    tokio::time::sleep(SEEN_AFTER).await;
     calm(reader.utimens(first, Some(1_000)).await);
     let open = calm(reader.open(first, O_RDONLY).await);
     expect(reader, open, b"old", "its open").await;
@@ -82,6 +83,7 @@ async fn a_renamed_file_is_read_anew(reader: &mut Process, other: &mut Process) 
 async fn appends_are_read_at_the_end(reader: &mut Process, other: &mut Process) {
     let path = "pages/appended";
     make(reader, path).await;
+    tokio::time::sleep(SEEN_AFTER).await;
     let log = calm(reader.open(path, O_RDWR | O_APPEND).await);
     let open = calm(reader.open(path, O_RDONLY).await);
     expect(reader, open, b"old", "its open").await;
