@@ -11,15 +11,15 @@ use mooseng::client::kernel::{Call, KernelCache, Request as Kind};
 use mooseng::errno::Errno;
 use mooseng::ids::InodeId;
 use mooseng::seam;
-use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
-/// While a request waits, the mount checks this often whether its program was killed. The kernel's FUSE_INTERRUPT
-/// cannot replace that: it comes only for the first signal, and not for the closes of a program that is exiting.
-const KILL_CHECKED: Duration = Duration::from_millis(500);
+/// While a request waits, the mount checks at every second tick whether its program was killed. The kernel's
+/// FUSE_INTERRUPT cannot replace that: it comes only for the first signal, and not for the closes of an exiting program.
+const TICK: Duration = Duration::from_millis(250);
 
 /// The result of a request's work.
 pub(crate) trait Outcome: Send + 'static {
@@ -49,6 +49,15 @@ pub(crate) struct Orphans {
     list: watch::Sender<(u64, Vec<Orphan>)>,
     /// Whether the list has an orphan. Requests read this without taking a lock.
     any: AtomicBool,
+    /// One timer serves all requests, because a timer for each would wake the runtime's driver each time.
+    tick: Notify,
+}
+
+/// Ticks for as long as the mount exists.
+pub(crate) async fn tick(shared: Weak<Shared>) {
+    while shared.upgrade().map(|shared| shared.orphans.tick.notify_waiters()).is_some() {
+        tokio::time::sleep(TICK).await;
+    }
 }
 
 impl Orphans {
@@ -97,7 +106,8 @@ impl Orphans {
         let mut is_suspect = self.newest(|other| other.caller.thread == thread).is_some();
         loop {
             if !std::mem::take(&mut is_suspect) {
-                tokio::time::sleep(KILL_CHECKED).await;
+                self.tick.notified().await;
+                self.tick.notified().await;
             }
             if seam::blocking(move || callers::is_killed(thread)).await {
                 return;
@@ -128,18 +138,21 @@ impl MooseFilesystem {
         &self,
         call: Call,
         (reply, send): (R, impl FnOnce(R, Result<T, Errno>) + Send + 'static),
-        work: impl FnOnce(Arc<Shared>) -> F + Send + 'static,
+        work: impl FnOnce(Arc<Shared>) -> F,
     ) where
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
         let shared = self.shared.clone();
-        let answer = async move {
-            let mut work = pin!(async {
-                if let Some(orphan) = shared.orphans.before(call) {
-                    shared.orphans.ended(orphan).await;
-                }
-                work(shared.clone()).await
+        // The work's future has some KiB. In a box it is not copied again.
+        let mut work: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(work(shared.clone()));
+        if let Some(orphan) = shared.orphans.before(call) {
+            let shared = shared.clone();
+            work = Box::pin(async move {
+                shared.orphans.ended(orphan).await;
+                work.await
             });
+        }
+        let answer = async move {
             tokio::select! {
                 biased;
                 outcome = &mut work => return send(reply, outcome),
@@ -162,7 +175,7 @@ impl MooseFilesystem {
         &self,
         call: Call,
         reply: (R, impl FnOnce(R, Result<T, Errno>) + Send + 'static),
-        work: impl FnOnce(Arc<Shared>) -> F + Send + 'static,
+        work: impl FnOnce(Arc<Shared>) -> F,
     ) where
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {

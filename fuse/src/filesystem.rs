@@ -1,6 +1,6 @@
 //! The methods that fuser calls on its session threads, one for each kind of request.
 
-use crate::answering::of_kernel;
+use crate::answering::{self, of_kernel};
 use crate::convert::kind_of_mode;
 use crate::init;
 use crate::locks::KernelLock;
@@ -23,6 +23,7 @@ pub(crate) struct MooseFilesystem {
 
 impl MooseFilesystem {
     pub(crate) fn new(shared: Arc<Shared>, runtime: tokio::runtime::Handle) -> MooseFilesystem {
+        runtime.spawn(answering::tick(Arc::downgrade(&shared)));
         MooseFilesystem { shared, runtime }
     }
 

@@ -415,14 +415,28 @@ impl Fetcher {
         offset: u64,
         len: u64,
     ) -> Result<Bytes, Bad> {
-        let piece = || {
-            let piece = self.masters.pool.piece(&home.address, Way::In) as u64 / BLOCK * BLOCK;
-            self.piece.store(piece, Ordering::Relaxed);
-            piece
-        };
-        if len <= piece() {
+        if len <= self.piece_of(home) {
             return self.read_piece(chunk, layout, home, offset, len).await;
         }
+        // The box keeps the future of every read small.
+        Box::pin(self.read_in_pieces(chunk, layout, home, offset..offset + len)).await
+    }
+
+    /// Most bytes that one call should ask of this replica.
+    fn piece_of(&self, home: &Home) -> u64 {
+        let piece = self.masters.pool.piece(&home.address, Way::In) as u64 / BLOCK * BLOCK;
+        self.piece.store(piece, Ordering::Relaxed);
+        piece
+    }
+
+    async fn read_in_pieces(
+        &self,
+        chunk: ChunkId,
+        layout: Layout,
+        home: &Home,
+        range: std::ops::Range<u64>,
+    ) -> Result<Bytes, Bad> {
+        let (offset, len) = (range.start, range.end - range.start);
         let failed_until = || locked(&self.slow).get(&home.server).copied();
         let (mut all, failed_before) = (Vec::with_capacity(len as usize), failed_until());
         while (all.len() as u64) < len {
@@ -432,7 +446,8 @@ impl Fetcher {
                 return Err(Bad::Silent);
             }
             let done = all.len() as u64;
-            let next = self.read_piece(chunk, layout, home, offset + done, piece().min(len - done));
+            let piece = self.piece_of(home).min(len - done);
+            let next = self.read_piece(chunk, layout, home, offset + done, piece);
             all.extend_from_slice(&next.await?);
         }
         Ok(all.into())

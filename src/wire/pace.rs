@@ -118,8 +118,20 @@ impl PatientClock {
     }
 
     /// The result of `work`; `None` if it has not ended when `deadline` has passed on this clock.
-    pub async fn timeout<F: Future>(&self, deadline: Duration, work: F) -> Option<F::Output> {
-        let mut work = std::pin::pin!(work);
+    pub fn timeout<F: Future>(
+        &self,
+        deadline: Duration,
+        work: F,
+    ) -> impl Future<Output = Option<F::Output>> {
+        // The box keeps the futures of all callers small. They are copied also where they end without waiting.
+        self.within(deadline, Box::pin(work))
+    }
+
+    async fn within<F: Future + Unpin>(
+        &self,
+        deadline: Duration,
+        mut work: F,
+    ) -> Option<F::Output> {
         let (mut left, mut behind) = (deadline, self.0.lock().behind);
         while !left.is_zero() {
             if let Ok(done) = tokio::time::timeout(left, &mut work).await {

@@ -24,8 +24,13 @@ pub struct Opened {
 /// - O_APPEND descriptors bypass it, because the masters decide where the file ends, and not a cached size.
 /// - Write-only descriptors bypass it, because they never read its pages. But if the file `has_readers`, these may have
 ///   mapped it, and only a write through the pages never leaves an outdated one.
-fn wants_direct_io(flags: i32, has_readers: bool) -> bool {
-    bypasses_pages(flags) || (flags & libc::O_ACCMODE == libc::O_WRONLY && !has_readers)
+fn wants_direct_io(flags: i32, has_readers: impl FnOnce() -> bool) -> bool {
+    bypasses_pages(flags) || (flags & libc::O_ACCMODE == libc::O_WRONLY && !has_readers())
+}
+
+/// Read-only descriptors have nothing to flush at close.
+fn flushes(flags: i32) -> bool {
+    flags & libc::O_ACCMODE != libc::O_RDONLY
 }
 
 impl Frontend {
@@ -66,17 +71,15 @@ impl Frontend {
 
     /// Decides how the kernel treats a descriptor, and records that.
     fn opened(&self, ino: InodeId, handle: Handle, flags: i32, keep_pages: bool) -> Opened {
-        let is_unsafe = crate::guard!(BYPASS, !self.direct_io.load(Ordering::Relaxed));
-        let direct = !is_unsafe && wants_direct_io(flags, self.opens(ino).page_readers > 0);
+        let needs_pages = crate::guard!(BYPASS, !self.direct_io.load(Ordering::Relaxed));
+        let direct = !needs_pages && wants_direct_io(flags, || self.opens(ino).page_readers > 0);
         if let Ok(open) = self.client.handles.get(handle) {
             open.direct.store(direct, Ordering::Relaxed);
         }
-        let mode = flags & libc::O_ACCMODE;
-        if !direct && mode != libc::O_WRONLY {
+        if !direct && flags & libc::O_ACCMODE != libc::O_WRONLY {
             self.view.reads_pages(ino);
         }
-        // Read-only descriptors have nothing to flush at close.
-        Opened { handle, direct, flushes: mode != libc::O_RDONLY, keep_pages }
+        Opened { handle, direct, flushes: flushes(flags), keep_pages }
     }
 }
 
@@ -86,9 +89,15 @@ mod tests {
 
     #[test]
     fn write_only_and_append_descriptors_bypass_the_page_cache() {
-        let direct = |flags| wants_direct_io(flags, false);
+        let direct = |flags| wants_direct_io(flags, || false);
         assert!(direct(libc::O_WRONLY) && direct(libc::O_RDWR | libc::O_APPEND));
         assert!(!direct(libc::O_RDONLY) && !direct(libc::O_RDWR));
-        assert!(!wants_direct_io(libc::O_WRONLY, true), "a reader may have mapped the file");
+        assert!(!wants_direct_io(libc::O_WRONLY, || true), "a reader may have mapped the file");
+    }
+
+    #[test]
+    fn only_writable_descriptors_flush() {
+        assert!(flushes(libc::O_WRONLY) && flushes(libc::O_RDWR));
+        assert!(!flushes(libc::O_RDONLY) && !flushes(libc::O_RDONLY | libc::O_APPEND));
     }
 }

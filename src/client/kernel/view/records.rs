@@ -10,12 +10,31 @@
 use super::{KernelView, Known, SHARDS};
 use crate::ids::InodeId;
 use crate::seam::{Mono, now};
-use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
 /// A hash map, because there are many records. It has no random seed, so that simulations can be repeated.
 #[expect(clippy::disallowed_types, reason = "its order is never read")]
-type Records = std::collections::HashMap<InodeId, Known, BuildHasherDefault<DefaultHasher>>;
+type Records = std::collections::HashMap<InodeId, Known, BuildHasherDefault<IdHasher>>;
+
+/// The masters choose inode ids, so a multiplication spreads them well enough.
+#[derive(Default)]
+pub(super) struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
+    }
+
+    fn write_u64(&mut self, id: u64) {
+        self.0 = (self.0 ^ id).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    /// The low bits of the product are the same for all ids of a shard, and the map chooses buckets by its low bits.
+    fn finish(&self) -> u64 {
+        self.0.rotate_left(26)
+    }
+}
 
 /// A part of the records.
 #[derive(Default)]
