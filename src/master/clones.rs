@@ -120,8 +120,8 @@ pub(super) async fn refusal(
             crate::mark!("copy of a running chunkserver refused");
             let why = format!(
                 "chunkserver {server} runs already at {}, so these data directories are a copy of \
-                 its own, and the copy is refused: stop one of the two, and give a further \
-                 chunkserver new, empty directories",
+                 its own, and the copy is refused: stop one of the two, and start a further \
+                 chunkserver in new, empty directories with --join",
                 row.address
             );
             tracing::warn!(from = request.address, "{why}");

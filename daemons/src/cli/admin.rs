@@ -109,7 +109,10 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
                 client.remove_server(pb::RemoveServerRequest { server }).await
             };
             common.connect()?.call(ask).await?;
-            let text = format!("s{server} is removed: empty its disks before you use them again");
+            let text = format!(
+                "s{server} is removed: a disk of it that no other chunkserver has adopted must be \
+                 emptied before you use it again"
+            );
             done(common, "server", server, text);
         }
     }

@@ -159,7 +159,8 @@ impl Masters {
             return Err(Fail::new(format!("no master could carry this out; {}", last.line)));
         }
         let wrong_port = self.wrong_port().await;
-        Err(Fail::new(format!("no master answered; {}", wrong_port.unwrap_or(last.line))))
+        let why = wrong_port.unwrap_or(format!("{}; name a running one with --masters", last.line));
+        Err(Fail::new(format!("no master answered; {why}")))
     }
 
     /// Finds out whether the user named the port of another service of the cluster. That is a frequent mistake, and the

@@ -32,7 +32,8 @@ pub(crate) fn unmount(dir: &Path, Manner { lazy, force }: Manner) -> Result<Path
     }
     let mount = Unmounting::open(&point).map_err(|e| failed(&e))?;
     if !lazy && !force {
-        let remedy = "repeat the command when the cluster works, or unmount with --force";
+        let remedy = "a loss is final and reported once, all else needs a working cluster: \
+                      repeat the command, or unmount with --force";
         sync(&mount).map_err(|why| failed(&format!("still mounted: {why}; {remedy}")))?;
     }
     let busy = |e: &io::Error| e.kind() == io::ErrorKind::ResourceBusy;

@@ -71,8 +71,8 @@ impl Caller {
         }
         if !self.may(shared, &call)? {
             let text = "this call needs an administrator's credential: name it with \
-             --credential, or run `mooseng` on a master's machine as a user who can read the \
-             master's directory; a master with `[limits] trust_local_users = 1` \
+             --credential, or run `mooseng` on a master's machine as root or as the master's \
+             user; a master with `[limits] trust_local_users = 1` \
              (MOOSENG_LIMITS__TRUST_LOCAL_USERS=1) trusts every local connection of root and of \
              its own user, also those of a port forwarder";
             return Err(Failure::new(Code::Unauthenticated, text));
