@@ -11,9 +11,11 @@ use mooseng::client::kernel::{Call, KernelCache, Request as Kind};
 use mooseng::errno::Errno;
 use mooseng::ids::InodeId;
 use mooseng::seam;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -142,16 +144,24 @@ impl MooseFilesystem {
     ) where
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
-        let shared = self.shared.clone();
         // The work's future has some KiB. In a box it is not copied again.
-        let mut work: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(work(shared.clone()));
-        if let Some(orphan) = shared.orphans.before(call) {
-            let shared = shared.clone();
+        let mut work: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(work(self.shared.clone()));
+        if let Some(orphan) = self.shared.orphans.before(call) {
+            let shared = self.shared.clone();
             work = Box::pin(async move {
                 shared.orphans.ended(orphan).await;
                 work.await
             });
         }
+        let _runtime = self.runtime.enter();
+        // No wake-up is lost, because the task polls the work again. A panic ends the request, not this thread.
+        let first = || work.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        match catch_unwind(AssertUnwindSafe(first)) {
+            Ok(Poll::Ready(outcome)) => return send(reply, outcome),
+            Ok(Poll::Pending) => {}
+            Err(_) => return,
+        }
+        let shared = self.shared.clone();
         let answer = async move {
             tokio::select! {
                 biased;
@@ -164,10 +174,9 @@ impl MooseFilesystem {
             shared.orphans.remove(number);
             Box::pin(shared.clear_up(call, opened)).await;
         };
-        let _runtime = self.runtime.enter();
         // With one type for all requests, tokio's code for tasks is compiled only once.
         let answer: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(answer);
-        seam::spawn_eager(answer);
+        self.runtime.spawn(answer);
     }
 
     /// [`MooseFilesystem::spawn`] for a request that needs permissions. Those through an open file need none.

@@ -43,11 +43,12 @@ pub(crate) fn negotiate(config: &mut KernelConfig, locks: bool) -> Granted {
             Err(_) => tracing::info!("this kernel lacks {flag:?}; the mount works without it"),
         }
     }
-    let syncfs = config.add_capabilities(HAS_SYNCFS).is_ok().then_some("FUSE_HAS_SYNCFS");
+    // fuser does not tell whether the kernel offers a flag without a name: it accepts the flag, and sends it if so.
+    let _ = config.add_capabilities(HAS_SYNCFS);
     let _ = config.set_max_write(MAX_WRITE);
     let _ = config.set_max_background(MAX_BACKGROUND);
     Granted {
-        flags: granted.iter_names().map(|(name, _)| name).chain(syncfs).collect(),
+        flags: granted.iter_names().map(|(name, _)| name).collect(),
         max_write: MAX_WRITE,
         max_background: MAX_BACKGROUND,
         protocol: config.kernel_abi().to_string(),

@@ -167,8 +167,11 @@ impl Frontend {
     /// What the kernel must drop before it gets the answer to a write of `len` bytes. If the write goes through the
     /// page cache, the kernel itself puts the new bytes into its pages.
     fn outdated(&self, writing: Writing, off: u64, len: u64) -> (Option<Tail>, Outdated) {
-        let Ok(open) = self.client.handles.get(writing.handle) else { return Default::default() };
         let (ino, appends) = (writing.call.ino, writing.manner.appends);
+        if !self.view.has_pages(ino) {
+            return Default::default();
+        }
+        let Ok(open) = self.client.handles.get(writing.handle) else { return Default::default() };
         let (size, has_readers) = {
             let mut state = open.inode.lock();
             (state.size(), state.file().page_readers > 0)
@@ -183,7 +186,7 @@ impl Frontend {
             );
         }
         self.view.extended(ino, written_to);
-        if appends && size != written_to && self.view.has_pages(ino) {
+        if appends && size != written_to {
             return (None, Outdated::Misplaced { off: off.min(size.saturating_sub(len)) });
         }
         Default::default()
