@@ -4,6 +4,7 @@
 use crate::ids::ChunkId;
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 type Key = (ChunkId, u64);
 
@@ -72,6 +73,20 @@ impl BlockCache {
         Some(found)
     }
 
+    /// The cached bytes at the start of `[from, to)`, the range from the first to the last missing byte, and the cached
+    /// bytes after it. Read-ahead and a program's reads overlap in part, and no byte should cross the link twice.
+    pub fn around_gap(
+        &mut self,
+        chunk: ChunkId,
+        from: u64,
+        to: u64,
+    ) -> (Vec<Bytes>, Range<u64>, Vec<Bytes>) {
+        let gaps = self.missing(chunk, from, to - from);
+        let gap = gaps.first().zip(gaps.last()).map_or(to..to, |(first, last)| first.0..last.1);
+        let mut cached = |from, to: u64| self.get(chunk, from, to - from).expect("outside the gap");
+        (cached(from, gap.start), gap.clone(), cached(gap.end, to))
+    }
+
     /// The parts of `[off, off + len)` that are not cached.
     pub fn missing(&self, chunk: ChunkId, off: u64, len: u64) -> Vec<(u64, u64)> {
         let end = off + len;
@@ -131,6 +146,15 @@ mod tests {
         assert!(cache.get(ChunkId(4), 120, 1).is_none());
         assert!(cache.get(ChunkId(2), 120, 1).is_none());
         assert_eq!(cache.bytes, 90);
+    }
+
+    #[test]
+    fn only_the_gap_of_a_range_must_be_fetched() {
+        let mut cache = BlockCache::new(1000);
+        [0, 40, 80].into_iter().for_each(|at| cache.insert(C, at.into(), &bytes(at, 20)));
+        assert_eq!(cache.around_gap(C, 10, 90), (vec![bytes(10, 10)], 20..80, vec![bytes(80, 10)]));
+        assert_eq!(cache.around_gap(C, 25, 30), (vec![], 25..30, vec![]));
+        assert_eq!(cache.around_gap(C, 45, 50), (vec![bytes(45, 5)], 50..50, vec![]));
     }
 
     #[test]

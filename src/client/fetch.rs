@@ -224,12 +224,15 @@ impl Fetcher {
     /// Reads a range of at most [`READ_BYTES`]. If another reader is fetching part of it, this one waits first.
     async fn part(&self, chunk: ChunkId, from: u64, to: u64) -> Result<Vec<Bytes>, ReadError> {
         let until = self.now() + self.limits.operation_deadline;
-        let (low, high) = (from / BLOCK * BLOCK, to.next_multiple_of(BLOCK));
-        loop {
-            if let Some(found) = self.cached(chunk, from, to - from) {
-                return Ok(found);
+        let (mut found, gap, (low, high), tail) = loop {
+            let (head, gap, tail) = locked(&self.blocks).around_gap(chunk, from, to);
+            if gap.is_empty() {
+                return Ok(head);
             }
-            let Some(other) = self.claim(chunk, low, high) else { break };
+            let (low, high) = (gap.start / BLOCK * BLOCK, gap.end.next_multiple_of(BLOCK));
+            let Some(other) = self.claim(chunk, low, high) else {
+                break (head, gap, (low, high), tail);
+            };
             crate::mark!("read waited for another's");
             // Looks again after a while, even if no notification has come.
             let wait = self.limits.chunk_read_deadline.min(self.now().until(until));
@@ -237,7 +240,7 @@ impl Fetcher {
             if self.now() >= until {
                 return Err(ReadError::Failed);
             }
-        }
+        };
         let claim = Claim { fetcher: self, key: (chunk, low) };
         let _room = self.room(high - low, until).await?;
         let pieces = self.fetch(chunk, low, high, until).await?;
@@ -248,7 +251,9 @@ impl Fetcher {
             }
         }
         drop(claim);
-        Ok(pieces.iter().filter_map(|(at, data)| slice(*at, data, from, to)).collect())
+        found.extend(pieces.iter().filter_map(|(at, data)| slice(*at, data, gap.start, gap.end)));
+        found.extend(tail);
+        Ok(found)
     }
 
     /// Waits until `bytes` more may be requested, but not beyond `until`.
