@@ -17,6 +17,7 @@ const REGRESSIONS: &[(&str, &str, u64)] = &[
     ("a_new_name_is_used_only_when_the_other_mount_must_see_it", "programs", 661_141_634),
     ("the_model_drops_capabilities_at_a_truncation", "client_model", 661_141_645),
     ("an_old_copy_of_the_leader_does_not_vote", "clones", 133_901_588),
+    ("the_original_of_an_old_copy_may_lead_again", "clones", 5_000_148),
 ];
 
 fn main() {

@@ -97,17 +97,19 @@ async fn old_copy_waits(day: &Day, original: &str, clone: &str) {
     sleep(Duration::from_secs(2)).await;
     if day.cluster.leader_name(world).is_some_and(|leader| leader == original) {
         old_copy_does_not_vote(day, original, clone).await;
+        world.restart(clone).await;
+    } else {
+        world.kill(original);
+        world.restart(clone).await;
+        sleep(Duration::from_secs(5)).await;
+        moving::followed(day).await;
+        world.restart(original).await;
     }
-    world.kill(original);
-    world.restart(clone).await;
-    sleep(Duration::from_secs(5)).await;
-    moving::followed(day).await;
-    world.restart(original).await;
     refused(world, clone, "runs already").await;
 }
 
 /// The original has become the leader. Its followers refuse the clone until one of them leads. Afterwards the original
-/// follows that one.
+/// runs again.
 async fn old_copy_does_not_vote(day: &Day, original: &str, clone: &str) {
     let world = &day.world;
     world.kill(original);
