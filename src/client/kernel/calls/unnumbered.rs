@@ -17,8 +17,10 @@ use std::time::Duration;
 
 /// The kernel has repeated a call within this time after ESTALE, unless a lookup was slow.
 const REPEATED_WITHIN: Duration = Duration::from_millis(500);
-/// If the kernel repeats a call by its path, it sends the first lookup within this time.
+/// A lookup that takes longer is slow.
 const LOOKED_UP_WITHIN: Duration = Duration::from_millis(50);
+/// An open that waits for another thread's lookup checks this often whether it has come.
+const LOOKUP_CHECKED: Duration = Duration::from_millis(10);
 /// If ESTALE prolongs a period again and again, the period forgets its inodes when it has this many.
 const INODES_MAX: usize = 100_000;
 
@@ -100,12 +102,19 @@ impl Unnumbered {
 
     /// Whether an open that counts as a first attempt repeats one without a lookup. It may instead come from another
     /// thread by the same outdated name, and must not get the replaced file. Then the first thread is about to look the
-    /// name up, so this waits for a moment.
+    /// name up, so this waits for as long as a repetition may take: on a busy machine that thread may stall.
     pub async fn reopens(&self, ino: InodeId) -> bool {
         let lookups = || self.during(|period| period.unchanged_since(ino)).flatten();
         let Some(before) = lookups() else { return false };
-        tokio::time::sleep(LOOKED_UP_WITHIN).await;
-        lookups() == Some(before)
+        let (since, until) = (self.during(|period| period.since), now() + REPEATED_WITHIN);
+        while now() < until {
+            self.prolong(since.unwrap_or_default(), |_| {});
+            tokio::time::sleep(LOOKUP_CHECKED).await;
+            if lookups() != Some(before) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Runs a lookup that counts as a second attempt, and records the inode that it finds.
@@ -155,5 +164,18 @@ mod tests {
         assert_eq!(calls.reopens(old).now_or_never(), Some(false));
         calls.during(|period| period.until = Mono(0));
         assert_eq!(calls.attempt(Kind::Open, new), Attempt::First);
+    }
+
+    #[tokio::test]
+    async fn an_open_by_an_outdated_name_waits_for_a_stalled_thread() {
+        let (calls, old) = (Unnumbered::default(), InodeId(7));
+        calls.expect_repeat(old);
+        let stalled = async {
+            tokio::time::sleep(LOOKED_UP_WITHIN * 2).await;
+            calls.attempt(Kind::Lookup, InodeId(1));
+        };
+        assert!(!tokio::join!(biased; stalled, calls.reopens(old)).1);
+        calls.expect_repeat(old);
+        assert!(calls.reopens(old).await, "without a lookup the path leads through /proc");
     }
 }
