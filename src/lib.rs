@@ -23,6 +23,7 @@ pub mod pb;
 pub mod checksum;
 pub mod codec;
 pub mod erasure;
+pub mod posix;
 pub mod seam;
 pub mod trust;
 

@@ -597,7 +597,7 @@ impl Machine {
     /// Ends a client's session, as if it had expired. The client opens a new one.
     pub fn end_client(&mut self, client: usize) {
         let session = self.clients[client].session;
-        if self.rules >= namespace::RULES_LEASES && self.log.len().is_multiple_of(2) {
+        if self.rules >= mooseng::posix::RULES_LEASES && self.log.len().is_multiple_of(2) {
             self.break_promise(client);
         }
         // One command removes only a limited number of pins. The last one returns 0.

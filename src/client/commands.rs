@@ -4,9 +4,9 @@
 use super::Client;
 use crate::errno::Errno;
 use crate::ids::InodeId;
-use crate::namespace::RULES_ACCESS;
-use crate::namespace::rights::{READ, WRITE};
 use crate::pb::{self, admin_call::Call};
+use crate::posix::RULES_ACCESS;
+use crate::posix::rights::{READ, WRITE};
 use crate::seam;
 use crate::wire::calls;
 use prost::Message;

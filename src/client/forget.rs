@@ -23,7 +23,18 @@ impl Meta {
             }
             op::Op::Setattr(op) => self.forget(InodeId(op.inode)),
             op::Op::Commit(op) => self.forget(InodeId(op.inode)),
-            _ => {}
+            op::Op::Setxattr(_)
+            | op::Op::Removexattr(_)
+            | op::Op::Pin(_)
+            | op::Op::Unpin(_)
+            | op::Op::AllocInodes(_)
+            | op::Op::SealOwn(_)
+            | op::Op::Refused(_)
+            | op::Op::Lock(_)
+            | op::Op::Unlock(_)
+            | op::Op::Hold(_)
+            | op::Op::Release(_)
+            | op::Op::MakeVolume(_) => {}
         }
     }
 

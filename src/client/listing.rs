@@ -83,7 +83,7 @@ impl OpenDir {
 impl Client {
     /// opendir(3). Asks the masters, because another mount may have removed the directory.
     pub async fn open_dir(&self, ino: InodeId) -> Result<OpenDir, Errno> {
-        self.permit(ino, crate::namespace::rights::READ).await?;
+        self.permit(ino, crate::posix::rights::READ).await?;
         let bounds = self.bounds_now(ino).await?;
         let open = self.handles.dirs.open(self.meta.table.get_or_new(ino), seam::now());
         let dir = OpenDir { _open: Some(open), ..OpenDir::new(ino) };

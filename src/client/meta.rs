@@ -348,7 +348,17 @@ impl Meta {
             op::Op::Setattr(_) | op::Op::Setxattr(_) | op::Op::Removexattr(_) => {
                 self.keep_names(result.attr.as_ref(), None, asked);
             }
-            _ => {}
+            op::Op::Commit(_)
+            | op::Op::Pin(_)
+            | op::Op::Unpin(_)
+            | op::Op::AllocInodes(_)
+            | op::Op::SealOwn(_)
+            | op::Op::Refused(_)
+            | op::Op::Lock(_)
+            | op::Op::Unlock(_)
+            | op::Op::Hold(_)
+            | op::Op::Release(_)
+            | op::Op::MakeVolume(_) => {}
         }
     }
 
@@ -425,7 +435,20 @@ impl Meta {
             op::Op::Commit(commit) => file.extents.commit(&commit.extents),
             op::Op::Setattr(_) | op::Op::Link(_) | op::Op::Setxattr(_) | op::Op::Removexattr(_) => {
             }
-            _ => return,
+            op::Op::Create(_)
+            | op::Op::Unlink(_)
+            | op::Op::Rmdir(_)
+            | op::Op::Rename(_)
+            | op::Op::Pin(_)
+            | op::Op::Unpin(_)
+            | op::Op::AllocInodes(_)
+            | op::Op::SealOwn(_)
+            | op::Op::Refused(_)
+            | op::Op::Lock(_)
+            | op::Op::Unlock(_)
+            | op::Op::Hold(_)
+            | op::Op::Release(_)
+            | op::Op::MakeVolume(_) => return,
         }
         file.extents.change = attr.change;
     }

@@ -16,7 +16,7 @@ impl Client {
     /// Finds a name in a directory. If that directory was removed and another one has taken its place under the same
     /// path, searches the new one.
     pub async fn lookup(&self, parent: InodeId, name: &[u8]) -> Result<Attr, Errno> {
-        self.permit(parent, crate::namespace::rights::SEARCH).await?;
+        self.permit(parent, crate::posix::rights::SEARCH).await?;
         if let Some(known) = self.lookup_cached(parent, name) {
             return known;
         }

@@ -8,8 +8,8 @@
 use super::Client;
 use super::masters::{MasterError, Masters};
 use crate::errno::Errno;
-use crate::namespace::rights::subject;
 use crate::pb::{self, query::Query as Kind};
+use crate::posix::rights::subject;
 use crate::seam::{self, Mono};
 use crate::seam::{Mutex, MutexGuard};
 use crate::wire::{Way, calls};

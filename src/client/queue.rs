@@ -3,8 +3,8 @@
 use super::ahead::Changes;
 use super::session::{Current, Lost, Operation};
 use crate::ids::{NthSession, SessionId};
-use crate::namespace::{Touch, touched};
 use crate::pb::{self, op};
+use crate::posix::{Touch, touched};
 use crate::seam::{self, Mono};
 use prost::Message;
 use std::collections::VecDeque;

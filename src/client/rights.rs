@@ -7,8 +7,8 @@ use super::kernel::Caller;
 use super::masters::Masters;
 use crate::errno::Errno;
 use crate::ids::{InodeId, ROOT};
-use crate::namespace::rights::{READ, SEARCH, User, WRITE};
 use crate::pb::{self, Attr, FileKind, Owner, op::Op};
+use crate::posix::rights::{READ, SEARCH, User, WRITE};
 
 /// The flag by which the kernel opens a file to execute it (`FMODE_EXEC`).
 const TO_EXECUTE: i32 = 0x20;

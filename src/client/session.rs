@@ -322,7 +322,20 @@ impl Session {
             op::Op::Rmdir(op) => [op.parent, 0],
             op::Op::Rename(op) if op.parent == op.new_parent => [op.parent, 0],
             op::Op::Rename(op) => [op.parent, op.new_parent],
-            _ => return [None; 2],
+            op::Op::Setattr(_)
+            | op::Op::Commit(_)
+            | op::Op::Setxattr(_)
+            | op::Op::Removexattr(_)
+            | op::Op::Pin(_)
+            | op::Op::Unpin(_)
+            | op::Op::AllocInodes(_)
+            | op::Op::SealOwn(_)
+            | op::Op::Refused(_)
+            | op::Op::Lock(_)
+            | op::Op::Unlock(_)
+            | op::Op::Hold(_)
+            | op::Op::Release(_)
+            | op::Op::MakeVolume(_) => return [None; 2],
         };
         if !self.leases.may_grow() {
             return [None; 2];

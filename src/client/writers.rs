@@ -478,7 +478,7 @@ impl Writers {
             .flat_map(|group| &mut group.lanes)
             .filter(|lane| lane.chunk.is_some())
             .collect();
-        let surplus = lanes.len().saturating_sub(crate::namespace::OPEN_CHUNKS_MAX / 2);
+        let surplus = lanes.len().saturating_sub(crate::posix::OPEN_CHUNKS_MAX / 2);
         lanes.retain(|lane| !lane.busy);
         lanes.sort_by_key(|lane| lane.chunk.as_ref().map(|chunk| chunk.id));
         let retired: Vec<_> =

@@ -90,7 +90,7 @@ impl Client {
     /// The value of an extended attribute; `ENODATA` if there is none.
     pub async fn getxattr(&self, ino: InodeId, name: &[u8]) -> Result<Bytes, Errno> {
         if !name.starts_with(b"security.") {
-            self.permit(ino, crate::namespace::rights::READ).await?;
+            self.permit(ino, crate::posix::rights::READ).await?;
         }
         if let Some(known) = self.getxattr_cached(ino, name) {
             return known;
@@ -177,7 +177,7 @@ impl Client {
     }
 
     async fn change_xattr(&self, ino: InodeId, op: Op) -> Result<(), Errno> {
-        self.permit(ino, crate::namespace::rights::WRITE).await?;
+        self.permit(ino, crate::posix::rights::WRITE).await?;
         // Keeps the inode cached until the answer is there. It tells whether the inode still has a name; otherwise the
         // kernel must repeat the call (see `was_in_vain`).
         let inode = self.meta.table.get_or_new(ino);

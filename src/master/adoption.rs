@@ -4,9 +4,9 @@
 use super::rpc::refusal;
 use super::{Shared, repair};
 use crate::ids::{ChunkId, ServerId};
-use crate::namespace::RULES_ADOPTION;
 use crate::namespace::tables::Chunks;
 use crate::pb;
+use crate::posix::RULES_ADOPTION;
 use crate::tables::Read;
 use crate::wire::{Refusal, calls};
 use std::collections::BTreeMap;

@@ -243,7 +243,7 @@ pub(super) fn members(shared: &Shared) -> Result<Vec<pb::RosterMaster>, Refusal>
     let (view, members) = (shared.raft.view(), shared.raft.members());
     let old = view.get::<Authority>(&0).map_err(|error| shared.broken(&error))?;
     let old = old.and_then(|row| row.roster).unwrap_or_default().masters;
-    let keeps_others = shared.raft.rules() >= crate::namespace::RULES_ADDRESSES;
+    let keeps_others = shared.raft.rules() >= crate::posix::RULES_ADDRESSES;
     let listed = members.into_iter().map(|member| {
         let row = view.get::<Masters>(&member.node).map_err(|error| shared.broken(&error))?;
         let before = old.iter().find(|old| old.node == member.node.get());

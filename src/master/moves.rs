@@ -311,7 +311,7 @@ impl Follower {
     fn is_in_roster(&self, own: &Presence) -> bool {
         let (credential, raft) = (self.shared.pool.trust().credential(), &self.shared.raft);
         let listed = credential.roster().masters.iter().find(|one| one.node == raft.node().get());
-        raft.rules() < crate::namespace::RULES_ADDRESSES
+        raft.rules() < crate::posix::RULES_ADDRESSES
             || listed.is_none_or(|listed| listed.others == own.addresses[1..])
     }
 

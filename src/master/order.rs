@@ -4,9 +4,9 @@
 use super::{Shared, servers};
 use crate::ids::{NodeId, Term};
 use crate::limits::Limits;
-use crate::namespace::RULES_COPIES;
 use crate::namespace::tables::{Masters, RegionSettings};
 use crate::pb::{self, region_of};
+use crate::posix::RULES_COPIES;
 use crate::raft::Member;
 use crate::seam::{self, Mono, Mutex};
 use crate::tables::{Read, TableError};

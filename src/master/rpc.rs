@@ -6,7 +6,6 @@ use super::{
 };
 use crate::errno::Errno;
 use crate::ids::{ChunkId, SessionId};
-use crate::namespace;
 use crate::pb;
 use crate::raft::ProposeError;
 use crate::trust::Trust;
@@ -247,13 +246,8 @@ async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer {
 fn refuse_unknown(shared: &Shared, batch: &mut pb::Batch) {
     use pb::op::Op;
     let rules = shared.raft.rules();
-    let is_unknown = |op: &&mut pb::Op| match op.op {
-        Some(Op::Lock(_) | Op::Unlock(_)) => rules < namespace::RULES_LOCKS,
-        Some(Op::Hold(_) | Op::Release(_)) => rules < namespace::RULES_LEASES,
-        // Only the administration makes volumes, after it has checked that the cluster is ready for them.
-        Some(Op::MakeVolume(_)) => true,
-        _ => false,
-    };
+    let is_known = |op: &Op| crate::posix::describe(op).rules.is_some_and(|since| rules >= since);
+    let is_unknown = |op: &&mut pb::Op| op.op.as_ref().is_some_and(|op| !is_known(op));
     for op in batch.ops.iter_mut().filter(is_unknown) {
         op.op = Some(Op::Refused(pb::RefusedOp { errno: Errno::EOPNOTSUPP.get() }));
     }

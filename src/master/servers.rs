@@ -62,7 +62,7 @@ pub(super) async fn register(
     if refused.is_some() {
         return registered(shared, ServerId(0), refused);
     }
-    if shared.raft.rules() < namespace::RULES_ADDRESSES {
+    if shared.raft.rules() < crate::posix::RULES_ADDRESSES {
         request.others.clear();
     }
     let disks: Vec<_> = request.disks.iter().map(|d| d.disk.clone()).collect();
@@ -293,7 +293,7 @@ pub(super) fn heartbeat(
     let active = known.is_some_and(|row| {
         matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining)
             && request.addresses.split_first().is_none_or(|(first, others)| {
-                let are_kept = shared.raft.rules() >= namespace::RULES_ADDRESSES;
+                let are_kept = shared.raft.rules() >= crate::posix::RULES_ADDRESSES;
                 *first == row.address && (others == row.others || !are_kept)
             })
     });

@@ -16,6 +16,7 @@ use crate::errno::Errno;
 use crate::ids::ServerId;
 use crate::pb::{self, op};
 use crate::placement;
+use crate::posix;
 use crate::seam::Mono;
 use crate::wire::Refusal;
 use std::time::Duration;
@@ -85,19 +86,11 @@ pub(super) fn vet_growth(shared: &Shared) -> Result<(), Errno> {
 /// `RefusedOp`. That one keeps the sequence number, so that the session's stream goes on (rule B1). If the operation
 /// was applied earlier, the client still gets the remembered reply.
 pub(super) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) {
+    let grows = |op: &pb::Op| op.op.as_ref().is_some_and(|op| posix::describe(op).grows);
     if batch.ops.iter().any(grows) && vet_growth(shared).is_err() {
         let refused = pb::RefusedOp { errno: Errno::ENOSPC.get() };
         for op in batch.ops.iter_mut().filter(|op| grows(op)) {
             op.op = Some(op::Op::Refused(refused));
         }
-    }
-}
-
-/// Whether an operation grows the metadata, or is not worth the space of its log entry and of the changed row.
-fn grows(op: &pb::Op) -> bool {
-    match &op.op {
-        Some(op::Op::Create(_) | op::Op::Link(_) | op::Op::Setxattr(_) | op::Op::Hold(_)) => true,
-        Some(op::Op::Commit(commit)) => !commit.extents.is_empty(),
-        _ => false,
     }
 }

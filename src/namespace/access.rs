@@ -3,11 +3,11 @@
 
 use super::state::{Outcome, State};
 use super::tables::{Authority, Cluster, Exports, Gate, Masters, Parties, Servers, Sessions};
-use super::{RULES_ACCESS, RULES_GUARDS};
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{NodeId, ServerId, SessionId};
 use crate::pb::{self, NodeRole, access_cmd::Kind};
+use crate::posix::{RULES_ACCESS, RULES_GUARDS};
 use crate::tables::Read;
 use bytes::Bytes;
 

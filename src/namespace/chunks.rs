@@ -9,7 +9,7 @@ use super::tables::{
     ChunkRequests, Chunks, Degraded, Deletable, Deleting, Doomed, OpenChunks, PendingReplicas,
     ServerChunks, Servers, Sessions,
 };
-use super::{CHUNK_REQUESTS_KEPT, OPEN_CHUNKS_MAX, PENDING_REPLICAS_MAX, RULES_COPIES};
+use super::{CHUNK_REQUESTS_KEPT, PENDING_REPLICAS_MAX};
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{ChunkId, Generation, ServerId, SessionId};
@@ -17,6 +17,7 @@ use crate::limits::{DATA_SHARDS_MAX, SHARDS_MAX};
 use crate::pb::{
     self, Chunk, ChunkState, EmptyRow, Layout, OpResult, PendingReplicaRow, Replica, ServerState,
 };
+use crate::posix::{OPEN_CHUNKS_MAX, RULES_COPIES};
 use crate::tables::Read;
 
 /// The number of shards of a layout; EINVAL if the layout is missing or not possible.

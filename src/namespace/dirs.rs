@@ -1,15 +1,16 @@
 //! Names: create, link, unlink, rmdir. The kernel checks permissions and sticky bits (`default_permissions`). This
 //! module refuses only what no caller may do.
 
-use super::effects;
 use super::files::Content;
 use super::sessions::note_used;
 use super::state::{Inode, Outcome, State, vet_name};
 use super::tables::{Cookies, Dentries, Volumes};
+use super::usage::Charge;
 use crate::errno::Errno;
 use crate::ids::{InodeId, SessionId};
 use crate::limits::LINKS_MAX;
 use crate::pb::{self, Attr, CreateOp, DentryRow, FileKind, OpResult, SessionRow};
+use crate::posix::effects;
 
 impl State<'_> {
     // ---- entries: each is a row in `Dentries` and one in `Cookies` ----
@@ -64,7 +65,7 @@ impl State<'_> {
         }
         let holds = op.hold && self.begin_lease(&mut inode, dir.row.holder == session.id);
         note_used(session, op.inode);
-        self.counters.inodes += 1;
+        self.charge(Charge::InodeMade);
         let attr = Some(self.save_new(inode)?);
         let parent = Some(self.save(dir)?);
         Ok(OpResult { attr, parent, holds, ..OpResult::default() })

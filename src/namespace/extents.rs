@@ -6,29 +6,15 @@
 
 use super::state::{Inode, Outcome, State};
 use super::tables::{Cuts, Deletable, Extents, Inodes, Orphans, Refs, Xattrs};
+use super::usage::Charge;
 use crate::errno::Errno;
 use crate::ids::{ChunkId, InodeId};
 use crate::pb::{self, Attr, ChunkRange, Extent, extent::Source};
+use crate::posix::clip;
 use crate::tables::Read;
 
 pub(super) fn end_of(extent: &Extent) -> u64 {
     extent.file_off + extent.len
-}
-
-/// The part of an extent that lies in `[from, to)`. The extent must overlap this range.
-pub fn clip(extent: &Extent, from: u64, to: u64) -> Extent {
-    let (start, end) = (extent.file_off.max(from), end_of(extent).min(to));
-    let skip = start - extent.file_off;
-    let len = end - start;
-    let source = extent.source.as_ref().map(|source| match source {
-        Source::Chunk(range) => Source::Chunk(ChunkRange { off: range.off + skip, ..*range }),
-        Source::Inline(bytes) => {
-            let skip = usize::try_from(skip).unwrap_or(usize::MAX).min(bytes.len());
-            let keep = usize::try_from(len).unwrap_or(usize::MAX).min(bytes.len() - skip);
-            Source::Inline(bytes.slice(skip..skip + keep))
-        }
-    });
-    Extent { file_off: start, len, source }
 }
 
 /// At most `max` extents that overlap `[from, to)`, in order and not clipped. Extents under cuts are among them.
@@ -89,7 +75,7 @@ impl State<'_> {
         }
         inode.row.extents += 1;
         inode.attr.allocated += extent.len;
-        self.counters.bytes += extent.len;
+        self.charge(Charge::BytesAdded(extent.len));
         Ok(())
     }
 
@@ -107,7 +93,7 @@ impl State<'_> {
         }
         inode.row.extents -= 1;
         inode.attr.allocated -= extent.len;
-        self.counters.bytes -= extent.len;
+        self.charge(Charge::BytesFreed(extent.len));
         Ok(())
     }
 
@@ -374,7 +360,7 @@ impl State<'_> {
             self.db.delete::<Orphans>(&id)?;
         }
         self.delete_inode(id)?;
-        self.counters.inodes -= 1;
+        self.charge(Charge::InodeFreed);
         Ok(true)
     }
 

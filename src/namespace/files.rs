@@ -1,6 +1,5 @@
 //! Content and attributes of inodes: commits of extents, and setattr (truncation, chmod, chown, times).
 
-use super::effects;
 use super::extents::{end_of, overlapping};
 use super::state::{Inode, Outcome, State};
 use super::tables::{Chunks, Deletable, Xattrs};
@@ -12,6 +11,7 @@ use crate::pb::{
     self, ChunkEpoch, ChunkRange, ChunkState, CommitOp, Extent, FileKind, OpResult, SetattrOp,
     extent::Source,
 };
+use crate::posix::effects;
 use crate::tables::Read;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

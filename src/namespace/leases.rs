@@ -4,13 +4,13 @@
 //! The holder is stored in the inode's row, which every operation reads anyway. So a check reads no other row, unless
 //! another session is the holder.
 
-use super::RULES_LEASES;
 use super::state::{Fault, Inode, Outcome, State};
 use super::tables::{Inodes, Sessions};
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{InodeId, SessionId};
 use crate::pb::{self, OpResult};
+use crate::posix::RULES_LEASES;
 use crate::tables::{Read, TableError};
 
 /// Most inodes that one operation gives back.

@@ -6,10 +6,10 @@ pub mod claims;
 
 use super::state::{Outcome, State, inode};
 use super::tables::{LockWaits, Locks, SessionLocks, Sessions};
-use super::{RULES_LOCK_FAMILIES, RULES_LOCKS};
 use crate::errno::Errno;
 use crate::ids::{InodeId, SessionId};
 use crate::pb::{self, FileKind, Lock, LockFamily, LockGrant, LockKind, OpResult};
+use crate::posix::{RULES_LOCK_FAMILIES, RULES_LOCKS};
 use crate::tables::{Read, TableError};
 use claims::{Claim, FileLocks};
 

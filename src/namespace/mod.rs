@@ -18,7 +18,6 @@ mod check;
 mod chunks;
 mod copies;
 mod dirs;
-pub(crate) mod effects;
 mod extents;
 mod files;
 mod holes;
@@ -34,12 +33,11 @@ mod state;
 pub mod tables;
 #[cfg(test)]
 mod tests;
-mod touch;
+mod usage;
 mod volumes;
 mod xattrs;
 
 pub use check::{Violation, check};
-pub use extents::clip;
 pub use holes::{dead_ranges, hole_unit};
 pub use leases::holder;
 pub use locks::has_wanted_lock;
@@ -47,18 +45,16 @@ pub use query::{chunk_info, cluster, query, query_by, query_settled, time_ns};
 pub use regions::first_id;
 pub use servers::DEFAULT_CLASS;
 pub use state::apply_limits;
-pub use touch::{Target, Touch, Touched, touched};
 
 use crate::errno::Errno;
 use crate::ids::{LogIndex, Term};
 use crate::limits::Limits;
 use crate::pb::{self, outcome, proposal};
+use crate::posix::RULES_COPIES;
 use crate::tables::{Db, Read, TableError};
 use state::{Outcome, State, settle};
 use std::sync::Arc;
 
-/// Most open chunks of a session. The client must seal one before it opens another (EBUSY).
-pub const OPEN_CHUNKS_MAX: usize = 32;
 /// How many of a session's latest requests for a chunk are remembered, so that a repeated request gets the same chunk.
 pub const CHUNK_REQUESTS_KEPT: u64 = 64;
 /// Most tombstones of ended sessions; beyond that the oldest is deleted.
@@ -72,38 +68,6 @@ pub const XATTRS_MAX: u32 = 256;
 pub const PENDING_REPLICAS_MAX: usize = 64;
 /// Most holes of a chunk. If more of its ranges are unreferenced, only the largest become holes.
 pub const HOLES_MAX: usize = 1024;
-/// How far the time of an operation may be ahead of its command's time, nanoseconds. The mount takes the operation's
-/// time from the leader's time, which it advances by its own clock. The next leader's clock may be behind.
-pub const TIME_AHEAD_NS_MAX: i64 = 5_000_000_000;
-/// From these rules on, each operation happens at the time that it carries, and mtime rises with every change of
-/// content. (docs/PROTOCOL.md lists the numbers of the rules.)
-const RULES_TIMES: u32 = 1;
-/// From these rules on, every change of a file's content removes its capabilities.
-const RULES_CAPABILITIES: u32 = 1;
-/// From these rules on, an inode that lost its last name and pin lingers until the leader purges it.
-const RULES_LINGER: u32 = 1;
-/// From these rules on, the masters keep locks.
-pub const RULES_LOCKS: u32 = 1;
-/// From these rules on, sessions hold inodes, and an operation that was answered early ends its session if it fails.
-pub const RULES_LEASES: u32 = 1;
-/// From these rules on, a cluster can have an identity, volumes and exports.
-pub const RULES_ACCESS: u32 = 2;
-/// From these rules on, a storage class can name regions.
-pub const RULES_REGIONS: u32 = 2;
-/// From these rules on, chunks can have copies in other regions, masters can be observers, regions have an order and
-/// limits, and a master can begin a new epoch.
-pub const RULES_COPIES: u32 = 3;
-/// From these rules on, replicas move to another chunkserver with their disk.
-pub const RULES_ADOPTION: u32 = 4;
-/// From these rules on, the tables keep several addresses of a chunkserver or master.
-pub const RULES_ADDRESSES: u32 = 4;
-/// From these rules on, locks of flock do not exclude those of fcntl.
-const RULES_LOCK_FAMILIES: u32 = 4;
-/// From these rules on, an export that squashes root guards the inodes of uid 0 or gid 0 against every caller, and the
-/// removal of an export revokes all keys that name it.
-pub const RULES_GUARDS: u32 = 4;
-/// The first cookie of a directory entry; 1 and 2 are "." and "..".
-pub const FIRST_COOKIE: u64 = 3;
 
 /// The state machine over its tables.
 pub struct Namespace {

@@ -1,12 +1,12 @@
 //! Rename. It succeeds and fails as in Linux, and checks for errors in the same order.
 
-use super::effects;
 use super::state::{Inode, Outcome, State, vet_name};
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{ROOT, SessionId};
 use crate::limits::LINKS_MAX;
 use crate::pb::{Attr, DentryRow, FileKind, OpResult, RenameOp};
+use crate::posix::effects;
 
 const NOREPLACE: u32 = 1;
 const EXCHANGE: u32 = 2;

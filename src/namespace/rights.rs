@@ -1,182 +1,21 @@
-//! What the grant of an export allows (rule H4). The masters check every operation and query. A client uses the same
-//! functions before it answers a program from its caches.
-//!
-//! A mount's kernel checks owners and modes for ordinary users, but lets root pass, and any thread with the right
-//! capability. So where root is squashed, the masters check root's calls as those of uid 65534, and guard the inodes of
-//! uid 0 or gid 0 against all other callers.
+//! Checks operations and queries against the grant of their export (rule H4), by the permissions of [`crate::posix::rights`].
 
 use super::leases::is_held;
+use super::query_by;
 use super::state::{Outcome, State, inode, settle};
 use super::tables::Refs;
-use super::{RULES_GUARDS, Target, Touch, query_by, touched};
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{ChunkId, InodeId, SessionId};
-use crate::pb::{self, Attr, FileKind, Grant, Owner, op::Op, query::Query, query_result};
+use crate::pb::{self, Attr, Grant, op::Op, query::Query, query_result};
+use crate::posix::rights::{READ, SEARCH, User, WRITE, refuse_if, subject};
+use crate::posix::{RULES_GUARDS, Target, Touch, touched};
 use crate::tables::{Read, TableError};
 use bytes::Bytes;
 
-/// The user and group that stand for root where it is squashed.
-pub const SQUASHED: Owner = Owner { uid: 65_534, gid: 65_534 };
-/// Permission to read, as in a mode.
-pub const READ: u32 = 4;
-/// Permission to write.
-pub const WRITE: u32 = 2;
-/// Permission to search a directory or execute a file.
-pub const SEARCH: u32 = 1;
 /// Most references to chunks that one query searches for readable files. A client that misses a chunk in the answer
 /// asks for the extents of its file again, and gets the tickets with them.
 const REFS_MAX: usize = 256;
-
-fn refuse_if(refused: bool, errno: Errno) -> Result<(), Errno> {
-    if refused { Err(errno) } else { Ok(()) }
-}
-
-impl Grant {
-    /// Whether the grant allows everything.
-    pub fn is_full(&self) -> bool {
-        *self == Grant::default()
-    }
-
-    /// The user that a caller counts as; `None` if the caller keeps its own ids.
-    pub fn user(&self, by_root: bool) -> Option<Owner> {
-        self.all_as.or((self.squash && by_root).then_some(SQUASHED))
-    }
-
-    /// Whose permissions the masters demand for a call; `None` if they leave the check to the mount's kernel.
-    pub fn caller(&self, by_root: bool) -> Option<User> {
-        let ordinary = guard!(OVERRIDE, self.squash).then_some(User::UNNAMED);
-        self.user(by_root).map(User::Mapped).or(ordinary)
-    }
-
-    /// The owner of the files that this user and group make.
-    pub fn owner(&self, uid: u32, gid: u32) -> Owner {
-        let squash = |id, other| if self.squash && id == 0 { other } else { id };
-        self.user(uid == 0).unwrap_or(Owner { uid, gid: squash(gid, SQUASHED.gid) })
-    }
-
-    /// Refuses what no caller may do under this grant. `is_dir` tells whether a change of mode is for a directory,
-    /// where setgid is no privilege.
-    pub fn vet(&self, op: &Op, is_dir: bool) -> Result<(), Errno> {
-        let changes =
-            || matches!(op, Op::Hold(_)) || touched(op).any(|(_, touch)| touch != Touch::Uses);
-        refuse_if(guard!(READWRITE, self.read_only) && changes(), Errno::EROFS)?;
-        refuse_if(guard!(PRIVILEGED, self.squash) && is_privileged(op, is_dir), Errno::EPERM)
-    }
-}
-
-fn is_privileged(op: &Op, is_dir: bool) -> bool {
-    let has_setid = |mode: u32| mode & (libc::S_ISUID | libc::S_ISGID) != 0;
-    let is_reserved = |name: &[u8]| name.starts_with(b"security.") || name.starts_with(b"trusted.");
-    match op {
-        Op::Create(op) => {
-            let is_device = matches!(op.kind(), FileKind::CharDevice | FileKind::BlockDevice);
-            op.uid == 0
-                || op.gid == 0
-                || is_device
-                || (has_setid(op.mode) && op.kind() != FileKind::Directory)
-        }
-        Op::Setattr(op) => {
-            op.uid == Some(0) || op.gid == Some(0) || (op.mode.is_some_and(has_setid) && !is_dir)
-        }
-        Op::Setxattr(op) => is_reserved(&op.name),
-        // The kernel removes the capabilities of a file before each user's write.
-        Op::Removexattr(op) => is_reserved(&op.name) && op.name != "security.capability",
-        _ => false,
-    }
-}
-
-/// A caller whose permissions the mount's kernel cannot be trusted to check.
-#[derive(Clone, Copy)]
-pub enum User {
-    /// The caller counts as this user for every inode.
-    Mapped(Owner),
-    /// The caller is not root. The kernel's verdict holds except for inodes of uid 0 or gid 0. For those no capability
-    /// counts, and no caller is a member of group 0.
-    Ordinary {
-        /// `None` stands for any user but root.
-        uid: Option<u32>,
-        /// Whether the caller is a member of a group; `None` if that is not known.
-        is_in: fn(u32) -> Option<bool>,
-    },
-}
-
-impl User {
-    /// An ordinary user as the masters see it. A mount could name any user but root, so they allow what one of these
-    /// may do, and the mount checks which one calls.
-    pub const UNNAMED: User = User::Ordinary { uid: None, is_in: |_| None };
-
-    /// Whether the checks of this type apply to the inode.
-    pub fn is_bound_by(self, attr: &Attr) -> bool {
-        matches!(self, User::Mapped(_)) || attr.uid == 0 || attr.gid == 0
-    }
-
-    /// Whether the caller is the inode's owner, or may be.
-    fn may_own(self, attr: &Attr) -> bool {
-        match self {
-            User::Mapped(user) => user.uid == attr.uid,
-            User::Ordinary { uid, .. } => attr.uid != 0 && uid.is_none_or(|uid| uid == attr.uid),
-        }
-    }
-
-    /// EACCES unless the mode gives the caller all the permissions in `wanted`.
-    pub fn may(self, attr: &Attr, wanted: u32) -> Result<(), Errno> {
-        let [owner, group, others] = [6, 3, 0].map(|shift| (attr.mode >> shift) & wanted == wanted);
-        let owns = self.may_own(attr);
-        let is_allowed = match self {
-            _ if !self.is_bound_by(attr) => true,
-            User::Mapped(_) | User::Ordinary { uid: Some(_), .. } if owns => owner,
-            User::Mapped(user) if user.gid == attr.gid => group,
-            User::Mapped(_) => others,
-            User::Ordinary { .. } if owns && owner => true,
-            User::Ordinary { .. } if attr.gid == 0 || group == others => others,
-            User::Ordinary { is_in, .. } => is_in(attr.gid).is_none_or(|is_in| is_in == group),
-        };
-        refuse_if(guard!(ROOTPASSES, !is_allowed), Errno::EACCES)
-    }
-
-    /// [`User::may`] for content. The owner always may, as with NFS: the file may be open since before its mode
-    /// changed.
-    fn may_use(self, attr: &Attr, wanted: u32) -> Result<(), Errno> {
-        if self.may_own(attr) { Ok(()) } else { self.may(attr, wanted) }
-    }
-
-    /// Whether the caller may have the bytes of a file. A mount needs them also to execute it.
-    fn may_have_bytes(self, attr: &Attr) -> bool {
-        self.may_use(attr, READ).or_else(|_| self.may(attr, SEARCH)).is_ok()
-    }
-
-    /// Refuses a further name for the inode with EPERM, as `fs.protected_hardlinks` does.
-    pub fn may_link(self, attr: &Attr) -> Result<(), Errno> {
-        self.may_use(attr, READ | WRITE).map_err(|_| Errno::EPERM)
-    }
-
-    /// Refuses to take the name of `named` out of a writable directory: with EPERM if that is sticky, and with EACCES
-    /// if a directory `moves` to another one and its `..` may not be changed.
-    pub fn may_unname(self, dir: &Attr, named: &Attr, moves: bool) -> Result<(), Errno> {
-        let is_bound = self.is_bound_by(dir) || self.is_bound_by(named);
-        let is_own = self.may_own(dir) || self.may_own(named);
-        refuse_if(is_bound && dir.mode & libc::S_ISVTX != 0 && !is_own, Errno::EPERM)?;
-        if moves && named.kind() == FileKind::Directory { self.may(named, WRITE) } else { Ok(()) }
-    }
-
-    /// Refuses a change of attributes as chmod(2), chown(2), truncate(2) and utimensat(2) do.
-    pub fn may_set(self, attr: &Attr, op: &pb::SetattrOp) -> Result<(), Errno> {
-        if !self.is_bound_by(attr) {
-            return Ok(());
-        }
-        let by_owner_only = op.mode.or(op.uid).or(op.gid).or(op.class).is_some()
-            || op.atime_ns.or(op.mtime_ns).is_some();
-        let is_foreign = |gid| match self {
-            User::Mapped(user) => gid != user.gid,
-            User::Ordinary { is_in, .. } => is_in(gid) == Some(false),
-        };
-        refuse_if(by_owner_only && !self.may_own(attr), Errno::EPERM)?;
-        refuse_if(op.uid.is_some_and(|uid| uid != attr.uid), Errno::EPERM)?;
-        refuse_if(op.gid.is_some_and(|gid| gid != attr.gid && is_foreign(gid)), Errno::EPERM)?;
-        self.may_use(attr, WRITE)
-    }
-}
 
 impl State<'_> {
     /// Refuses an operation that the grant does not allow. Inodes outside of it seem not to exist (ESTALE).
@@ -245,25 +84,13 @@ impl State<'_> {
             (Op::Commit(op), _) => user.may_use(&attr(op.inode)?, WRITE),
             (Op::Setxattr(op), _) => user.may(&attr(op.inode)?, WRITE),
             (Op::Removexattr(op), _) => user.may(&attr(op.inode)?, WRITE),
-            _ => Ok(()),
+            // The permissions of the directories were checked above.
+            (Op::Create(_) | Op::Unlink(_) | Op::Rmdir(_) | Op::Rename(_), _) => Ok(()),
+            (Op::Pin(_) | Op::Unpin(_) | Op::Lock(_) | Op::Unlock(_), _) => Ok(()),
+            (Op::Hold(_), User::Mapped(_)) | (Op::Release(_) | Op::MakeVolume(_), _) => Ok(()),
+            (Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_), _) => Ok(()),
         }?)
     }
-}
-
-/// The inode that a query is about.
-pub fn subject(query: &Query) -> Option<InodeId> {
-    let id = match query {
-        Query::Lookup(query) => query.parent,
-        Query::Getattr(query) => query.inode,
-        Query::Readdir(query) => query.inode,
-        Query::Readlink(query) => query.inode,
-        Query::Extents(query) => query.inode,
-        Query::Getxattr(query) => query.inode,
-        Query::Listxattr(query) => query.inode,
-        Query::Lock(query) => query.lock?.inode,
-        Query::Statfs(_) | Query::Chunks(_) | Query::Classes(_) => return None,
-    };
-    Some(InodeId(id))
 }
 
 /// [`query_by`] for a mount with this grant. The root of its volume is its own parent.

@@ -1,17 +1,18 @@
 //! The cluster: its identity, masters, chunkservers and storage classes.
 
-use super::FIRST_COOKIE;
 use super::chunks::vet_layout;
 use super::state::{Inode, Outcome, State};
 use super::tables::{
     ClassNames, Classes, Cluster, MasterIncarnations, Masters, ServerChunks, ServerUuids, Servers,
 };
+use super::usage::Charge;
 use crate::errno::Errno;
 use crate::ids::{ChunkId, NodeId, ROOT, ServerId, Uuid};
 use crate::pb::{
     self, Attr, ClusterRow, FileKind, IdRow, InodeRow, MasterRow, ServerRow, ServerState,
     StorageClass,
 };
+use crate::posix::FIRST_COOKIE;
 use crate::tables::Read;
 
 /// Number of the master that founded the cluster.
@@ -63,7 +64,7 @@ impl State<'_> {
         };
         let row = InodeRow { parent: ROOT.get(), next_cookie: FIRST_COOKIE, ..InodeRow::default() };
         self.save(Inode { attr, row })?;
-        self.counters.inodes += 1;
+        self.charge(Charge::InodeMade);
         Ok(())
     }
 
@@ -86,7 +87,7 @@ impl State<'_> {
             None => cmd.node,
         };
         let (incarnation, address) = (cmd.incarnation.clone(), cmd.address.clone());
-        let observer = cmd.observer && self.rules >= super::RULES_COPIES;
+        let observer = cmd.observer && self.rules >= crate::posix::RULES_COPIES;
         let mut row = MasterRow { node, incarnation, address, observer, ..MasterRow::default() };
         if !cmd.key.is_empty() {
             self.bind_master(&mut row, &cmd.key)?;
@@ -135,7 +136,7 @@ impl State<'_> {
             self.bind(pb::PartyRow { node: row.id, ..party }, &mut row.key)?;
         }
         row.address.clone_from(&cmd.address);
-        if self.rules >= super::RULES_ADDRESSES {
+        if self.rules >= crate::posix::RULES_ADDRESSES {
             row.others.clone_from(&cmd.others);
         }
         row.labels.clone_from(&cmd.labels);
@@ -214,8 +215,8 @@ impl State<'_> {
         if cmd.name.is_empty() || cmd.name.len() > crate::limits::NAME_BYTES_MAX {
             return Err(Errno::EINVAL.into());
         }
-        let mut policy = cmd.policy.clone().filter(|_| self.rules >= super::RULES_REGIONS);
-        if self.rules < super::RULES_COPIES {
+        let mut policy = cmd.policy.clone().filter(|_| self.rules >= crate::posix::RULES_REGIONS);
+        if self.rules < crate::posix::RULES_COPIES {
             policy.iter_mut().for_each(|policy| policy.copies.clear());
         }
         if cmd.name == DEFAULT_CLASS {

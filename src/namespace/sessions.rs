@@ -1,17 +1,18 @@
 //! Sessions: each applies its operations exactly once and in order (rule B1), pins the files that its mount has open,
 //! and owns ranges of inode ids.
 
-use super::effects::Moment;
 use super::state::{Fault, Inode, Outcome, State};
 use super::tables::{
     ChunkRequests, Exports, Inodes, OpenChunks, Pins, Replies, SessionNonces, SessionPins,
     Sessions, Tombstones,
 };
-use super::{INODE_RANGES_MAX, RULES_LEASES, TOMBSTONES_MAX};
+use super::{INODE_RANGES_MAX, TOMBSTONES_MAX};
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{ChunkId, InodeId, Seq, SessionId};
 use crate::pb::{self, BatchReply, OpResult, SessionRow, op};
+use crate::posix::RULES_LEASES;
+use crate::posix::effects::Moment;
 use crate::tables::Read;
 
 impl State<'_> {

@@ -1,13 +1,13 @@
 //! The state in which one command is applied: the tables, the counters, and the command's time and log position.
 
-use super::effects::Moment;
 use super::leases::open_sessions;
 use super::tables::{Classes, Cluster, Counters, Dentries, Inodes};
-use super::{RULES_LEASES, RULES_LINGER};
 use crate::errno::Errno;
 use crate::ids::{InodeId, LogIndex, SessionId, Term};
 use crate::limits::{Limits, NAME_BYTES_MAX};
 use crate::pb::{self, ApplyLimits, Attr, FileKind, InodeRow};
+use crate::posix::effects::Moment;
+use crate::posix::{RULES_LEASES, RULES_LINGER};
 use crate::tables::{Db, Read, TableError};
 
 /// Why an operation failed.

@@ -1,12 +1,12 @@
 //! Volumes. The number of a volume is the inode number of its root directory; inodes and chunks carry it. No rename and
 //! no link crosses the border of a volume, so the number of an inode never changes once it has content.
 
-use super::RULES_ACCESS;
 use super::state::{Outcome, State};
 use super::tables::Volumes;
 use crate::errno::Errno;
 use crate::ids::{InodeId, ROOT};
 use crate::pb::{self, OpResult};
+use crate::posix::RULES_ACCESS;
 use crate::tables::{Read, TableError};
 
 /// Most volumes inside each other.

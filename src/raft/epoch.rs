@@ -4,7 +4,7 @@
 use super::RaftConfig;
 use super::types::{LogCommand, Master, entry_bytes};
 use crate::ids::{EPOCH_SHIFT, LogIndex, Term};
-use crate::namespace::RULES_COPIES;
+use crate::posix::RULES_COPIES;
 use crate::wal::{self, Wal, WalError};
 use crate::wire::{CallError, Refusal, RefusalCode};
 use crate::{guard, pb};

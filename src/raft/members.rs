@@ -78,7 +78,7 @@ pub async fn join(
     limits: &Limits,
 ) -> Result<Joined, String> {
     // An older leader would give an observer a vote.
-    let rules = if request.observer { namespace::RULES_COPIES } else { 0 };
+    let rules = if request.observer { crate::posix::RULES_COPIES } else { 0 };
     let mut last_error = "no master is known".to_owned();
     for master in masters {
         let mut target = master.clone();
@@ -125,7 +125,7 @@ pub async fn add<M: Machine>(
         mark!("raft: a master is to join a cluster that is being founded");
         return Err(ProposeError::Refused("the cluster is being founded: ask again".to_owned()));
     }
-    if observer && core.shared.rules() < namespace::RULES_COPIES {
+    if observer && core.shared.rules() < crate::posix::RULES_COPIES {
         let why = "not all masters know observers: upgrade them";
         return Err(ProposeError::Refused(why.to_owned()));
     }

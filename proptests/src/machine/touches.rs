@@ -2,8 +2,9 @@
 
 use super::{Found, Machine, Op, Query};
 use mooseng::ids::InodeId;
-use mooseng::namespace::{Target, Touch, tables, touched};
+use mooseng::namespace::tables;
 use mooseng::pb::{self, Attr, InodeRow};
+use mooseng::posix::{Target, Touch, touched};
 use mooseng::tables::Read;
 use std::collections::{BTreeMap, BTreeSet};
 

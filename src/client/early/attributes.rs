@@ -5,8 +5,8 @@ use super::super::attributes::setattr_op;
 use super::super::inode::{Inode, State};
 use super::super::types::SetAttr;
 use super::changes;
-use crate::namespace::effects;
 use crate::pb::{Attr, op::Op};
+use crate::posix::effects;
 use std::sync::Arc;
 
 /// The bits of a mode that a write may clear.

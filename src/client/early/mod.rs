@@ -31,9 +31,9 @@ use super::inode::{Inode, State};
 use super::leases::Lease;
 use crate::errno::Errno;
 use crate::ids::InodeId;
-use crate::namespace::RULES_LEASES;
-use crate::namespace::effects::Moment;
 use crate::pb::{Attr, FileKind};
+use crate::posix::RULES_LEASES;
+use crate::posix::effects::Moment;
 use crate::seam::{self, Mono, Mutex};
 use std::sync::Arc;
 

@@ -4,11 +4,11 @@ use super::super::{Shared, authority, gate, servers};
 use super::ops::linearizable_view;
 use super::{Admin, Failure};
 use crate::ids::{NodeId, ServerId, SessionId};
-use crate::namespace::RULES_GUARDS;
 use crate::namespace::tables::{
     Exports, MasterIncarnations, Masters, Parties, ServerUuids, Servers, SessionNonces, Sessions,
 };
 use crate::pb::{self, NodeRole, access_cmd::Kind, admin_answer::Answer, admin_call::Call};
+use crate::posix::RULES_GUARDS;
 use crate::seam;
 use crate::tables::{Read, TableError, View};
 use crate::trust::{self, fingerprint, keys};

@@ -3,8 +3,8 @@
 use super::tree::InodeMap;
 use super::{Verdict, all, hold};
 use crate::ids::SessionId;
-use crate::namespace::RULES_LEASES;
 use crate::namespace::tables::{Counters, Sessions};
+use crate::posix::RULES_LEASES;
 use crate::tables::Read;
 
 pub(super) fn check(read: &impl Read, inodes: &InodeMap) -> Verdict {

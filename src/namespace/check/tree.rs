@@ -3,13 +3,13 @@
 use super::{Verdict, Violation, all, hold, same};
 use crate::ids::{InodeId, ROOT, Seq, SessionId};
 use crate::limits::LINKS_MAX;
-use crate::namespace::FIRST_COOKIE;
 use crate::namespace::state::Inode;
 use crate::namespace::tables::{
     ChunkRequests, Cookies, Counters, Dentries, Inodes, OpenChunks, Pins, Replies, SessionLocks,
     SessionNonces, SessionPins, Sessions, Tombstones,
 };
 use crate::pb::{EmptyRow, FileKind, SessionRow};
+use crate::posix::FIRST_COOKIE;
 use crate::tables::Read;
 use std::collections::{BTreeMap, BTreeSet};
 

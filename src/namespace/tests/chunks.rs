@@ -1,5 +1,6 @@
 use super::*;
 use crate::limits::BLOCK_BYTES;
+use crate::posix::OPEN_CHUNKS_MAX;
 
 impl Rig {
     pub fn open_chunk(&mut self, request: u64, servers: &[u64]) -> Result<pb::Chunk, Errno> {

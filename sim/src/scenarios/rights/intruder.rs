@@ -177,7 +177,7 @@ impl Intruder {
     }
 
     async fn ask(&self, query: Query, by_root: bool, volume: Volume) {
-        let subject = mooseng::namespace::rights::subject(&query).map_or(0, |inode| inode.get());
+        let subject = mooseng::posix::rights::subject(&query).map_or(0, |inode| inode.get());
         let needs_root = [volume.secret, volume.closed].contains(&subject)
             || (by_root && subject == volume.private);
         let (since, queries) = (trace::now_ns(), vec![pb::Query { query: Some(query), by_root }]);

@@ -1,0 +1,176 @@
+//! The one description of each operation: which inodes it touches, and what it needs. The match has no `_` arm, so a new
+//! operation does not compile until it is described in every respect.
+
+use super::{RULES_LEASES, RULES_LOCKS};
+use crate::ids::InodeId;
+use crate::pb::op::Op;
+use crate::pb::{CreateOp, FileKind, RmdirOp, SetattrOp, UnlinkOp};
+
+/// What an operation does to an inode, ordered from the weakest effect to the strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Touch {
+    /// Reads it, pins it, locks its bytes, holds it or gives it back. Nothing changes that stat(2) shows.
+    Uses,
+    /// Gives it a name, takes one away or replaces one. Of a file only link count and ctime change. A directory moves
+    /// or is removed.
+    Name,
+    /// Changes its attributes or extended attributes.
+    Attributes,
+    /// Changes the bytes of a file, and so also its attributes.
+    Content,
+    /// Adds, removes or replaces names in a directory, and so also changes its attributes.
+    Names,
+    /// Makes it.
+    Creates,
+}
+
+/// How an operation refers to an inode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target<'a> {
+    /// By its number.
+    Inode(InodeId),
+    /// By a name in a directory. There may be no such name.
+    Entry(InodeId, &'a [u8]),
+}
+
+/// An inode, and what the operation does to it.
+pub type Touched<'a> = (Target<'a>, Touch);
+
+fn inode<'a>(id: u64, touch: Touch) -> Option<Touched<'a>> {
+    Some((Target::Inode(InodeId(id)), touch))
+}
+
+fn entry(dir: u64, name: &[u8], touch: Touch) -> Option<Touched<'_>> {
+    Some((Target::Entry(InodeId(dir), name), touch))
+}
+
+/// What an export that squashes root refuses (rule H4).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Privilege {
+    /// Every user may do it.
+    None,
+    /// It sets setuid or setgid, which is no privilege on a directory.
+    UnlessDirectory,
+    /// Only root may do it.
+    Root,
+}
+
+/// What masters and clients must know about an operation without applying it.
+#[derive(Clone, Copy, Debug)]
+pub struct Description<'a> {
+    /// See [`touched`].
+    touches: [Option<Touched<'a>>; 4],
+    /// Further inodes that it only uses.
+    uses: &'a [u64],
+    /// It grows the metadata, or is not worth the space of its log entry. A leader with a nearly full disk refuses it.
+    pub grows: bool,
+    /// Whether a squashed mount may do it.
+    pub privilege: Privilege,
+    /// The rules from which every master knows it, and mounts may send it; `None` if only the administration may.
+    pub rules: Option<u32>,
+}
+
+/// The space that an operation needs.
+#[derive(PartialEq)]
+enum Space {
+    Grows,
+    Keeps,
+}
+
+/// Describes an operation.
+#[inline]
+pub fn describe(op: &Op) -> Description<'_> {
+    use Space::{Grows, Keeps};
+    const ALWAYS: Option<u32> = Some(0);
+    let (free, none) = (Privilege::None, [None; 4]);
+    let root_if = |needed| if needed { Privilege::Root } else { free };
+    let one = |id, touch| [inode(id, touch), None, None, None];
+    let named = |dir, other| [inode(dir, Touch::Names), other, None, None];
+    let (touches, space, privilege, rules) = match op {
+        Op::Create(op) => (created(op), Grows, to_create(op), ALWAYS),
+        Op::Link(op) => (named(op.parent, inode(op.inode, Touch::Name)), Grows, free, ALWAYS),
+        Op::Unlink(UnlinkOp { parent, name, .. }) | Op::Rmdir(RmdirOp { parent, name }) => {
+            (named(*parent, entry(*parent, name, Touch::Name)), Keeps, free, ALWAYS)
+        }
+        Op::Rename(op) => {
+            let touches = [
+                inode(op.parent, Touch::Names),
+                inode(op.new_parent, Touch::Names),
+                entry(op.parent, &op.name, Touch::Name),
+                entry(op.new_parent, &op.new_name, Touch::Name),
+            ];
+            (touches, Keeps, free, ALWAYS)
+        }
+        Op::Setattr(op) => {
+            let touch = if op.size.is_some() { Touch::Content } else { Touch::Attributes };
+            (one(op.inode, touch), Keeps, to_set(op), ALWAYS)
+        }
+        Op::Commit(op) => {
+            let space = if op.extents.is_empty() { Keeps } else { Grows };
+            (one(op.inode, Touch::Content), space, free, ALWAYS)
+        }
+        Op::Setxattr(op) => {
+            (one(op.inode, Touch::Attributes), Grows, root_if(is_reserved(&op.name)), ALWAYS)
+        }
+        Op::Removexattr(op) => {
+            // The kernel removes the capabilities of a file before each user's write.
+            let privilege = root_if(is_reserved(&op.name) && op.name != "security.capability");
+            (one(op.inode, Touch::Attributes), Keeps, privilege, ALWAYS)
+        }
+        // The administration makes volumes after it has checked that the cluster is ready for them.
+        Op::MakeVolume(op) => (one(op.inode, Touch::Attributes), Keeps, free, None),
+        Op::Pin(op) => (one(op.inode, Touch::Uses), Keeps, free, ALWAYS),
+        Op::Unpin(op) => (one(op.inode, Touch::Uses), Keeps, free, ALWAYS),
+        Op::Lock(op) => {
+            let touches = op.lock.as_ref().map_or(none, |lock| one(lock.inode, Touch::Uses));
+            (touches, Keeps, free, Some(RULES_LOCKS))
+        }
+        Op::Unlock(op) => (one(op.inode, Touch::Uses), Keeps, free, Some(RULES_LOCKS)),
+        Op::Hold(op) => (one(op.inode, Touch::Uses), Grows, free, Some(RULES_LEASES)),
+        Op::Release(_) => (none, Keeps, free, Some(RULES_LEASES)),
+        Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_) => (none, Keeps, free, ALWAYS),
+    };
+    let uses: &[u64] = if let Op::Release(op) = op { &op.inodes } else { &[] };
+    Description { touches, uses, grows: space == Grows, privilege, rules }
+}
+
+/// Every inode that the operation may change, and those that it names and only uses. An inode may be listed twice. A
+/// rename also reads the ancestors of its two directories, which are not listed.
+pub fn touched(op: &Op) -> impl Iterator<Item = Touched<'_>> {
+    let Description { touches, uses, .. } = describe(op);
+    touches.into_iter().flatten().chain(uses.iter().filter_map(|id| inode(*id, Touch::Uses)))
+}
+
+fn created(op: &CreateOp) -> [Option<Touched<'_>>; 4] {
+    // If the name exists, the answer has the attributes of its inode.
+    let existing = entry(op.parent, &op.name, Touch::Uses);
+    [inode(op.parent, Touch::Names), inode(op.inode, Touch::Creates), existing, None]
+}
+
+fn to_create(op: &CreateOp) -> Privilege {
+    let is_device = matches!(op.kind(), FileKind::CharDevice | FileKind::BlockDevice);
+    let is_setid = has_setid(op.mode) && op.kind() != FileKind::Directory;
+    if op.uid == 0 || op.gid == 0 || is_device || is_setid {
+        Privilege::Root
+    } else {
+        Privilege::None
+    }
+}
+
+fn to_set(op: &SetattrOp) -> Privilege {
+    if op.uid == Some(0) || op.gid == Some(0) {
+        Privilege::Root
+    } else if op.mode.is_some_and(has_setid) {
+        Privilege::UnlessDirectory
+    } else {
+        Privilege::None
+    }
+}
+
+fn has_setid(mode: u32) -> bool {
+    mode & (libc::S_ISUID | libc::S_ISGID) != 0
+}
+
+fn is_reserved(name: &[u8]) -> bool {
+    name.starts_with(b"security.") || name.starts_with(b"trusted.")
+}

@@ -1,0 +1,37 @@
+//! What the operations of the filesystem mean, for the masters that apply them and for the clients that predict them.
+//!
+//! **Invariant:** nothing here knows a table.
+
+mod describe;
+pub(crate) mod effects;
+pub mod rights;
+mod rules;
+
+pub use describe::{Description, Privilege, Target, Touch, Touched, describe, touched};
+pub use rules::*;
+
+use crate::pb::{ChunkRange, Extent, extent::Source};
+
+/// Most open chunks of a session. The client must seal one before it opens another (EBUSY).
+pub const OPEN_CHUNKS_MAX: usize = 32;
+/// How far the time of an operation may be ahead of its command's time, nanoseconds. The mount takes the operation's
+/// time from the leader's time, which it advances by its own clock. The next leader's clock may be behind.
+pub const TIME_AHEAD_NS_MAX: i64 = 5_000_000_000;
+/// The first cookie of a directory entry; 1 and 2 are "." and "..".
+pub const FIRST_COOKIE: u64 = 3;
+
+/// The part of an extent that lies in `[from, to)`. The extent must overlap this range.
+pub fn clip(extent: &Extent, from: u64, to: u64) -> Extent {
+    let (start, end) = (extent.file_off.max(from), (extent.file_off + extent.len).min(to));
+    let skip = start - extent.file_off;
+    let len = end - start;
+    let source = extent.source.as_ref().map(|source| match source {
+        Source::Chunk(range) => Source::Chunk(ChunkRange { off: range.off + skip, ..*range }),
+        Source::Inline(bytes) => {
+            let skip = usize::try_from(skip).unwrap_or(usize::MAX).min(bytes.len());
+            let keep = usize::try_from(len).unwrap_or(usize::MAX).min(bytes.len() - skip);
+            Source::Inline(bytes.slice(skip..skip + keep))
+        }
+    });
+    Extent { file_off: start, len, source }
+}

@@ -1,0 +1,30 @@
+//! The number of the rules from which each change of `apply` holds. docs/internals/protocol.md says how a group raises
+//! its number.
+
+/// From these rules on, each operation happens at the time that it carries, and mtime rises with every change of
+/// content.
+pub(crate) const RULES_TIMES: u32 = 1;
+/// From these rules on, every change of a file's content removes its capabilities.
+pub(crate) const RULES_CAPABILITIES: u32 = 1;
+/// From these rules on, an inode that lost its last name and pin lingers until the leader purges it.
+pub(crate) const RULES_LINGER: u32 = 1;
+/// From these rules on, the masters keep locks.
+pub const RULES_LOCKS: u32 = 1;
+/// From these rules on, sessions hold inodes, and an operation that was answered early ends its session if it fails.
+pub const RULES_LEASES: u32 = 1;
+/// From these rules on, a cluster can have an identity, volumes and exports.
+pub const RULES_ACCESS: u32 = 2;
+/// From these rules on, a storage class can name regions.
+pub const RULES_REGIONS: u32 = 2;
+/// From these rules on, chunks can have copies in other regions, masters can be observers, regions have an order and
+/// limits, and a master can begin a new epoch.
+pub const RULES_COPIES: u32 = 3;
+/// From these rules on, replicas move to another chunkserver with their disk.
+pub const RULES_ADOPTION: u32 = 4;
+/// From these rules on, the tables keep several addresses of a chunkserver or master.
+pub const RULES_ADDRESSES: u32 = 4;
+/// From these rules on, locks of flock do not exclude those of fcntl.
+pub(crate) const RULES_LOCK_FAMILIES: u32 = 4;
+/// From these rules on, an export that squashes root guards the inodes of uid 0 or gid 0 against every caller, and the
+/// removal of an export revokes all keys that name it.
+pub const RULES_GUARDS: u32 = 4;
