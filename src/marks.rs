@@ -4,7 +4,7 @@
 //! - `mark!("torn tail cut")` counts how often a rare branch was reached, `maybe!(condition, "name")` how often a
 //!   condition held.
 //! - `guard!(M26, session.ended)` has the value of its condition. In a simulation with the planted bug M26 it is always
-//!   false; the simulator's table of planted bugs (`sim/src/scenarios/mutants.rs`) says what that breaks.
+//!   false; the simulator's tables of planted bugs (`sim/src/scenarios/*/mutants.rs`) say what that breaks.
 //! - `fault!("queue full")` is sometimes true in simulations with fault points. The code then behaves as if a rare but
 //!   legal event had happened, such as a full queue.
 //! - `invariant!(condition, "why")` panics in all builds if the condition does not hold. Simulations can switch it off.

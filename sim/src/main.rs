@@ -7,7 +7,7 @@ use mooseng_sim::{harness, scenarios};
 use std::panic;
 
 fn main() {
-    harness::child_main(scenarios::ALL);
+    harness::child_main(&scenarios::ALL);
     exit_when_stdout_is_closed();
     match cli::Args::parse().run() {
         Ok(code) => std::process::exit(code),

@@ -4,8 +4,9 @@
 
 use mooseng_sim::harness::Recipe;
 use mooseng_sim::harness::campaign::State;
-use mooseng_sim::harness::changes;
+use mooseng_sim::harness::{changes, former_names};
 use mooseng_sim::scenarios;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -42,26 +43,27 @@ fn program(args: &[&str]) -> (i32, String) {
 }
 
 fn state(dir: &Dir) -> State {
-    let text = std::fs::read_to_string(dir.0.join("journal/state.json")).expect("a state");
+    let text = std::fs::read_to_string(dir.0.join("toy_journal/state.json")).expect("a state");
     serde_json::from_str(&text).expect("a state")
 }
 
 #[test]
 fn exit_codes_tell_what_went_wrong() {
-    let (code, text) = program(&["run", "journal", "--seed", "2"]);
+    let (code, text) = program(&["run", "toy_journal", "--seed", "2"]);
     assert_eq!(code, 0, "{text}");
     assert!(text.contains("starts, incarnation 1") && text.contains("hash"), "{text}");
-    let (code, text) = program(&["run", "journal", "--seed", "1", "--bug", "NOSYNC", "--quiet"]);
+    let (code, text) =
+        program(&["run", "toy_journal", "--seed", "1", "--bug", "NOSYNC", "--quiet"]);
     assert_eq!(code, 12, "{text}");
     assert!(!text.contains("starts, incarnation 1") && text.contains("Correctness"), "{text}");
     assert_eq!(program(&["run", "nothing"]).0, 2);
-    assert_eq!(program(&["sweep", "journal", "--seeds", "3..3", "--state", "/nowhere"]).0, 2);
+    assert_eq!(program(&["sweep", "toy_journal", "--seeds", "3..3", "--state", "/nowhere"]).0, 2);
 }
 
 #[test]
 fn the_program_exits_without_an_error_when_its_output_is_closed() {
     let mut child = Command::new(env!("CARGO_BIN_EXE_mooseng-sim"))
-        .args(["run", "journal", "--seed", "2", "--operations"])
+        .args(["run", "toy_journal", "--seed", "2", "--operations"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
@@ -78,7 +80,8 @@ fn the_program_exits_without_an_error_when_its_output_is_closed() {
 fn a_sweep_continues_where_it_ended() {
     let dir = Dir::new("sweep");
     let sweep = |seeds: &str| {
-        let args = ["sweep", "journal", "--seeds", seeds, "--state", &dir.0.display().to_string()];
+        let args =
+            ["sweep", "toy_journal", "--seeds", seeds, "--state", &dir.0.display().to_string()];
         let (code, text) = program(&args);
         // No seed may fail. But so few seeds may lack a required kind of fault, which gives exit code 1.
         assert!(code == 0 || code == 1, "{code}: {text}");
@@ -101,14 +104,14 @@ fn a_sweep_of_all_scenarios_names_each_and_says_when_its_time_was_too_short() {
     assert!(text.contains("from 1 on, 0 failed") && text.contains("have run no seed"), "{text}");
     assert!(scenarios::ALL.iter().all(|one| text.contains(&format!("\n{} ", one.name))), "{text}");
     assert_eq!(program(&["sweep", "--all", "--minutes", "0"]).0, 2);
-    assert_eq!(program(&["sweep", "--all", "journal"]).0, 2);
+    assert_eq!(program(&["sweep", "--all", "toy_journal"]).0, 2);
 }
 
 #[test]
 fn a_failure_is_minimised_and_replays() {
     let dir = Dir::new("minimise");
     let file = dir.file("small.json");
-    let which = ["journal", "--seed", "1", "--bug", "NOSYNC", "--runs", "60", "-o", &file];
+    let which = ["toy_journal", "--seed", "1", "--bug", "NOSYNC", "--runs", "60", "-o", &file];
     let (code, text) = program(&[&["minimise"], &which[..]].concat());
     assert_eq!(code, 12, "{text}");
     assert!(text.contains(&format!("mooseng-sim replay {file}")), "{text}");
@@ -149,7 +152,7 @@ fn a_minimised_plan_keeps_the_faults_that_the_failure_needs() {
 #[test]
 fn a_whole_plan_is_the_same_run() {
     let dir = Dir::new("plan");
-    for (scenario, seed) in [("raft_chaos", "3"), ("cluster_chaos", "5"), ("journal", "4")] {
+    for (scenario, seed) in [("raft_chaos", "3"), ("cluster_chaos", "5"), ("toy_journal", "4")] {
         let file = dir.file("drawn.json");
         let args = ["run", scenario, "--seed", seed, "--quiet", "--save", &file];
         let (code, text) = program(&args);
@@ -172,7 +175,7 @@ fn the_bank_prints_and_writes_its_table_and_continues_where_it_ended() {
     let page = std::fs::read_to_string(&file).expect("a page");
     assert!(page.contains("| NOSYNC |") && page.contains("1/1"), "{page}");
     let (code, again) = program(&[&which[..], &["--no-asserts"]].concat());
-    let hunts = |text: &str| text.matches("NOSYNC in journal: caught by").count();
+    let hunts = |text: &str| text.matches("NOSYNC in toy_journal: caught by").count();
     assert_eq!((code, hunts(&first), hunts(&again)), (0, 1, 1), "nothing is done twice: {again}");
     assert!(again.contains("| 1/1 |"), "{again}");
     std::fs::write(&state, "{").expect("written");
@@ -184,7 +187,7 @@ fn the_bank_prints_and_writes_its_table_and_continues_where_it_ended() {
 /// A class of faults that is left out does not strike; the others still do.
 #[test]
 fn a_class_of_faults_is_left_out() {
-    let run = |more: &[&str]| program(&[&["run", "journal", "--seed", "1"], more].concat()).1;
+    let run = |more: &[&str]| program(&[&["run", "toy_journal", "--seed", "1"], more].concat()).1;
     let (all, fewer) = (run(&[]), run(&["--without", "power-loss,blackout"]));
     assert!(all.contains("loses power") && !all.contains("\"off\""), "{all}");
     assert!(!fewer.contains("loses power") && fewer.contains("\"off\":[\"power-loss\""), "{fewer}");
@@ -192,7 +195,7 @@ fn a_class_of_faults_is_left_out() {
         fewer.contains("fault: one-way cut") && !fewer.contains("fault: power loss"),
         "{fewer}"
     );
-    assert_eq!(program(&["run", "journal", "--without", "thunder"]).0, 2);
+    assert_eq!(program(&["run", "toy_journal", "--without", "thunder"]).0, 2);
 }
 
 #[test]
@@ -345,4 +348,41 @@ fn every_planted_bug_stands_once_and_names_scenarios() {
             assert!(scenarios::find(scenario).is_some(), "{bug}: no scenario is called {scenario}");
         }
     }
+}
+
+#[test]
+fn every_former_name_leads_to_a_scenario_and_no_name_stands_twice() {
+    for (former, current) in former_names::ALL {
+        assert_eq!(scenarios::find(former).map(|scenario| scenario.name), Some(*current));
+    }
+    let former = former_names::ALL.iter().map(|(former, _)| *former);
+    let mut seen = BTreeSet::new();
+    for name in scenarios::ALL.iter().map(|scenario| scenario.name).chain(former) {
+        assert!(seen.insert(name), "{name} stands twice");
+    }
+}
+
+#[test]
+fn a_former_name_gives_the_same_run_on_the_command_line_and_in_a_saved_file() {
+    let run = |name| program(&["run", name, "--seed", "2", "--quiet"]);
+    assert_eq!(run("journal"), (0, run("toy_journal").1));
+    let dir = Dir::new("former");
+    let file = dir.file("saved.json");
+    assert_eq!(program(&["run", "journal", "--quiet", "--save", &file]).0, 0);
+    let mut recipe = Recipe::load(Path::new(&file)).expect("a recipe");
+    recipe.job.scenario = "journal".to_owned();
+    recipe.save(Path::new(&file)).expect("saved");
+    let (code, text) = program(&["replay", &file, "--times", "2"]);
+    assert!(code == 0 && text.contains("2 runs, all as the file says"), "{code}: {text}");
+}
+
+#[test]
+fn a_sweep_finds_the_state_that_was_kept_under_a_former_name() {
+    let dir = Dir::new("former-sweep");
+    let (scenario, build) = ("journal".to_owned(), "older".to_owned());
+    let old = State { scenario, build, corpus: [(7, Vec::new())].into(), ..State::default() };
+    let text = serde_json::to_string(&old).expect("a state prints");
+    mooseng_sim::harness::files::write(&dir.0.join("journal/state.json"), &text).expect("written");
+    let (_, text) = program(&["sweep", "journal", "--seeds", "1..2", "--state", &dir.file("")]);
+    assert_eq!(state(&dir).done, [1..2, 7..8], "the seed of the old corpus has run too: {text}");
 }

@@ -16,16 +16,16 @@ const HUNT_SEEDS_MAX: u64 = 20;
 const REGRESSIONS: &[(&str, &str, u64)] = &[
     ("a_new_name_is_used_only_when_the_other_mount_must_see_it", "programs", 661_141_634),
     ("the_model_drops_capabilities_at_a_truncation", "client_model", 661_141_645),
-    ("an_old_copy_of_the_leader_does_not_vote", "clones", 133_901_588),
-    ("the_original_of_an_old_copy_may_lead_again", "clones", 5_000_148),
+    ("an_old_copy_of_the_leader_does_not_vote", "cloned_machines", 133_901_588),
+    ("the_original_of_an_old_copy_may_lead_again", "cloned_machines", 5_000_148),
 ];
 
 fn main() {
-    harness::child_main(scenarios::ALL);
+    harness::child_main(&scenarios::ALL);
     let mut trials = Vec::new();
     for scenario in scenarios::ALL.iter().filter(|scenario| scenario.seeds > 0) {
         trials
-            .push(Trial::test(scenario.name, || Ok(harness::sweep(scenario, scenarios::SHARES)?)));
+            .push(Trial::test(scenario.name, || Ok(harness::sweep(scenario, &scenarios::SHARES)?)));
         if scenario.seeds >= GENERAL_SEEDS || std::env::var_os("MOOSENG_PROCESSES").is_some() {
             let name = format!("determinism_{}", scenario.name);
             trials.push(Trial::test(name, || determinism(scenario)));
@@ -35,7 +35,7 @@ fn main() {
         let name = format!("regression_{name}");
         trials.push(Trial::test(name, || Ok(harness::regression(scenario, *seed)?)));
     }
-    for planted in scenarios::PLANTED {
+    for planted in scenarios::PLANTED.iter() {
         // A bug that is a patch needs another build of the sources. Only `mooseng-sim bank` hunts such bugs.
         if harness::patched::is_patch(planted.bug).expect("readable patches") {
             continue;
@@ -48,6 +48,7 @@ fn main() {
         trials.push(Trial::test(name, move || Ok(harness::hunt(&mutant)?)));
     }
     let mut args = Arguments::from_args();
+    args.filter = args.filter.as_deref().map(harness::former_names::current_test);
     // The command that repeats a failure names a scenario. It must not also run the tests whose names only contain that
     // of the scenario, such as those of planted bugs.
     args.exact |= args.filter.as_deref().is_some_and(|name| scenarios::find(name).is_some());

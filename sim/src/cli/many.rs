@@ -3,7 +3,7 @@
 use mooseng_sim::harness::bank::Asserts;
 use mooseng_sim::harness::{
     Scenario, bank as harness_bank, campaign, changes as harness_changes,
-    classes as harness_classes, files, rotation,
+    classes as harness_classes, files, former_names, rotation,
 };
 use mooseng_sim::scenarios;
 use std::ops::Range;
@@ -46,7 +46,7 @@ pub fn sweep(args: &SweepArgs) -> Result<i32, String> {
     if let (Some(name), Some(seeds), Some(dir)) = (&args.scenario, &args.seeds, &args.state) {
         return sweep_one(super::find(name)?, seeds.clone(), dir, args.keep_going);
     }
-    let done = rotation::sweep(scenarios::ALL, args.minutes, args.from, args.state.as_deref());
+    let done = rotation::sweep(&scenarios::ALL, args.minutes, args.from, args.state.as_deref());
     print!("{}", done.summary());
     Ok(done.exit_code())
 }
@@ -158,7 +158,7 @@ pub fn changes(args: &ChangesArgs) -> Result<i32, String> {
         only: args.only.clone(),
         state: args.state.clone(),
     };
-    let rows = harness_changes::run(scenarios::ALL, &settings)?;
+    let rows = harness_changes::run(&scenarios::ALL, &settings)?;
     if rows.is_empty() {
         return Err("no change fits; `sim/changes` has a patch file for each".to_owned());
     }
@@ -201,7 +201,7 @@ pub fn classes(args: &ClassesArgs) -> Result<i32, String> {
         seeds: args.seeds,
         seeds_max: args.seeds_max,
         bug: args.only.clone(),
-        scenario: args.scenario.clone(),
+        scenario: args.scenario.as_deref().map(|name| former_names::current(name).to_owned()),
         state: args.state.clone(),
     };
     let rows = harness_classes::run(&scenarios::mutants(), &settings)?;

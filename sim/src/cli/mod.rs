@@ -162,12 +162,12 @@ impl Args {
 
 fn list() -> Result<i32, String> {
     println!("scenarios:");
-    for scenario in scenarios::ALL {
-        println!("  {:<18} {}", scenario.name, scenario.about);
+    for scenario in scenarios::ALL.iter() {
+        println!("  {:<26} {}", scenario.name, scenario.about);
     }
     println!("planted bugs:");
     for mutant in scenarios::mutants() {
-        println!("  {:<6} {:<18} {}", mutant.bug, mutant.scenario, mutant.about);
+        println!("  {:<32} {:<26} {}", mutant.bug, mutant.scenario, mutant.about);
     }
     Ok(0)
 }

@@ -4,7 +4,7 @@
 
 use super::child::Outcome;
 use super::recipe::Recipe;
-use super::{Job, Scenario, files, pool};
+use super::{Job, Scenario, files, former_names, pool};
 use crate::failure::Failure;
 use crate::plan::FaultClass;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -147,12 +147,23 @@ fn path(dir: &Path, scenario: &str) -> PathBuf {
     dir.join(scenario).join("state.json")
 }
 
+/// The path and the text of a scenario's state file. The last sweep may have run under a former name of the scenario.
+fn last_state(dir: &Path, scenario: &str) -> Result<Option<(PathBuf, String)>, String> {
+    for name in std::iter::once(scenario).chain(former_names::of(scenario)) {
+        let path = path(dir, name);
+        if let Some(text) = files::read_if_there(&path)? {
+            return Ok(Some((path, text)));
+        }
+    }
+    Ok(None)
+}
+
 /// The state that this build has reached. If another build wrote the file, a new state, and the seeds of the old
 /// corpus, which must run first.
 fn load(dir: &Path, scenario: &str) -> Result<(State, Vec<u64>), String> {
-    let (path, build) = (path(dir, scenario), files::build()?);
+    let build = files::build()?;
     let fresh = State { scenario: scenario.to_owned(), build, ..State::default() };
-    let Some(text) = files::read_if_there(&path)? else { return Ok((fresh, Vec::new())) };
+    let Some((path, text)) = last_state(dir, scenario)? else { return Ok((fresh, Vec::new())) };
     let found: State =
         serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))?;
     if found.build == fresh.build {

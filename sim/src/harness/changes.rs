@@ -24,7 +24,7 @@ pub const SCENARIOS: [&str; 14] = [
     "frame_chaos",
     "namespace_chaos",
     "erasure_chaos",
-    "model_chaos",
+    "client_model_chaos",
     "tables_model",
 ];
 
@@ -187,7 +187,8 @@ mod tests {
             let hunt = Hunt { reached, tried: 3, oracle, run: run.to_owned(), ..Hunt::default() };
             Row { change, hunt: Some(hunt) }
         };
-        let mut rows = vec![row("C01", 2, "wal_model --seed 3"), row("C02", 1, "journal --seed 1")];
+        let mut rows =
+            vec![row("C01", 2, "wal_model --seed 3"), row("C02", 1, "toy_journal --seed 1")];
         rows.extend([row("C03", 1, ""), row("C04", 0, ""), row("C05", 0, "")]);
         rows[4].change.harmless = Some("it is checked later".to_owned());
         rows[4].hunt = None;

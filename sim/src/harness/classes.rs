@@ -393,7 +393,8 @@ mod tests {
     use crate::failure::{Failure, Kind};
     use crate::plan::FaultClass::{Blackout, Kill, Lag, PowerLoss, Rot};
 
-    const BUG: Mutant = Mutant { bug: "M00", about: "something", scenario: "journal", seeds: 1 };
+    const BUG: Mutant =
+        Mutant { bug: "M00", about: "something", scenario: "toy_journal", seeds: 1 };
 
     /// Measures a bug in a world where the classes `strike` strike in every run. The function `catches` decides from
     /// the seed and the classes that are switched on whether a run catches the bug.
@@ -429,7 +430,7 @@ mod tests {
             "a seed that caught it runs first"
         );
         let worth = worth(&[row]);
-        assert_eq!(worth[&Rot].needed, ["M00 in `journal`"]);
+        assert_eq!(worth[&Rot].needed, ["M00 in `toy_journal`"]);
         assert!(worth[&Kill].struck && worth[&Kill].needed.is_empty() && !worth[&Lag].struck);
     }
 
@@ -491,7 +492,7 @@ mod tests {
         };
         let row = Measurement::new(&BUG, (2, 2), &run).measure();
         assert_eq!((row.all.by.is_none(), row.noise.len()), (true, 2));
-        assert!(noise(&[row]).contains("`journal`, seed 2"));
+        assert!(noise(&[row]).contains("`toy_journal`, seed 2"));
     }
 
     #[test]

@@ -201,7 +201,7 @@ mod tests {
 
     /// The runs of a scenario with these seeds.
     fn runs(seeds: std::ops::Range<u64>, no_asserts: bool) -> Vec<Job> {
-        seeds.map(|seed| Job { no_asserts, ..Job::new("journal", seed) }).collect()
+        seeds.map(|seed| Job { no_asserts, ..Job::new("toy_journal", seed) }).collect()
     }
 
     fn failed(kind: Kind, oracle: &str) -> Option<Failure> {
@@ -243,7 +243,7 @@ mod tests {
         };
         let found = hunted(&run, &runs(1..9, false));
         assert_eq!((found.alarms, found.tried), (1, 2));
-        assert_eq!(found.run, "journal --seed 2");
+        assert_eq!(found.run, "toy_journal --seed 2");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The task of one process.
 
+use super::former_names;
 use crate::plan::{FaultClass, Plan};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -23,9 +24,9 @@ pub struct Job {
 }
 
 impl Job {
-    /// This seed, without a planted bug or a plan.
+    /// This seed, without a planted bug or a plan. A scenario's former name becomes its current one.
     pub fn new(scenario: &str, seed: u64) -> Job {
-        let scenario = scenario.to_owned();
+        let scenario = former_names::current(scenario).to_owned();
         Job { scenario, seed, bug: None, no_asserts: false, plan: None, off: BTreeSet::new() }
     }
 

@@ -6,6 +6,7 @@ pub mod changes;
 mod child;
 pub mod classes;
 pub mod files;
+pub mod former_names;
 mod hunts;
 mod job;
 mod kept;
@@ -38,6 +39,7 @@ use std::time::Duration;
 pub type Body = fn(u64) -> Pin<Box<dyn Future<Output = ()>>>;
 
 /// A simulation that can run with any seed.
+#[derive(Clone, Copy)]
 pub struct Scenario {
     /// Its name, which is also that of the test.
     pub name: &'static str,
@@ -55,6 +57,7 @@ pub struct Scenario {
 }
 
 /// A planted bug.
+#[derive(Clone, Copy)]
 pub struct Planted {
     /// Its label in the sources, for instance M01.
     pub bug: &'static str,

@@ -1,6 +1,6 @@
 //! A run in a file: its job and its expected result.
 
-use super::{Job, Report};
+use super::{Job, Report, former_names};
 use crate::failure::Failure;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -37,9 +37,12 @@ impl Recipe {
         super::files::write(path, &text)
     }
 
-    /// Reads a recipe from a file.
+    /// Reads a recipe from a file. A scenario's former name becomes its current one.
     pub fn load(path: &Path) -> Result<Recipe, String> {
         let text = super::files::read(path)?;
-        serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))
+        let mut recipe: Recipe =
+            serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))?;
+        recipe.job.scenario = former_names::current(&recipe.job.scenario).to_owned();
+        Ok(recipe)
     }
 }

@@ -79,10 +79,10 @@ impl Rotation {
         let mut all: Vec<&Turns> = self.all.iter().collect();
         all.sort_by_key(|turns| turns.name);
         let mut text =
-            format!("{:<24}{:>8}{:>10}{:>8}\n", "scenario", "seeds", "seconds", "failed");
+            format!("{:<28}{:>8}{:>10}{:>8}\n", "scenario", "seeds", "seconds", "failed");
         for Turns { name, ended, took, failures, .. } in &all {
             let (seconds, failed) = (took.as_secs_f64(), failures.len());
-            text += &format!("{name:<24}{ended:>8}{seconds:>10.1}{failed:>8}\n");
+            text += &format!("{name:<28}{ended:>8}{seconds:>10.1}{failed:>8}\n");
         }
         let seeds: u64 = all.iter().map(|turns| u64::from(turns.ended)).sum();
         let failed: usize = all.iter().map(|turns| turns.failures.len()).sum();

@@ -29,25 +29,25 @@
 //!
 //! | part | path | scenario |
 //! |---|---|---|
-//! | client | after a failed write-back its bytes go back under newer ones; setuid is still cleared | `written_again` |
-//! | | the bytes of a failed append go to another chunk, also if a disk is full | `cluster_chaos`, `no_room` |
-//! | | bytes go to another chunk after a refused commit | `told_late` |
+//! | client | bytes of a failed write-back go under newer ones; setuid is still cleared | `rewrite_failed_bytes` |
+//! | | a failed append goes to another chunk, also if a disk is full | `cluster_chaos`, `servers_full_then_freed` |
+//! | | bytes go to another chunk after a refused commit | `lost_reports` |
 //! | | a commit of too many extents is repeated in halves; an inline piece is not moved | `synced_log` |
 //! | | a batch without an answer is sent again | `namespace_chaos` |
-//! | | a session ends: its dirty bytes and its waiting operations are dropped | `error_reporting`, `cut_off` |
-//! | | a truncation is given up, and dirty bytes wait for its outcome | `late_cut`, `stale_cut` |
-//! | | another operation is given up: its pin is dropped | `given_up` |
-//! | | a request for a chunk is repeated | `asked_in_vain` |
+//! | | a session ends: its dirty bytes and operations are dropped | `error_reporting`, `expired_session_writes` |
+//! | | a truncation is given up, and dirty bytes wait for its outcome | `late_truncate`, `expired_session_truncate` |
+//! | | another operation is given up: its pin is dropped | `given_up_operations` |
+//! | | a request for a chunk is repeated | `chunks_without_majority` |
 //! | | the last close fails: the bytes are dropped | `frozen_close` |
 //! | store | a failed append is cut off; a start cuts off a torn tail and writes the rest again | `store_model` |
 //! | | a seal cuts off uncommitted blocks; a build is given up; a delete is repeated | `store_model` |
 //! | log | a follower truncates entries that the leader does not have | `deposed_leader` |
 //! | | a start cuts off a torn tail and writes the rest again | `wal_model` |
-//! | | a failed checkpoint is repeated; a snapshot is sent again | `tables_model`, `catching_up` |
-//! | | a change of members that was given up half way is completed | `half_changed` |
+//! | | a failed checkpoint is repeated; a snapshot is sent again | `tables_model`, `snapshot_catch_up` |
+//! | | a change of members that was given up half way is completed | `membership_half_changed` |
 //! | repair | the replica of an abandoned rebuild is deleted; one on a failed disk is good again | `damage_chaos` |
-//! | | a replaced replica is deleted when its server is back | `outlived` |
-//! | | a seal is sent again | `told_late` |
+//! | | a replaced replica is deleted when its server is back | `stale_replicas_deleted` |
+//! | | a seal is sent again | `lost_reports` |
 //! | | a replica turns out to be shorter than its sealed length | `sealed_short` |
 
 pub mod ages;

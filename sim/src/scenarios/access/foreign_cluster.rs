@@ -3,12 +3,12 @@
 //! Checked: this cluster takes none of them in, and its members stay as they are (O5, O7). Not checked: machines whose
 //! data directories already belong to another cluster (unit tests of the daemons).
 
-use super::calm_day::{CalmDay, Day, Machine};
 use crate::cluster::full::Cluster;
 use crate::disk::{DISK_BYTES, SimDisk};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::stats;
 use crate::world::World;
 use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "strangers",
+    name: "foreign_cluster",
     about: "machines of another cluster ask this one's masters to take them in",
     seeds: 2,
     limit: Duration::from_secs(600),

@@ -1,13 +1,14 @@
-//! [`super::cluster_chaos`] and [`super::damage_chaos`] in a cluster that refuses strangers, and whose administrator
+//! `cluster_chaos` and `damage_chaos` in a cluster that refuses strangers, and whose administrator
 //! keeps rotating its root and ticket keys. In a third of the runs the cluster begins in clear, and gets its identity
 //! during the faults.
 //!
 //! Checked: all that `cluster_chaos` checks, so no process is locked out and no program gets an error from a rotation.
-//! Not checked: that strangers get nothing (`rights`, `old_keys`).
+//! Not checked: that strangers get nothing (`export_rights`, `old_keys`).
 
-use super::{cluster_chaos, damage_chaos};
 use crate::cluster::administrator::Administrator;
 use crate::harness::Scenario;
+use crate::scenarios::chaos::cluster_chaos;
+use crate::scenarios::chaos::damage_chaos;
 use crate::stats;
 use crate::world::newcomers::Identified;
 use crate::world::{Role, World};

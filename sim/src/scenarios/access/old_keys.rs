@@ -6,14 +6,14 @@
 //! votes only when the administrator says so (O17). The chunkserver that was away serves again (O7). Not checked:
 //! faults meanwhile (`identity_chaos`).
 
-use super::calm_day::{CalmDay, Day};
-use super::files::{make, read};
 use crate::cluster::administrator::Administrator;
 use crate::cluster::{CLUSTER, chunkserver_ip, client_ip, master_addresses};
 use crate::disk::{DISK_BYTES, SimDisk};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
+use crate::scenarios::support::calm_day::{CalmDay, Day};
+use crate::scenarios::support::files::{make, read};
 use crate::world::newcomers::Identified;
 use crate::{stats, trace};
 use mooseng::admission::Admission;

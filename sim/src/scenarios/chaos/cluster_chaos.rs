@@ -116,7 +116,7 @@ async fn run(seed: u64, chaos_ms: Option<u64>) {
 
 /// Options of the run. A quarter of the runs uses erasure coding if there are enough servers; the others keep
 /// one to three copies.
-pub(super) fn options(seed: u64) -> Options {
+pub fn options(seed: u64) -> Options {
     let options = Options::draw(seed).with_points().with_deadline();
     let (data, parity) = match seed % 4 {
         0 => options.draw_layout(),
@@ -126,12 +126,12 @@ pub(super) fn options(seed: u64) -> Options {
 }
 
 /// The whole run.
-pub(super) async fn work(options: Options) {
+pub async fn work(options: Options) {
     work_with(options, |_, _| {}).await;
 }
 
 /// The whole run, with the oracles that `more` adds.
-pub(super) async fn work_with(options: Options, more: impl FnOnce(&Arc<World>, &Cluster)) {
+pub async fn work_with(options: Options, more: impl FnOnce(&Arc<World>, &Cluster)) {
     let world = World::new(options);
     let cluster = Cluster::default();
     more(&world, &cluster);
@@ -254,7 +254,7 @@ fn add_clients(world: &Arc<World>, program: &Program) {
 }
 
 /// A new mount with this number, without caches, reads every file and checks it against the ledger.
-pub(super) async fn audit(world: &Arc<World>, cluster: &Cluster, ledger: &Ledger, number: u32) {
+pub async fn audit(world: &Arc<World>, cluster: &Cluster, ledger: &Ledger, number: u32) {
     let done = Arc::new(Mutex::new(false));
     let (ledger, finished) = (ledger.clone(), done.clone());
     let (weak, cluster) = (Arc::downgrade(world), cluster.clone());

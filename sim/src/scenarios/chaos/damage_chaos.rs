@@ -3,7 +3,8 @@
 //! an empty disk. In a third of the runs the chunkservers stand in racks.
 //!
 //! Checked: all that `cluster_chaos` checks, and O6 with every rotten shard repaired. The faults stay within the budget
-//! of `world::damage`, so that no data is lost for good. Not checked: damage beyond that budget (`beyond_budget`).
+//! of `world::damage`, so that no data is lost for good. Not checked: damage beyond that budget
+//! (`too_many_disks_lost`).
 
 use super::cluster_chaos;
 use crate::harness::Scenario;
@@ -55,7 +56,7 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(cluster_chaos::work(options(seed))),
 };
 
-pub(super) fn options(seed: u64) -> Options {
+pub fn options(seed: u64) -> Options {
     let drawn = cluster_chaos::options(seed);
     // One server more than the layout needs, so that another one can take the shards of a lost one.
     let parity = drawn.parity.max(1);

@@ -54,7 +54,7 @@ async fn run(seed: u64) {
 
 /// Draws how often single frames and handlers fail. Each kind of fault is off in a third of the runs, so that the
 /// others have more effect.
-pub(super) fn often(rng: &mut Rng, usual: &NetOptions) -> NetOptions {
+pub fn often(rng: &mut Rng, usual: &NetOptions) -> NetOptions {
     let mut ratio = |most: u64| {
         let on = rng.chance(2, 3);
         if on { Ratio::one_in(rng.range(most, most * 10) as u32) } else { Ratio::NEVER }
@@ -66,7 +66,7 @@ pub(super) fn often(rng: &mut Rng, usual: &NetOptions) -> NetOptions {
 
 /// An oracle for runs in which every client and chunkserver goes on sending. O7: the masters expire no session and
 /// declare no server dead.
-pub(super) struct NoneExpires(pub Arc<Frames>);
+pub struct NoneExpires(pub Arc<Frames>);
 
 impl Applies for NoneExpires {
     fn applied(&self, node: &str, applied: &Applied<'_>) {

@@ -166,7 +166,7 @@ async fn work(drawn: Options) {
 }
 
 /// The whole run, with the faults that `more` adds.
-pub(super) async fn work_with(drawn: Options, more: impl FnOnce(&Arc<World>, &Cluster)) {
+pub async fn work_with(drawn: Options, more: impl FnOnce(&Arc<World>, &Cluster)) {
     let seed = drawn.seed;
     let chunkservers = 1 + (seed % 2) as u32;
     let clients = 1 + drawn.clients % 3;

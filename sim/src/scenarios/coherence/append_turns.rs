@@ -6,11 +6,11 @@
 //! of the turns. Not checked: appends at the same time, which may overwrite each other; mounts that die or lose their
 //! session: after the first append that fails no more turns begin.
 
-use super::files::READ_ONLY;
 use crate::cluster::full::{Cluster, connect, mount};
 use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
+use crate::scenarios::support::files::READ_ONLY;
 use crate::stats;
 use crate::world::inject::{Budget, chaos};
 use crate::world::{FaultKind, NodeContext, Options, Role, World};

@@ -4,12 +4,12 @@
 //! Checked: once the time to live of attributes is over, every mount shows a change (O1). Not checked: what the kernel
 //! caches by itself (`programs`).
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::{calm, make};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{calm, make};
 use crate::{stats, trace};
 use mooseng::client::{Client, SetAttr};
 use mooseng::ids::{InodeId, ROOT};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "fresh",
+    name: "attribute_age",
     about: "a mount sees the changes of another one in time, although answers are late",
     seeds: 2,
     limit: Duration::from_secs(300),

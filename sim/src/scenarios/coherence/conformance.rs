@@ -5,11 +5,11 @@
 //! latency and delays of the kernel's threads the seed draws. `daemons/tests/system/conformance.rs` checks that the
 //! real kernel makes the same traces. Not checked: calls at the same time, which the scenario `programs` makes.
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::calm;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::kernel::{Fd, Kernel, Process};
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::calm;
 use crate::stats;
 use madsim::runtime::Runtime;
 use mooseng::errno::Errno;

@@ -5,10 +5,10 @@
 //! (O14), and nothing that fsync has confirmed or another mount must see (O3). Without the leader the mount soon stops
 //! acting as the holder (O16). Not checked: the kernel's caches; several faults at once.
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::{FILE_BYTES, READ_ONLY, READ_WRITE, calm, names, written};
 use crate::failure::violation;
 use crate::harness::Scenario;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{FILE_BYTES, READ_ONLY, READ_WRITE, calm, names, written};
 use crate::stats;
 use crate::world::{Role, World};
 use futures_util::future::join;

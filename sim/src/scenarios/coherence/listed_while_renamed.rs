@@ -5,12 +5,12 @@
 //! the reader has renamed a file, neither the old name nor the new one is listed afterwards. `.` and `..` are the
 //! directory and its parent. Not checked: which other changes of the other mount a listing shows; crashes.
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::calm;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::calm;
 use crate::stats;
 use mooseng::client::{Client, ListedEntry, NewFile, NewNode, OpenDir};
 use mooseng::ids::{InodeId, ROOT};

@@ -6,11 +6,13 @@
 //! the name now (O1). No call fails while a file is replaced again and again, and open files stay readable (O3). No
 //! program sees ESTALE (O7). Not checked: crashes; errors that a local filesystem gives in the same race.
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::{FILE_BYTES, READ_ONLY, READ_WRITE, calm, make, names, written};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{
+    FILE_BYTES, READ_ONLY, READ_WRITE, calm, make, names, written,
+};
 use crate::stats;
 use futures_util::future::join_all;
 use mooseng::client::{Attempt, Client, NewFile, NewNode, SetAttr, SetTime, Way};
@@ -25,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "made_anew",
+    name: "names_made_anew",
     about: "names are replaced and made anew while others use them",
     seeds: 4,
     limit: Duration::from_secs(300),

@@ -4,10 +4,10 @@
 //! Checked: O3 (close-to-open: open(2) shows what was synced before, or fails because the file is gone). Not checked:
 //! crashes; reads through descriptors that were open before.
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::{READ_ONLY, calm, try_create};
 use crate::failure::violation;
 use crate::harness::Scenario;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{READ_ONLY, calm, try_create};
 use crate::stats;
 use mooseng::client::{Attempt, Client};
 use mooseng::errno::Errno;

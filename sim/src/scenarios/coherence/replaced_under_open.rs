@@ -2,13 +2,13 @@
 //! mount open the file by its name, and read it later.
 //!
 //! Checked: an open file stays readable, whole and unchanged, although its last name is gone (O2, O3). Not checked:
-//! crashes (`cluster_chaos`); a file that another mount replaces (`removed_elsewhere`, `made_anew`).
+//! crashes (`cluster_chaos`); a file that another mount replaces (`removed_elsewhere`, `names_made_anew`).
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::{READ_ONLY, try_create};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{READ_ONLY, try_create};
 use crate::stats;
 use futures_util::future::join_all;
 use mooseng::client::Client;

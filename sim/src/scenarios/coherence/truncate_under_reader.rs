@@ -7,11 +7,11 @@
 //! behind the new end. The times that stat(2) has shown stay until the next write; a commit does not change them. Not
 //! checked: a file that grows while a page is read, because Linux itself then shows zeros; faults.
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::{calm, create};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{calm, create};
 use crate::stats;
 use futures_util::future::join_all;
 use mooseng::client::{Client, Handle, SetAttr, SetTime};
@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::sync::RwLock;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "cut_under_reader",
+    name: "truncate_under_reader",
     about: "a file is truncated under readers: they see the old content or the new one",
     seeds: 4,
     limit: Duration::from_secs(600),

@@ -4,8 +4,6 @@
 //! Checked: copies on the disk that hangs do not count (O7). All files can be read without the two servers (O3). The
 //! disk is used again when it answers (O7). Not checked: appends to the disk that hangs (`hung_disk`).
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{MADE, READ, REPAIRED, calm, makes_and_reads, names, read};
 use crate::cluster::full::Cluster;
 use crate::cluster::rows::{chunks_with_data, machine};
 use crate::harness::Scenario;
@@ -13,6 +11,8 @@ use crate::oracles::chunks;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{MADE, READ, REPAIRED, calm, makes_and_reads, names, read};
 use crate::stats;
 use crate::trace;
 use crate::world::World;
@@ -20,7 +20,7 @@ use mooseng::ids::ServerId;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "silent_disk",
+    name: "hung_disk_repaired",
     about: "a chunkserver's disk hangs for minutes, then another server is lost",
     seeds: 4,
     limit: Duration::from_secs(900),

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "damage",
+    name: "master_disk_damage",
     about: "one structure on a master's disk is damaged: no acknowledged data is lost",
     seeds: 4 * CASES.len() as u64,
     limit: Duration::from_secs(300),

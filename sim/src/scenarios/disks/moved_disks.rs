@@ -4,13 +4,13 @@
 //! Checked: files hold what was written, also those with a single copy (O3); no server keeps two shards of a chunk, or
 //! a replica that no chunk needs (O6); the tables agree (O10). Not checked: credentials and flags (the system tests).
 
-use super::calm_day::{CalmDay, Day};
-use super::files::{MADE, READ, REPAIRED, makes_and_reads_long};
 use crate::cluster::rows::chunks_with_data;
 use crate::disk::{DISK_BYTES, SimDisk};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::{CONVERGED, within};
+use crate::scenarios::support::calm_day::{CalmDay, Day};
+use crate::scenarios::support::files::{MADE, READ, REPAIRED, makes_and_reads_long};
 use crate::world::World;
 use crate::{stats, trace};
 use mooseng::ids::Uuid;

@@ -5,12 +5,12 @@
 //! Checked: a reader waits until it can read the second shard again, and gets what was written (O3). Not checked:
 //! repair.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{READ_ONLY, calm, create};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{READ_ONLY, calm, create};
 use crate::stats;
 use crate::world::World;
 use mooseng::client::Client;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "rot_while_away",
+    name: "rotten_and_absent_shard",
     about: "one shard is rotten, another cannot be read for a while: readers wait, no EIO",
     seeds: 6,
     limit: Duration::from_secs(300),

@@ -13,7 +13,6 @@
 //! rot or a misdirected write destroyed. The disk counts the faults that struck; cases without one are counted too. Not
 //! checked: several faults at the same time (`damage_chaos`).
 
-use super::cluster_chaos::audit;
 use crate::cluster::full::{Cluster, connect, mount};
 use crate::disk::{Faults, SECTOR, SimDisk};
 use crate::failure::{stuck, violation};
@@ -22,6 +21,7 @@ use crate::oracles::chunks;
 use crate::oracles::ledger::{BLOCK, Ledger, Look};
 use crate::oracles::log::Log;
 use crate::oracles::persist_chunks::PersistChunks;
+use crate::scenarios::chaos::cluster_chaos::audit;
 use crate::stats;
 use crate::trace;
 use crate::world::{Options, Power, World};

@@ -7,8 +7,6 @@
 //! writes and reads without an error (O7, O3). Not checked: the state in which the store finds the replicas
 //! (`store_model`).
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{make, names, read};
 use crate::cluster::rows::{chunks_with_data, machine};
 use crate::disk::SimDisk;
 use crate::failure::violation;
@@ -16,6 +14,8 @@ use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{make, names, read};
 use crate::stats;
 use crate::trace;
 use crate::world::World;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "cold_start",
+    name: "slow_server_start",
     about: "a chunkserver takes so long to open its disk that a silent one would count as dead",
     seeds: 4,
     limit: Duration::from_secs(600),

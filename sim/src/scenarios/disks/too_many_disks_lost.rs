@@ -6,8 +6,6 @@
 //! removed, new ones can be written and read, and the cluster converges (O7). Not checked: other faults at the same
 //! time (`damage_chaos`, within the budget).
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{READ_ONLY, try_create};
 use crate::cluster::full::Cluster;
 use crate::cluster::is_chunkserver;
 use crate::failure::violation;
@@ -15,6 +13,8 @@ use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{READ_ONLY, try_create};
 use crate::stats;
 use crate::trace;
 use crate::world::{Role, World};
@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "beyond_budget",
+    name: "too_many_disks_lost",
     about: "more disks are lost than files tolerate: each file ends in EIO or is whole",
     seeds: 4,
     limit: Duration::from_secs(900),

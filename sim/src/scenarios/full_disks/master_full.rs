@@ -1,19 +1,19 @@
 //! The masters' disks fill up: a client makes small files until it is refused, removes most of them, and makes new
 //! ones. In half of the runs a master is killed while its disk is full. In the others another program takes all space
-//! of a master's disk for moments, also in the middle of a checkpoint. In `master_tight` most files are removed, and
-//! another program takes nearly all the space that becomes free, while the table file has unused space inside.
+//! of a master's disk for moments, also in the middle of a checkpoint. In `master_nearly_full` most files are removed,
+//! and another program takes nearly all the space that becomes free, while the table file has unused space inside.
 //!
 //! Checked: calls end in ENOSPC and no other error. While the disk is full files can be removed, every acknowledged
 //! file can be read, and no master ends or fails to start. Afterwards files can be made again. All masters agree, and
-//! the namespace's invariants hold (O3, O4, O7, O10). Not checked: full chunkservers (`servers_full`, `no_room`);
-//! faults of the network.
+//! the namespace's invariants hold (O3, O4, O7, O10). Not checked: full chunkservers (`servers_full`,
+//! `servers_full_then_freed`); faults of the network.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{READ_ONLY, try_create};
 use crate::cluster::full::Cluster;
 use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{READ_ONLY, try_create};
 use crate::world::{Role, World};
 use crate::{stats, trace};
 use mooseng::client::Client;
@@ -45,7 +45,7 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 pub const TIGHT: Scenario = Scenario {
-    name: "master_tight",
+    name: "master_nearly_full",
     about: "little space is free beside a master's tables after most files were removed",
     seeds: 1,
     limit: Duration::from_secs(300),

@@ -5,11 +5,11 @@
 //! again, the writer rewrites and syncs the file, and must read the same bytes back (O3). Not checked: masters whose
 //! disks are full (`master_full`).
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::try_create;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::try_create;
 use crate::stats;
 use crate::trace;
 use crate::world::{Role, World};

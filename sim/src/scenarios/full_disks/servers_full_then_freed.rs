@@ -5,11 +5,11 @@
 //! other mount (O3). Ten seconds after the removal every writer has written again (O7). Not checked: masters whose
 //! disks are full (`master_full`); servers that fail meanwhile.
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::{READ_ONLY, calm, create, open};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{READ_ONLY, calm, create, open};
 use crate::stats;
 use crate::trace;
 use crate::world::{Role, World};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "no_room",
+    name: "servers_full_then_freed",
     about: "small chunkservers are full: writers soon get ENOSPC, and removing files helps",
     seeds: 2,
     limit: Duration::from_secs(300),

@@ -1,6 +1,6 @@
 //! One mount carries out random operations, and so does the model filesystem. Meanwhile the only master and the three
-//! chunkservers are restarted or lose power. In `model_chaos` there are several masters; machines stay down for a
-//! while, frames are lost, doubled and late, connections break and handlers are dropped.
+//! chunkservers are restarted or lose power. In `client_model_chaos` there are several masters; machines stay down for
+//! a while, frames are lost, doubled and late, connections break and handlers are dropped.
 //!
 //! The operations are drawn before the first one runs. So a plan can leave out any of them, and the others stay the
 //! same.
@@ -10,14 +10,14 @@
 //! inode that has no name and is not open; other clients at the same time (`namespace_chaos`); a mount that dies
 //! (`cluster_chaos`).
 
-use super::calm_day::CalmDay;
-use super::frame_chaos;
 use crate::cluster::full::{Cluster, connect, mount};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
+use crate::scenarios::chaos::frame_chaos;
+use crate::scenarios::support::calm_day::CalmDay;
 use crate::stats;
 use crate::trace;
 use crate::world::{NodeContext, Options, Role};
@@ -45,7 +45,7 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 pub const CHAOS: Scenario = Scenario {
-    name: "model_chaos",
+    name: "client_model_chaos",
     about: "one mount against the model filesystem, while masters, servers, frames and handlers fail",
     must_count: &[
         stats::OPERATIONS,

@@ -20,7 +20,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "journal",
+    name: "toy_journal",
     about: "the simulator's own test: acknowledged numbers survive every fault",
     seeds: 20,
     limit: Duration::from_secs(120),

@@ -6,14 +6,14 @@
 //! ended, and a mount that has run since the beginning writes a file. At the end a new mount reads all files (O3, O7).
 //! Not checked: faults of disks and frames during a move.
 
-use super::calm_day::{CalmDay, Day};
-use super::files::{make, read};
 use crate::cluster::administrator::Administrator;
 use crate::cluster::full::connect;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Day};
+use crate::scenarios::support::files::{make, read};
 use crate::world::Role;
 use crate::world::newcomers::Identified;
 use crate::{stats, trace};
@@ -28,7 +28,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "moving",
+    name: "address_changes",
     about: "masters and chunkservers change their addresses, and the whole cluster is renumbered",
     seeds: 3,
     limit: Duration::from_secs(600),

@@ -6,12 +6,12 @@
 //! Checked: the second one ends and says why, the first one keeps its place, and all files can be read (O3, O7). A
 //! master's refused copy does not start later either. Not checked: a clone that reaches no daemon of the cluster.
 
-use super::calm_day::{CalmDay, Day};
-use super::files::{MADE, READ, REPAIRED, make, makes_and_reads};
-use super::moving::{self, FOLLOWED};
+use super::address_changes::{self, FOLLOWED};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
+use crate::scenarios::support::calm_day::{CalmDay, Day};
+use crate::scenarios::support::files::{MADE, READ, REPAIRED, make, makes_and_reads};
 use crate::world::World;
 use crate::{stats, trace};
 use std::net::Ipv4Addr;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "clones",
+    name: "cloned_machines",
     about: "a copy of a chunkserver or master starts while the original runs",
     seeds: 9,
     limit: Duration::from_secs(600),
@@ -28,7 +28,7 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 async fn run(seed: u64) {
-    let day = moving::begin(CalmDay::new(seed).masters(3).drawn_limits(), |_| {}).await;
+    let day = address_changes::begin(CalmDay::new(seed).masters(3).drawn_limits(), |_| {}).await;
     let Day { world, cluster, steps } = &day;
     day.program(1, |machine| makes_and_reads(machine, 3));
     steps.wait_for(MADE).await;
@@ -76,7 +76,7 @@ async fn run(seed: u64) {
             refused(world, &clone, "was refused as a copy").await;
             world.restart(&original).await;
         }
-        moving::followed(&day).await;
+        address_changes::followed(&day).await;
     }
     if let Some(why) = world.take_exit(if way == 0 { &clone } else { &original }) {
         violation("O7", format!("the first of the two has ended: {why}"));
@@ -102,7 +102,7 @@ async fn old_copy_waits(day: &Day, original: &str, clone: &str) {
         world.kill(original);
         world.restart(clone).await;
         sleep(Duration::from_secs(5)).await;
-        moving::followed(day).await;
+        address_changes::followed(day).await;
         world.restart(original).await;
     }
     refused(world, clone, "runs already").await;

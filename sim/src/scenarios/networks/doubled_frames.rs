@@ -4,11 +4,11 @@
 //! Checked: no call fails (O7), every file has its bytes (O3), and each replica is on one disk (O6). Not checked:
 //! frames that are lost or late (`frame_chaos`).
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::{make, names, read};
 use crate::harness::Scenario;
 use crate::oracles::{chunks, liveness::CONVERGED};
 use crate::rng::Ratio;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{make, names, read};
 use crate::world::Role;
 use futures_util::future::join_all;
 use mooseng::client::Client;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "doubled",
+    name: "doubled_frames",
     about: "every frame arrives twice while many mounts write to servers with several disks",
     seeds: 4,
     limit: Duration::from_secs(300),

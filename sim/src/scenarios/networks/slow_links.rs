@@ -1,19 +1,19 @@
 //! Machines behind ports of 50, 10 or 2 Mbit/s, with the limits of production.
 //!
-//! In `slow_mounts` one mount writes 20 MiB, as copies or as k+m, and another one opens the file as soon as it is closed
-//! and reads it. Then the chunkservers stop under the writer. In `slow_servers` the ports of masters and chunkservers
-//! are slow: a burst of small files is logged, a follower needs a snapshot, and a chunk is repaired.
+//! In `slow_mount_links` one mount writes 20 MiB, as copies or as k+m, and another one opens the file as soon as it is
+//! closed and reads it. Then the chunkservers stop under the writer. In `slow_server_links` the ports of masters and
+//! chunkservers are slow: a burst of small files is logged, a follower needs a snapshot, and a chunk is repaired.
 //!
 //! Checked: no call fails, and no master is deposed (O7); the bytes are right (O3); they cross once, at the speed of the
 //! link (O18); a transfer that stands still is given up after its deadline (O7). Not checked: other faults meanwhile
 //! (`cluster_chaos`).
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{READ_ONLY, calm, create, make_long, open, read_long};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::oracles::traffic::{CHECKED, Transfer};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{READ_ONLY, calm, create, make_long, open, read_long};
 use crate::world::ports::{PortOptions, SLOW_MBITS};
 use crate::world::{Role, World};
 use crate::{stats, trace};
@@ -29,7 +29,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 pub const MOUNTS: Scenario = Scenario {
-    name: "slow_mounts",
+    name: "slow_mount_links",
     about: "mounts behind links of 50, 10 and 2 Mbit/s write and read at the speed of their links",
     seeds: 3,
     limit: Duration::from_secs(1800),
@@ -38,7 +38,7 @@ pub const MOUNTS: Scenario = Scenario {
 };
 
 pub const SERVERS: Scenario = Scenario {
-    name: "slow_servers",
+    name: "slow_server_links",
     about: "log, snapshots and repair cross links of 2 and 10 Mbit/s without an election",
     seeds: 1,
     must_count: &[CHECKED, "ms until a follower caught up"],
@@ -50,7 +50,7 @@ const PATIENCE: Duration = Duration::from_secs(900);
 const FILE_BYTES: usize = 20 << 20;
 /// Bytes of a write and of a read, as the kernel cuts them.
 const CALL_BYTES: usize = 128 << 10;
-// Steps of `slow_mounts`.
+// Steps of `slow_mount_links`.
 const CLOSED: u8 = 1;
 const READ: u8 = 2;
 

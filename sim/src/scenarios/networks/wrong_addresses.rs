@@ -5,21 +5,21 @@
 //! leads to the right server (O3, O7). A mount that is cut off from all chunkservers finds that out, and no other
 //! one claims it. Not checked: masters with several addresses.
 
-use super::calm_day::{CalmDay, Day};
-use super::files::{MADE, READ, REPAIRED, makes_and_reads};
-use super::moving;
+use super::address_changes;
 use crate::cluster::chunkserver_ip;
 use crate::cluster::rows::chunks_with_data;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
+use crate::scenarios::support::calm_day::{CalmDay, Day};
+use crate::scenarios::support::files::{MADE, READ, REPAIRED, makes_and_reads};
 use crate::world::Role;
 use mooseng::namespace::tables::Servers;
 use mooseng::tables::Read;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "two_networks",
+    name: "wrong_addresses",
     about: "only one of the addresses that each chunkserver advertises leads to it",
     seeds: 2,
     limit: Duration::from_secs(600),
@@ -35,7 +35,7 @@ async fn run(seed: u64) {
             day.cluster.roaming.set_advertise(&format!("s{number}"), all);
         }
     };
-    let day = moving::begin(CalmDay::new(seed), advertise).await;
+    let day = address_changes::begin(CalmDay::new(seed), advertise).await;
     let Day { world, cluster, steps } = &day;
     day.program(1, |machine| makes_and_reads(machine, 4));
     steps.wait_for(MADE).await;

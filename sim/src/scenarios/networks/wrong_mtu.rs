@@ -5,10 +5,10 @@
 //! Checked: files are made and read again soon (O7, O3). A leader with the fault gives way and does not come back; the
 //! fault on another machine causes no election (O7). Everything converges (O4, O10). Not checked: several such ports.
 
-use super::calm_day::{CalmDay, Day};
-use super::files::{make_long, read_long};
 use crate::failure::violation;
 use crate::harness::Scenario;
+use crate::scenarios::support::calm_day::{CalmDay, Day};
+use crate::scenarios::support::files::{make_long, read_long};
 use crate::stats;
 use crate::world::Role;
 use crate::world::ports::{DROPS_LARGE, PortOptions};

@@ -7,12 +7,12 @@
 //! Checked: O1 (no client is answered from a state that was out of date when it asked), O4, O5, O13 (log, votes). Not
 //! checked: file data; how long clients wait.
 
-use super::calm_day::{CalmDay, Day, Machine};
 use crate::cluster::full::Cluster;
 use crate::harness::Scenario;
 use crate::oracles::namespace::Namespace;
 use crate::plan::FaultClass;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::stats;
 use crate::world::{Role, World};
 use crate::{plan, trace};

@@ -6,11 +6,11 @@
 //! Every gap is shorter than two seconds, and over all seeds 99 % of the gaps are shorter than one. Not checked: the
 //! content of the files (`cluster_chaos`); clients or chunkservers that die with the leader.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::try_create;
 use crate::failure::{stuck, violation};
 use crate::harness::{Scenario, Share};
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::try_create;
 use crate::stats;
 use crate::trace;
 use crate::world::frames;

@@ -4,10 +4,10 @@
 //! Checked: the cluster forms when the first master is back (O7). Not checked: a first master that never comes back. In
 //! that case nothing is stored yet, and an operator can set up all masters anew.
 
-use super::calm_day::{CalmDay, Day};
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
 use crate::rng::Ratio;
+use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::stats;
 use std::time::Duration;
 

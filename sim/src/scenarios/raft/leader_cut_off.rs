@@ -5,13 +5,13 @@
 //! answering. So a writer that needs one chunk after the other goes on, and no server is declared dead. A mount that is
 //! alone with the old leader waits, and its calls do not end in ENOSPC. Not checked: other faults meanwhile.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{calm, create};
-use super::frame_chaos::NoneExpires;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CLIENTS, CONVERGED};
 use crate::plan::{self, FaultClass};
+use crate::scenarios::chaos::frame_chaos::NoneExpires;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{calm, create};
 use crate::stats;
 use crate::trace;
 use mooseng::client::Client;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "left_behind",
+    name: "leader_cut_off",
     about: "a leader is cut off and goes on answering: clients and servers leave it",
     seeds: 4,
     limit: Duration::from_secs(300),

@@ -4,10 +4,10 @@
 //! Checked (O5): no master has a lease while another one leads in a later term, and the first cut alone causes no
 //! election. Not checked: the answers to reads (`deposed_leader`, `namespace_chaos`).
 
-use super::calm_day::{CalmDay, Day};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::stats;
 use crate::world::Role;
 use std::time::Duration;

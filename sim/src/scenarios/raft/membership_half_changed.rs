@@ -4,16 +4,16 @@
 //! Checked: the leader completes each change, so that one master of three may be lost afterwards (O7). Not checked:
 //! other faults meanwhile (`members_chaos`).
 
-use super::calm_day::{CalmDay, Day};
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
 use crate::rng::Ratio;
+use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::stats;
 use crate::world::Role;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "half_changed",
+    name: "membership_half_changed",
     about: "changes of the masters' membership are given up half way: the leader completes them",
     seeds: 4,
     limit: Duration::from_secs(300),

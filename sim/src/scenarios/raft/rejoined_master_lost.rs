@@ -4,17 +4,17 @@
 //! Checked: the other two masters go on, and can still change the membership (O7). When the machine is back with
 //! another disk, its master rejoins. Not checked: other faults meanwhile (`members_chaos`).
 
-use super::calm_day::{CalmDay, Day};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, LEADER, within};
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::stats;
 use crate::trace;
 use crate::world::Role;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "lost_again",
+    name: "rejoined_master_lost",
     about: "a master that has rejoined is lost as soon as it votes: the other two go on",
     seeds: 4,
     limit: Duration::from_secs(300),

@@ -3,13 +3,13 @@
 //!
 //! Checked: the leader refuses the first removal, and stays leader (O7). After the second removal the Raft group
 //! consists of the other two masters, and the loss of the removed machine changes nothing (O5, O7). Not checked: a
-//! removal in the middle of other changes (`half_changed`).
+//! removal in the middle of other changes (`membership_half_changed`).
 
-use super::calm_day::{CalmDay, Day};
 use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::LEADER;
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::stats;
 use mooseng::ids::NodeId;
 use std::time::Duration;

@@ -6,14 +6,14 @@
 //! Checked: files can be made again within a minute; both masters catch up under load, also the one whose disk was full
 //! for a while (O7); all masters agree (O4). Not checked: crashes meanwhile.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::try_create;
 use crate::cluster::full::Cluster;
 use crate::disk::SimDisk;
 use crate::failure::stuck;
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::try_create;
 use crate::stats;
 use mooseng::client::Client;
 use mooseng::errno::Errno;
@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "catching_up",
+    name: "snapshot_catch_up",
     about: "a master needs a long snapshot when another is lost, and must not depose the leader",
     seeds: 2,
     limit: Duration::from_secs(300),

@@ -6,13 +6,13 @@
 //! program does not start with tables that follow the new rules, and the group goes on without it. Not checked: the old
 //! program itself, as the simulated one lacks only the knowledge of the rules; other faults meanwhile.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{calm, create, make, read};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::oracles::namespace::Namespace;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{calm, create, make, read};
 use crate::stats;
 use crate::trace;
 use crate::world::{Options, Role};

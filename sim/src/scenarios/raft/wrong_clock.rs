@@ -6,10 +6,10 @@
 //! time of a new directory is within ten seconds of the highest median of the masters' clocks so far (O10). Not
 //! checked: clocks that differ while faults strike (`raft_chaos`, `frame_chaos`).
 
-use super::calm_day::{CalmDay, Day, Machine};
 use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::stats;
 use crate::trace;
 use crate::world::{NodeContext, Role, World};

@@ -3,11 +3,11 @@
 //! Checked (O7): the bounds on these times; no election when a region returns or is cut off in one direction; `status`
 //! warns of the longest distance only. Not checked: the content of files (`region_chaos`).
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{FILE_BYTES, READ_ONLY, calm, create, make};
 use crate::cluster::administrator::Administrator;
 use crate::failure::{stuck, violation};
 use crate::harness::{Scenario, Share};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{FILE_BYTES, READ_ONLY, calm, create, make};
 use crate::world::Role;
 use crate::world::newcomers::Identified;
 use crate::world::regions::{Distances, REGIONS, region_of};

@@ -6,14 +6,14 @@
 //! history (O2); old masters stop; exactly the files that give EIO are listed; a process that starts with an old
 //! credential follows the survivor only if it is told to (rule H2); O4, O6, O10.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{READ_WRITE, calm, make_long, open};
-use super::region_steps::{file_bytes, read};
 use crate::cluster::administrator::Administrator;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::{CONVERGED, within};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{READ_WRITE, calm, make_long, open};
+use crate::scenarios::support::region_steps::{file_bytes, read};
 use crate::world::newcomers::Identified;
 use crate::world::regions::{Distances, REGIONS};
 use crate::world::{Power, Role, World};
@@ -31,7 +31,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "alone",
+    name: "master_goes_alone",
     about: "one master goes on alone, and the others return",
     seeds: 8,
     limit: Duration::from_secs(1_800),

@@ -5,11 +5,11 @@
 //! changes, and those of others after a second; an open finds the file that another mount has closed, and none that it
 //! has removed (rule G6). O7: `open_age` and a moved mount get near answers.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{READ_ONLY, calm, create};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::ages::{AGED, Ages};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{READ_ONLY, calm, create};
 use crate::world::Role;
 use crate::world::regions::{Distances, region_of};
 use crate::{stats, trace};

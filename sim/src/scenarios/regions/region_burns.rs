@@ -5,11 +5,11 @@
 //! copying; a class that survives a region loses nothing that was synced, and otherwise `region lost` names exactly the
 //! files that give EIO, until the region returns (O3). Not checked: other faults at the same time (`region_chaos`).
 
-use super::calm_day::{CalmDay, Day};
-use super::region_steps::{FAR_READS, FarReads, Synced, burns, read, write};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
+use crate::scenarios::support::calm_day::{CalmDay, Day};
+use crate::scenarios::support::region_steps::{FAR_READS, FarReads, Synced, burns, read, write};
 use crate::world::regions::{Distances, REGIONS};
 use crate::{stats, trace};
 use mooseng::ids::{ChunkId, ServerId};

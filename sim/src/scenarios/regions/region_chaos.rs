@@ -1,16 +1,17 @@
-//! [`super::cluster_chaos`] and [`super::namespace_chaos`] in three regions, which are also cut off as a whole, in one
+//! `cluster_chaos` and `namespace_chaos` in three regions, which are also cut off as a whole, in one
 //! direction or in both. Masters lag, mounts move, and the regions get another order. The class of all files keeps
 //! getting another home, other copies or another policy.
 //!
 //! Checked: all that these scenarios check, and the age of every answer (O1). Not checked: how long calls take
 //! (`far_masters`).
 
-use super::{cluster_chaos, namespace_chaos};
 use crate::cluster::full::Cluster;
 use crate::harness::Scenario;
 use crate::oracles::ages::{AGED, Ages};
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
+use crate::scenarios::chaos::cluster_chaos;
+use crate::scenarios::chaos::namespace_chaos;
 use crate::stats;
 use crate::world::regions::REGIONS;
 use crate::world::{Options, Role, World};

@@ -5,13 +5,15 @@
 //! mounts read the copy of their region; a file that stays open is copied too; no more is lost than `status` has shown,
 //! and nothing if the class survives a region (O3); O6. Not checked: other faults at the same time (`region_chaos`).
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{calm, create};
-use super::region_steps::{FAR_BYTES, FAR_READS, FarReads, Synced, burns, file_bytes, read, write};
 use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::CONVERGED;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{calm, create};
+use crate::scenarios::support::region_steps::{
+    FAR_BYTES, FAR_READS, FarReads, Synced, burns, file_bytes, read, write,
+};
 use crate::world::regions::{Distances, REGIONS};
 use crate::{stats, trace};
 use mooseng::pb;
@@ -28,7 +30,7 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 pub const SLOW: Scenario = Scenario {
-    name: "slow_link",
+    name: "slow_region_copy",
     about: "a chunk is copied over a link that is slow, cut or limited",
     seeds: 2,
     must_count: &["O6 copies checked"],

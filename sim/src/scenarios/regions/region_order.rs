@@ -2,11 +2,11 @@
 //!
 //! Checked (O7): which region leads at each step; a writer gets no error; bad orders are refused.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::make;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::make;
 use crate::world::regions::{Distances, REGIONS, region_of};
 use crate::{stats, trace};
 use std::time::Duration;

@@ -4,12 +4,12 @@
 //! Checked: the mount reads the rest of the files without an error and as they were written, although it first asks a
 //! server that no longer has the chunk (O2, O3). Not checked: other faults at the same time (`damage_chaos` has them).
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{READ_ONLY, calm, create};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{READ_ONLY, calm, create};
 use crate::stats;
 use mooseng::client::{Client, Handle};
 use mooseng::ids::InodeId;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "moved_away",
+    name: "drain_under_reader",
     about: "chunks move to other servers under a mount that remembers the old ones",
     seeds: 4,
     limit: Duration::from_secs(300),

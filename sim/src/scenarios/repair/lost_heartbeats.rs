@@ -1,20 +1,20 @@
-//! [`super::cluster_chaos`] whose only faults are lost heartbeats of chunkservers, up to eight in a row, again and
+//! `cluster_chaos` whose only faults are lost heartbeats of chunkservers, up to eight in a row, again and
 //! again.
 //!
 //! Checked: all that `cluster_chaos` checks. No chunkserver is declared dead, because that takes the time of twelve
 //! heartbeats (O7). Not checked: other lost frames (`frame_chaos`).
 
-use super::cluster_chaos;
-use super::frame_chaos::NoneExpires;
 use crate::harness::Scenario;
 use crate::rng::{Ratio, Rng};
+use crate::scenarios::chaos::cluster_chaos;
+use crate::scenarios::chaos::frame_chaos::NoneExpires;
 use crate::stats;
 use crate::world::{NetOptions, Options};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "lost_in_a_row",
+    name: "lost_heartbeats",
     about: "heartbeats are lost many in a row, and no chunkserver is declared dead for it",
     seeds: 4,
     limit: Duration::from_secs(600),

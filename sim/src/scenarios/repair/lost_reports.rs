@@ -1,22 +1,22 @@
-//! [`super::cluster_chaos`] in which only two kinds of calls fail: those by which masters and chunkservers tell each
+//! `cluster_chaos` in which only two kinds of calls fail: those by which masters and chunkservers tell each
 //! other their state, and appends. Connections break at these calls, and their handlers are dropped. So clients give
 //! chunks up, and the masters seal them. One or two leaders die early on.
 //!
 //! Checked: all that `cluster_chaos` checks, above all convergence (O6, O7): what a lost call should have told is told
 //! again later. Not checked: faults of other calls (`frame_chaos`); crashes of other machines (`cluster_chaos`).
 
-use super::cluster_chaos;
 use crate::cluster::full::Cluster;
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
+use crate::scenarios::chaos::cluster_chaos;
 use crate::stats;
 use crate::world::{NetOptions, Options, World};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "told_late",
+    name: "lost_reports",
     about: "chunks are sealed and leaders change, but the calls that report this are lost",
     seeds: 8,
     limit: Duration::from_secs(600),

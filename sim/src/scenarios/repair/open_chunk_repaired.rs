@@ -6,8 +6,6 @@
 //! (O3). Before the damage the masters seal no chunk that its writer still uses, although reports of chunkservers
 //! overtake appends and commits (O6). Not checked: other faults.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{make, names, read};
 use crate::cluster::full::Cluster;
 use crate::cluster::rows::{homes, machine};
 use crate::disk::SimDisk;
@@ -17,6 +15,8 @@ use crate::oracles::chunks;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
 use crate::rng::Ratio;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{make, names, read};
 use crate::stats;
 use crate::world::World;
 use mooseng::client::Client;
@@ -27,7 +27,7 @@ use mooseng::tables::Read;
 use std::sync::Arc;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "quiet_mount",
+    name: "open_chunk_repaired",
     about: "a chunk that its mount keeps open is repaired like every other chunk",
     seeds: 6,
     limit: std::time::Duration::from_secs(300),
@@ -38,8 +38,8 @@ pub const SCENARIO: Scenario = Scenario {
 /// With this number of files the last chunk is about half full.
 const FILES: usize = 45;
 /// Where data begins in the file of a replica: after the header and the CRC table.
-pub(super) const DATA: u64 = 4096 + (64 << 10);
-pub(super) const BLOCK: u64 = 4096;
+pub const DATA: u64 = 4096 + (64 << 10);
+pub const BLOCK: u64 = 4096;
 // Steps of the scenario: the files are written; one replica is damaged and repaired, and the other server is lost.
 const WRITTEN: u8 = 1;
 const LOST: u8 = 2;
@@ -80,7 +80,7 @@ async fn writes_and_stays(machine: Machine) -> [Arc<Client>; 2] {
 }
 
 /// The open chunk with data, and the machines of its two servers.
-pub(super) fn open_chunk(world: &World, cluster: &Cluster) -> (Chunk, [String; 2]) {
+pub fn open_chunk(world: &World, cluster: &Cluster) -> (Chunk, [String; 2]) {
     let view = cluster.calm_view(world);
     let rows = view.range::<Chunks>(&ChunkId(0), None).flatten();
     let mut open = rows.filter(|(_, c)| c.state() == ChunkState::Open && c.committed_len > 0);
@@ -117,13 +117,13 @@ async fn damage(world: &World, victim: &str, chunk: &Chunk, seed: u64) {
 }
 
 /// The file of the chunk's replica on this disk.
-pub(super) fn replica_path(disk: &SimDisk, chunk: &Chunk) -> String {
+pub fn replica_path(disk: &SimDisk, chunk: &Chunk) -> String {
     let prefix = format!("{:016x}-", chunk.id);
     disk.paths().into_iter().find(|path| path.contains(&prefix)).expect("its replica")
 }
 
 /// Damages one block of a replica.
-pub(super) fn rot(disk: &SimDisk, path: &str, block: u64) {
+pub fn rot(disk: &SimDisk, path: &str, block: u64) {
     if plan::strikes(FaultClass::Rot) {
         assert!(disk.rot(path, DATA + block * BLOCK, 1), "{path} has data");
         stats::count("blocks rotten");

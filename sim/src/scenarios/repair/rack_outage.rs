@@ -5,13 +5,13 @@
 //! Checked: `status` counts chunks as below policy while they lie unevenly, and none afterwards; they return to all
 //! racks (O6), and hold what was written (O3). Not checked: other faults (`damage_chaos`).
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{FILE_BYTES, make_long, names, read_long};
 use crate::cluster::rows::{chunks_with_data, machine};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::oracles::{chunks, domains};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{FILE_BYTES, make_long, names, read_long};
 use crate::world::Options;
 use crate::{stats, trace};
 use mooseng::client::Client;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "racks",
+    name: "rack_outage",
     about: "a rack goes off and returns, or comes later, and chunks spread over all racks again",
     seeds: 5,
     limit: Duration::from_secs(600),

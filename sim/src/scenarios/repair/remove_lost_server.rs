@@ -7,8 +7,6 @@
 //! refuse the old disk, and take the machine with the empty disk as a new server. Files hold what was written (O3). Not
 //! checked: a change of leaders during the removal, except while the rows are purged.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{calm, make, names, read};
 use crate::cluster::full::Cluster;
 use crate::cluster::is_chunkserver;
 use crate::cluster::rows::{chunks_with_data, homes, machine};
@@ -17,6 +15,8 @@ use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{calm, make, names, read};
 use crate::stats;
 use crate::trace;
 use crate::world::World;
@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "burnt_down",
+    name: "remove_lost_server",
     about: "a chunkserver that is lost for good is removed, and comes back",
     seeds: 4,
     limit: Duration::from_secs(600),

@@ -5,13 +5,13 @@
 //! files are whole with the copies that are built later (O3, O6). Not checked: a writer in place of repair, other
 //! faults (`damage_chaos`).
 
-use super::calm_day::{CalmDay, Day};
-use super::files::{MADE, READ, REPAIRED, makes_and_reads};
 use crate::cluster::full::Cluster;
 use crate::cluster::rows::{chunks_with_data, machine};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day};
+use crate::scenarios::support::files::{MADE, READ, REPAIRED, makes_and_reads};
 use crate::stats;
 use crate::world::World;
 use mooseng::ids::ServerId;
@@ -20,7 +20,7 @@ use mooseng::tables::Read;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "another_disk",
+    name: "repair_target_replaced",
     about: "repair is about to copy to a machine whose disk has just been replaced",
     seeds: 4,
     limit: Duration::from_secs(600),

@@ -3,16 +3,16 @@
 //! disk back.
 //!
 //! Checked: the old replicas are deleted on the old disk, although another server answered at its address meanwhile
-//! (O6). Not checked: repair that is under way when the disk is replaced (`another_disk`).
+//! (O6). Not checked: repair that is under way when the disk is replaced (`repair_target_replaced`).
 
-use super::calm_day::{CalmDay, Day};
-use super::files::{MADE, READ, REPAIRED, makes_and_reads};
 use crate::cluster::full::Cluster;
 use crate::cluster::rows::{chunks_with_data, machine};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day};
+use crate::scenarios::support::files::{MADE, READ, REPAIRED, makes_and_reads};
 use crate::stats;
 use crate::trace;
 use crate::world::World;
@@ -22,7 +22,7 @@ use mooseng::pb::ServerState;
 use mooseng::tables::Read;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "same_address",
+    name: "replaced_disk_returns",
     about: "a machine's disk is replaced, the leader restarts, and the old disk comes back",
     seeds: 4,
     limit: std::time::Duration::from_secs(600),

@@ -5,13 +5,13 @@
 //! Checked: repair builds what was written (O3, O6), and the rotten shards are repaired as well (O6). Not checked: rot
 //! that comes while servers are away (`damage_chaos`).
 
-use super::calm_day::{CalmDay, Day};
-use super::files::{MADE, READ, REPAIRED, makes_and_reads_long};
 use crate::cluster::rows::{chunks_with_data, machine};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day};
+use crate::scenarios::support::files::{MADE, READ, REPAIRED, makes_and_reads_long};
 use crate::stats;
 use crate::world::World;
 use mooseng::ids::{ChunkId, ServerId};

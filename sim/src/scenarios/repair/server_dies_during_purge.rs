@@ -3,12 +3,12 @@
 //! Checked: the leader declares the server dead in time, although each round of its background work takes so long that
 //! the leader could take it for a stall of its own process (O7). Not checked: the repairs that follow (`damage_chaos`).
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{calm, create, names};
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::plan::{self, FaultClass};
 use crate::rng::Ratio;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{calm, create, names};
 use crate::stats;
 use crate::trace;
 use crate::world::Role;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "busy_leader",
+    name: "server_dies_during_purge",
     about: "a chunkserver dies while the leader, on a slow disk, purges many removed files",
     seeds: 2,
     limit: Duration::from_secs(900),

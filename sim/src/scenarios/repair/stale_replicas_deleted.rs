@@ -5,14 +5,14 @@
 //! Checked: the masters tell each server to delete these replicas (O6), also while the other server, with a replica of
 //! the same chunk, is still down. Not checked: other faults meanwhile (`members_chaos`).
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{calm, make, names};
 use crate::cluster::full::Cluster;
 use crate::cluster::rows::{chunks_with_data, machine};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{calm, make, names};
 use crate::stats;
 use crate::trace;
 use crate::world::World;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "outlived",
+    name: "stale_replicas_deleted",
     about: "a chunkserver comes back with replicas that have outlived their chunks",
     seeds: 4,
     limit: Duration::from_secs(600),

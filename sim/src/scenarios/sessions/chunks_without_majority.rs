@@ -5,11 +5,11 @@
 //! Checked: the mount can write again (O7), and soon it has at most one open chunk, because a session may have only few
 //! of them (O6). Not checked: other faults.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{calm, create};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{calm, create};
 use crate::stats;
 use crate::trace;
 use crate::world::Role;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "asked_in_vain",
+    name: "chunks_without_majority",
     about: "a mount asks a leader without a quorum for chunks again and again: one stays open",
     seeds: 4,
     limit: Duration::from_secs(600),

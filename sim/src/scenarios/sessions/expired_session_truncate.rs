@@ -2,15 +2,15 @@
 //! and another mount rewrites the file before the first one is connected again.
 //!
 //! Checked: the truncation is not carried out in the mount's next session (rule B1): the file is as the other mount
-//! left it (O3). Not checked: a truncation that reaches the masters in time (`late_cut`); other faults.
+//! left it (O3). Not checked: a truncation that reaches the masters in time (`late_truncate`); other faults.
 
-use super::calm_day::{CalmDay, Machine};
-use super::cut_off::{
+use super::expired_session_writes::{
     CONNECTED, CUT_OFF, EXPIRED, REWRITTEN, SYNCED, WRITTEN_BACK, outlives_its_session,
 };
-use super::files::{READ_ONLY, READ_WRITE, calm, create, open};
 use crate::failure::violation;
 use crate::harness::Scenario;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{READ_ONLY, READ_WRITE, calm, create, open};
 use crate::stats;
 use mooseng::client::{Client, SetAttr};
 use mooseng::ids::InodeId;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "stale_cut",
+    name: "expired_session_truncate",
     about: "a truncation that was given up is not carried out in another session",
     seeds: 4,
     limit: Duration::from_secs(300),

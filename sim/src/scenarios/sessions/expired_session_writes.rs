@@ -5,13 +5,13 @@
 //! what the other mount wrote (O3). Not checked: larger files, whose chunks belong to a session (`damage_chaos`); other
 //! faults.
 
-use super::calm_day::{CalmDay, Day, Machine, silence_client};
-use super::files::{READ_WRITE, calm, create, names, open};
 use crate::cluster::full::Errand;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, silence_client};
+use crate::scenarios::support::files::{READ_WRITE, calm, create, names, open};
 use crate::stats;
 use futures_util::future::join_all;
 use mooseng::client::{Client, Handle};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "cut_off",
+    name: "expired_session_writes",
     about: "small writes of an expired session are not committed in the next one",
     seeds: 4,
     limit: Duration::from_secs(300),

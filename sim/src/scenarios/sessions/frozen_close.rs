@@ -5,12 +5,14 @@
 //! nevertheless renames the file over another one, the other name holds one of the two files, and it is whole (O3). Not
 //! checked: errors of other descriptors (`error_reporting`); other faults.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{FILE_BYTES, READ_ONLY, calm, create, make, open, read, written};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{
+    FILE_BYTES, READ_ONLY, calm, create, make, open, read, written,
+};
 use crate::stats;
 use crate::world::Role;
 use mooseng::client::Client;

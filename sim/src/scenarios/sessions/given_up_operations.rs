@@ -4,11 +4,11 @@
 //! Checked: afterwards no inode is pinned for the mount except the file that it has open (O10). No query waits beyond
 //! its deadline, however many are asked at the same time (O7). Not checked: other faults.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{calm, create, try_create};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{calm, create, try_create};
 use crate::stats;
 use crate::trace;
 use crate::world::Role;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "given_up",
+    name: "given_up_operations",
     about: "masters carry out operations that a client has given up: nothing stays pinned",
     seeds: 4,
     limit: Duration::from_secs(600),

@@ -2,14 +2,14 @@
 //! removes the files.
 //!
 //! Checked: the open files stay readable (O3), because the mount has pinned them anew. Not checked: bytes that were not
-//! committed before the freeze (`next_session`).
+//! committed before the freeze (`write_after_sleep`).
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{FILE_BYTES, READ_ONLY, calm, make, names, open, written};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{FILE_BYTES, READ_ONLY, calm, make, names, open, written};
 use crate::stats;
 use futures_util::future::join_all;
 use mooseng::client::{Client, Handle};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "kept_open",
+    name: "open_across_sessions",
     about: "files are open while the session changes, then removed: they stay readable",
     seeds: 2,
     limit: Duration::from_secs(300),

@@ -3,12 +3,12 @@
 //!
 //! Checked: open files stay readable although their last name is gone (O3). Not checked: other faults.
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::{FILE_BYTES, READ_ONLY, calm, make, names, written};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{FILE_BYTES, READ_ONLY, calm, make, names, written};
 use crate::stats;
 use futures_util::future::join_all;
 use mooseng::client::{Client, Handle};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "opened_again",
+    name: "reopen_while_unpinned",
     about: "a file is opened again while it is unpinned, then removed: it stays readable",
     seeds: 4,
     limit: Duration::from_secs(300),

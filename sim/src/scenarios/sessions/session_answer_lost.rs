@@ -3,11 +3,11 @@
 //!
 //! Checked: the mount has a session soon after it reaches the masters again (O7). Not checked: anything else.
 
-use super::calm_day::{CalmDay, Day, Machine, silence_client};
 use crate::harness::Scenario;
 use crate::oracles::Applies;
 use crate::oracles::liveness::within;
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, silence_client};
 use crate::stats;
 use crate::trace;
 use crate::world::World;
@@ -19,7 +19,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "late_session",
+    name: "session_answer_lost",
     about: "a session expires before its client knows of it",
     seeds: 4,
     limit: Duration::from_secs(300),

@@ -4,13 +4,13 @@
 //! Checked (O7): the leader expires no session. Without a majority it could not answer the clients, so their silence
 //! does not count. The clients can sync what they wrote before. Not checked: other faults meanwhile.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::create;
-use super::frame_chaos::NoneExpires;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::plan::{self, FaultClass};
+use crate::scenarios::chaos::frame_chaos::NoneExpires;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::create;
 use crate::stats;
 use crate::trace;
 use mooseng::client::Client;
@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "no_majority",
+    name: "sessions_without_majority",
     about: "a leader without the other masters expires no session",
     seeds: 4,
     limit: Duration::from_secs(300),

@@ -4,12 +4,12 @@
 //! Checked: what programs do after the freeze belongs to the next session, and is not lost with the old one, although
 //! the client does not know yet that this has expired (O7). Not checked: other faults (`damage_chaos`).
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{calm, create, try_create};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{calm, create, try_create};
 use crate::stats;
 use mooseng::client::{Client, Handle, SetAttr};
 use mooseng::errno::Errno;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "next_session",
+    name: "write_after_sleep",
     about: "bytes that are written in the next session are not lost with the old one",
     seeds: 8,
     limit: Duration::from_secs(300),

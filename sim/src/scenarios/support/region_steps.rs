@@ -18,15 +18,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-pub(super) const FAR_READS: &str = "reads from another region";
-pub(super) const FAR_BYTES: &str = "bytes read from another region";
+pub const FAR_READS: &str = "reads from another region";
+pub const FAR_BYTES: &str = "bytes read from another region";
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// When each file was synced, nanoseconds.
-pub(super) type Synced = Arc<Mutex<BTreeMap<String, u64>>>;
+pub type Synced = Arc<Mutex<BTreeMap<String, u64>>>;
 
 /// Counts [`FAR_READS`] and [`FAR_BYTES`].
-pub(super) struct FarReads;
+pub struct FarReads;
 
 impl Watcher for FarReads {
     fn sent(&self, node: &str, frame: &FrameInfo<'_>) {
@@ -41,7 +41,7 @@ impl Watcher for FarReads {
 }
 
 /// With k+m a file has one stripe, and a tail that is stored as copies.
-pub(super) fn file_bytes(world: &World) -> usize {
+pub fn file_bytes(world: &World) -> usize {
     match world.options.data as usize {
         1 => 20_000,
         data => data * CELL_BYTES + 5_000,
@@ -49,7 +49,7 @@ pub(super) fn file_bytes(world: &World) -> usize {
 }
 
 /// Three mounts from this number on, one in each region, make so many files each.
-pub(super) async fn write(day: &Day, first: u32, files: u32, synced: &Synced) {
+pub async fn write(day: &Day, first: u32, files: u32, synced: &Synced) {
     let writers = (first..first + 3).map(|number| {
         let synced = synced.clone();
         let writes = move |machine: Machine| {
@@ -69,7 +69,7 @@ pub(super) async fn write(day: &Day, first: u32, files: u32, synced: &Synced) {
 }
 
 /// A new mount reads the files `whole`, and gets EIO from those that are `lost`.
-pub(super) async fn read(day: &Day, number: u32, whole: Vec<String>, lost: Vec<String>) {
+pub async fn read(day: &Day, number: u32, whole: Vec<String>, lost: Vec<String>) {
     let reads = move |machine: Machine| {
         let (whole, lost) = (whole.clone(), lost.clone());
         async move {
@@ -92,7 +92,7 @@ pub(super) async fn read(day: &Day, number: u32, whole: Vec<String>, lost: Vec<S
 }
 
 /// A region loses power and is given up. `vet` gets the files that are listed as unreadable.
-pub(super) async fn burns(
+pub async fn burns(
     day: &Day,
     region: usize,
     survives: bool,

@@ -8,14 +8,14 @@
 //! bytes, also after later failures, and without the disk if only one failed. Not checked: whether an fsync reports the
 //! failure of a single chunkserver. It need not; if it does, each description reports the failure once.
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::{READ_ONLY, READ_WRITE, calm, create, open};
 use crate::disk::SimDisk;
 use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::reporting::Description;
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{READ_ONLY, READ_WRITE, calm, create, open};
 use crate::stats;
 use crate::world::Role;
 use mooseng::client::{Client, Handle};

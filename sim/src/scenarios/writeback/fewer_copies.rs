@@ -5,13 +5,13 @@
 //! Afterwards everything soon has three copies, also files that are written then (O7). Files hold what was written
 //! (O3). Not checked: other faults.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{calm, create, make, names, read};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
 use crate::rng::Ratio;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{calm, create, make, names, read};
 use crate::stats;
 use crate::world::{Role, World};
 use mooseng::client::Client;

@@ -4,11 +4,11 @@
 //! Checked: the file is as it was before the truncation or as it is after it, and no mixture of both. Bytes that were
 //! written after the truncation are there (O3). Not checked: other faults.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{READ_ONLY, calm, create};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{READ_ONLY, calm, create};
 use crate::stats;
 use crate::world::Role;
 use mooseng::client::{Client, SetAttr};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "late_cut",
+    name: "late_truncate",
     about: "a truncation that was given up is carried out later, in its order among the writes",
     seeds: 4,
     limit: Duration::from_secs(300),

@@ -7,16 +7,16 @@
 //! reads them as well, although older bytes were put back, stored again or committed late (O3). Each description
 //! reports a failure once (O11). A write clears setuid although its first commit failed (O1). Afterwards all chunks are
 //! whole, and no garbage is left (O6). Not checked: bytes that are lost with their session (`error_reporting`,
-//! `cut_off`); a truncation that is given up (`late_cut`).
+//! `expired_session_writes`); a truncation that is given up (`late_truncate`).
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::{READ_ONLY, READ_WRITE, calm, create, open};
 use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::reporting::Description;
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{READ_ONLY, READ_WRITE, calm, create, open};
 use crate::stats;
 use crate::world::Role;
 use mooseng::client::{Client, Handle, SetAttr, SetTime};
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "written_again",
+    name: "rewrite_failed_bytes",
     about: "a program writes bytes again while their write-back fails: the newest ones stay",
     seeds: 4,
     limit: Duration::from_secs(900),

@@ -5,15 +5,15 @@
 //!
 //! Checked: the server answers the seal with the length of its replica, so that the masters soon have the replica
 //! replaced (O6). When the other server is lost, another mount reads what was written (O3). Not checked: seals that are
-//! lost on their way (`told_late`); other faults.
+//! lost on their way (`lost_reports`); other faults.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{READ_WRITE, calm, make, open, read, written};
-use super::quiet_mount::{BLOCK, DATA, open_chunk, replica_path, rot};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
+use crate::scenarios::repair::open_chunk_repaired::{BLOCK, DATA, open_chunk, replica_path, rot};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{READ_WRITE, calm, make, open, read, written};
 use crate::stats;
 use crate::world::Role;
 use mooseng::client::Client;

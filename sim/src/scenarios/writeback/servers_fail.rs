@@ -7,8 +7,6 @@
 //! reports a failure once (O11). If a server has answered a sync, the bytes are durable there, also if the server has
 //! restarted since the append (O13). Not checked: the content of the files (`cluster_chaos`).
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::{READ_ONLY, calm, create};
 use crate::cluster::full::Cluster;
 use crate::disk::Outcome;
 use crate::failure::{stuck, violation};
@@ -17,6 +15,8 @@ use crate::oracles::persist_chunks::PersistChunks;
 use crate::oracles::reporting::Description;
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{READ_ONLY, calm, create};
 use crate::stats;
 use crate::trace;
 use crate::world::Role;

@@ -5,11 +5,11 @@
 //! dirty, cached or evicted. This includes reads that the client answers from its caches alone. Not checked: faults;
 //! concurrent calls.
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::{calm, create};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::{calm, create};
 use crate::stats;
 use mooseng::client::{Client, Handle, SetAttr};
 use mooseng::ids::InodeId;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "scattered",
+    name: "sparse_file",
     about: "a sparse file with the shortest gaps and overlaps is read byte for byte",
     seeds: 4,
     limit: Duration::from_secs(300),

@@ -4,11 +4,11 @@
 //! Checked: no mark and no line is lost (O3). Many lines share an extent, because the number of a file's extents is
 //! limited (rule A9). A single write may replace many small extents (O7). Not checked: faults.
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::{READ_ONLY, READ_WRITE, calm, create, open};
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{READ_ONLY, READ_WRITE, calm, create, open};
 use crate::stats;
 use mooseng::client::Client;
 use mooseng::ids::InodeId;

@@ -2,11 +2,11 @@
 //!
 //! Checked: both calls end soon, and without an error (O7, O11). Not checked: the content of the file.
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::try_create;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::try_create;
 use crate::stats;
 use crate::trace;
 use mooseng::client::{Client, SetAttr};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "cut_and_close",
+    name: "truncate_during_sync",
     about: "a file is truncated while another program syncs it",
     seeds: 4,
     limit: Duration::from_secs(900),

@@ -1,11 +1,11 @@
 //! A client program that makes its own calls, whatever its rights are, and shows O17 all that succeeds.
 
-use super::super::calm_day::Machine;
 use super::{CALM, Stage, Volume};
 use crate::cluster::full::Cluster;
 use crate::failure::violation;
 use crate::oracles::grants::Rights;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::Machine;
 use crate::world::World;
 use crate::{stats, trace};
 use bytes::Bytes;

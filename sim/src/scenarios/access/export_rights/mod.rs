@@ -8,12 +8,12 @@
 
 mod intruder;
 
-use super::calm_day::{CalmDay, Day, Machine};
-use super::files::calm;
 use crate::cluster::administrator::Administrator;
 use crate::harness::Scenario;
 use crate::oracles::grants::{Grants, Rights};
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::calm;
 use crate::world::Options;
 use crate::world::inject::{Budget, chaos};
 use crate::world::newcomers::Identified;
@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
-    name: "rights",
+    name: "export_rights",
     about: "exports change and keys rotate through faults, while a client ignores its rights",
     seeds: 12,
     limit: Duration::from_secs(600),

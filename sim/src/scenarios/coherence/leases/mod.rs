@@ -20,9 +20,6 @@
 mod program;
 mod sight;
 
-use super::calm_day::{CalmDay, Day, Machine, Steps, silence};
-use super::files::calm;
-use super::strikes::{disturb, masters_know_rules, strike_leaders};
 use crate::cluster::full::connect;
 use crate::cluster::old_mount::OldMount;
 use crate::failure::violation;
@@ -34,6 +31,9 @@ use crate::oracles::namespace::Namespace;
 use crate::oracles::waits::{Away, Waits};
 use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, Steps, silence};
+use crate::scenarios::support::files::calm;
+use crate::scenarios::support::strikes::{disturb, masters_know_rules, strike_leaders};
 use crate::stats;
 use crate::trace;
 use crate::world::Role;

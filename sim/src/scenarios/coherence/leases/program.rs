@@ -5,7 +5,7 @@ use crate::failure::violation;
 use crate::kernel::{Fd, O_CREAT, O_EXCL, O_TRUNC, O_WRONLY, Process};
 use crate::oracles::journal::{Change, End, Journal, Number, TARGET, View, parent};
 use crate::rng::Rng;
-use crate::scenarios::files::calm;
+use crate::scenarios::support::files::calm;
 use crate::{stats, trace};
 use mooseng::errno::Errno;
 use mooseng::pb::FileKind;

@@ -12,14 +12,14 @@
 mod numbers;
 mod program;
 
-use super::calm_day::{CalmDay, Day, Machine, Steps, silence_client};
-use super::strikes::{disturb, masters_know_rules, strike_leaders};
 use crate::harness::Scenario;
 use crate::kernel::Kernel;
 use crate::oracles::liveness::within;
 use crate::oracles::locks::Locks;
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, Steps, silence_client};
+use crate::scenarios::support::strikes::{disturb, masters_know_rules, strike_leaders};
 use crate::trace;
 use futures_util::future::join_all;
 use mooseng::client::Client;

@@ -5,7 +5,7 @@ use super::Mount;
 use crate::failure::violation;
 use crate::kernel::{O_CREAT, O_RDWR};
 use crate::oracles::locks::{Hold, Locks};
-use crate::scenarios::files::calm;
+use crate::scenarios::support::files::calm;
 use crate::stats;
 use mooseng::seam::Mutex;
 use std::collections::BTreeMap;

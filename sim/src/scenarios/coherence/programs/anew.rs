@@ -9,7 +9,7 @@ use super::SEEN_AFTER;
 use crate::failure::violation;
 use crate::kernel::{Kernel, O_CREAT, O_RDONLY, O_TRUNC, O_WRONLY, Process};
 use crate::rng::Rng;
-use crate::scenarios::files::calm;
+use crate::scenarios::support::files::calm;
 use crate::stats;
 use mooseng::errno::Errno;
 use mooseng::pb::Attr;

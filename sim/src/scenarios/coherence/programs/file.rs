@@ -12,7 +12,7 @@
 use crate::failure::violation;
 use crate::kernel::{Fd, Kernel, O_APPEND, O_CREAT, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY, Process};
 use crate::rng::Rng;
-use crate::scenarios::files::calm;
+use crate::scenarios::support::files::calm;
 use crate::stats;
 use mooseng::seam::Mutex;
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@
 use crate::failure::violation;
 use crate::kernel::{DirEntry, Fd, Kernel, O_CREAT, O_WRONLY, Process};
 use crate::rng::Rng;
-use crate::scenarios::files::calm;
+use crate::scenarios::support::files::calm;
 use crate::stats;
 use mooseng::ids::ROOT;
 use std::collections::BTreeMap;

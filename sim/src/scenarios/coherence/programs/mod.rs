@@ -30,13 +30,13 @@ mod outage;
 mod pages;
 mod replaced;
 
-use super::calm_day::{CalmDay, Machine};
-use super::files::calm;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::kernel::Kernel;
 use crate::oracles::early::Early;
 use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::calm;
 use crate::stats;
 use file::{Log, Reader};
 use futures_util::future::join_all;
@@ -68,7 +68,7 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 pub const GROWING: Scenario = Scenario {
-    name: "growing",
+    name: "growing_file",
     about: "programs on one mount read a file to its end, and another mount makes it longer",
     seeds: 1,
     limit: Duration::from_secs(900),

@@ -7,8 +7,8 @@
 use super::{SEEN_AFTER, file};
 use crate::kernel::Kernel;
 use crate::plan::{self, FaultClass};
-use crate::scenarios::calm_day::Machine;
-use crate::scenarios::files::calm;
+use crate::scenarios::support::calm_day::Machine;
+use crate::scenarios::support::files::calm;
 use crate::stats;
 use crate::world::Role;
 use futures_util::future::join_all;

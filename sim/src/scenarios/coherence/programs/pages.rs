@@ -8,7 +8,7 @@
 use super::SEEN_AFTER;
 use crate::failure::violation;
 use crate::kernel::{Fd, Kernel, O_APPEND, O_CREAT, O_RDONLY, O_RDWR, O_WRONLY, Process};
-use crate::scenarios::files::calm;
+use crate::scenarios::support::files::calm;
 use std::sync::Arc;
 
 pub async fn program(here: Arc<Kernel>, there: Arc<Kernel>) {

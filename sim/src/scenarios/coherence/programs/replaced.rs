@@ -9,7 +9,7 @@
 use crate::failure::violation;
 use crate::kernel::{Fd, Kernel, O_CREAT, O_RDWR, O_WRONLY, Process};
 use crate::rng::Rng;
-use crate::scenarios::files::calm;
+use crate::scenarios::support::files::calm;
 use crate::stats;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

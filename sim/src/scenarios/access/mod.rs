@@ -1,0 +1,20 @@
+//! Keys, tokens and the rights of exports, and machines that do not have them.
+
+mod export_rights;
+mod foreign_cluster;
+mod identity_chaos;
+mod mutants;
+mod old_keys;
+
+use super::Subject;
+
+pub(super) static SUBJECT: Subject = Subject {
+    scenarios: &[
+        foreign_cluster::SCENARIO,
+        identity_chaos::SCENARIO,
+        export_rights::SCENARIO,
+        old_keys::SCENARIO,
+    ],
+    planted: mutants::ALL,
+    shares: &[],
+};

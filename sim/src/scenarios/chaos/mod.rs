@@ -1,0 +1,28 @@
+//! Random faults strike a whole cluster under a random workload, and all oracles watch.
+
+pub(super) mod cluster_chaos;
+pub(super) mod damage_chaos;
+mod erasure_chaos;
+pub(super) mod frame_chaos;
+mod members_chaos;
+mod mutants;
+pub(super) mod namespace_chaos;
+mod raft_chaos;
+
+use super::Subject;
+
+pub(super) static SUBJECT: Subject = Subject {
+    scenarios: &[
+        raft_chaos::SCENARIO,
+        cluster_chaos::SCENARIO,
+        namespace_chaos::SCENARIO,
+        namespace_chaos::MEMBERS,
+        damage_chaos::SCENARIO,
+        frame_chaos::SCENARIO,
+        members_chaos::SCENARIO,
+        erasure_chaos::SCENARIO,
+        cluster_chaos::LONG,
+    ],
+    planted: mutants::ALL,
+    shares: &[],
+};

@@ -1,0 +1,39 @@
+//! What programs see of each other's changes, through caches, leases and locks.
+
+mod append_turns;
+mod attribute_age;
+pub mod conformance;
+mod holder_cut_off;
+mod leases;
+mod listed_while_renamed;
+mod locks;
+mod mutants;
+mod names_made_anew;
+mod programs;
+mod removed_elsewhere;
+mod replaced_under_open;
+mod truncate_under_reader;
+
+use super::Subject;
+
+pub(super) static SUBJECT: Subject = Subject {
+    scenarios: &[
+        append_turns::SCENARIO,
+        removed_elsewhere::SCENARIO,
+        replaced_under_open::SCENARIO,
+        attribute_age::SCENARIO,
+        truncate_under_reader::SCENARIO,
+        listed_while_renamed::SCENARIO,
+        names_made_anew::SCENARIO,
+        programs::SCENARIO,
+        programs::GROWING,
+        conformance::SCENARIO,
+        locks::SCENARIO,
+        leases::SCENARIO,
+        holder_cut_off::SCENARIO,
+        locks::SPREAD,
+        leases::SPREAD,
+    ],
+    planted: mutants::ALL,
+    shares: &[],
+};

@@ -1,0 +1,27 @@
+//! Disks rot, hang, are slow, are lost, or move to other machines.
+
+mod hung_disk;
+mod hung_disk_repaired;
+mod master_disk_damage;
+mod moved_disks;
+mod rotten_and_absent_shard;
+mod single_fault;
+mod slow_server_start;
+mod too_many_disks_lost;
+
+use super::Subject;
+
+pub(super) static SUBJECT: Subject = Subject {
+    scenarios: &[
+        single_fault::SCENARIO,
+        rotten_and_absent_shard::SCENARIO,
+        hung_disk::SCENARIO,
+        hung_disk_repaired::SCENARIO,
+        slow_server_start::SCENARIO,
+        moved_disks::SCENARIO,
+        too_many_disks_lost::SCENARIO,
+        master_disk_damage::SCENARIO,
+    ],
+    planted: &[],
+    shares: &[],
+};

@@ -1,0 +1,18 @@
+//! The disks of masters or chunkservers fill up, and get space again.
+
+mod master_full;
+mod servers_full;
+mod servers_full_then_freed;
+
+use super::Subject;
+
+pub(super) static SUBJECT: Subject = Subject {
+    scenarios: &[
+        servers_full::SCENARIO,
+        master_full::SCENARIO,
+        master_full::TIGHT,
+        servers_full_then_freed::SCENARIO,
+    ],
+    planted: &[],
+    shares: &[],
+};

@@ -1,0 +1,32 @@
+//! One component runs random programs, and a simple model of it says what must come out.
+
+mod client_model;
+mod disk_model;
+mod erasure_model;
+mod mutants;
+mod namespace_model;
+mod placement_model;
+mod store_model;
+mod tables_model;
+mod toy_journal;
+mod wal_model;
+
+use super::Subject;
+
+pub(super) static SUBJECT: Subject = Subject {
+    scenarios: &[
+        disk_model::SCENARIO,
+        toy_journal::SCENARIO,
+        tables_model::SCENARIO,
+        wal_model::SCENARIO,
+        wal_model::FAULTS,
+        store_model::SCENARIO,
+        namespace_model::SCENARIO,
+        client_model::SCENARIO,
+        client_model::CHAOS,
+        erasure_model::SCENARIO,
+        placement_model::SCENARIO,
+    ],
+    planted: mutants::ALL,
+    shares: &[],
+};

@@ -1,0 +1,24 @@
+//! Addresses change or mislead, and links are slow, drop large packets or double frames.
+
+mod address_changes;
+mod cloned_machines;
+mod doubled_frames;
+mod slow_links;
+mod wrong_addresses;
+mod wrong_mtu;
+
+use super::Subject;
+
+pub(super) static SUBJECT: Subject = Subject {
+    scenarios: &[
+        doubled_frames::SCENARIO,
+        address_changes::SCENARIO,
+        cloned_machines::SCENARIO,
+        wrong_addresses::SCENARIO,
+        slow_links::MOUNTS,
+        slow_links::SERVERS,
+        wrong_mtu::SCENARIO,
+    ],
+    planted: &[],
+    shares: &[],
+};

@@ -1,0 +1,12 @@
+//! The planted bugs that are hunted first in a scenario of this folder.
+
+use crate::harness::Planted;
+
+pub(super) const ALL: &[Planted] = planted! {
+    DRIFTER in [expired_session_writes 4]:
+        "a commit that waited is sent in the client's next session";
+    SHRUG in [frozen_close 8]:
+        "a file whose bytes were lost replaces a good one by rename";
+    SLEEPER in [write_after_sleep 4]:
+        "a mount that wakes gives new bytes to the session that has expired meanwhile";
+};

@@ -1,0 +1,31 @@
+//! Written bytes reach the chunkservers and are committed in order, or the program gets an error.
+
+mod error_reporting;
+mod fewer_copies;
+mod late_truncate;
+mod mutants;
+mod rewrite_failed_bytes;
+mod sealed_short;
+mod servers_fail;
+mod sparse_file;
+mod synced_log;
+mod truncate_during_sync;
+
+use super::Subject;
+
+pub(super) static SUBJECT: Subject = Subject {
+    scenarios: &[
+        error_reporting::SCENARIO,
+        error_reporting::FSYNC_ERRORS,
+        servers_fail::SCENARIO,
+        fewer_copies::SCENARIO,
+        sparse_file::SCENARIO,
+        truncate_during_sync::SCENARIO,
+        late_truncate::SCENARIO,
+        synced_log::SCENARIO,
+        rewrite_failed_bytes::SCENARIO,
+        sealed_short::SCENARIO,
+    ],
+    planted: mutants::ALL,
+    shares: &[],
+};
