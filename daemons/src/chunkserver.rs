@@ -1,9 +1,9 @@
 //! `mooseng-chunkserver`.
 
-use crate::config::Config;
+use crate::config::{Config, address};
 use crate::fail::{self, Fail};
 use crate::signals::Stop;
-use crate::{address, credentials, files, logging, metrics, nodes};
+use crate::{credentials, files, logging, metrics, nodes};
 use clap::Parser;
 use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
 use mooseng::ids::Uuid;

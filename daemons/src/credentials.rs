@@ -1,7 +1,6 @@
 //! Tokens and credential files as the programs' flags name them.
 
-use crate::address;
-use crate::config::Config;
+use crate::config::{Config, address};
 use crate::fail::Fail;
 use mooseng::admission::{Admission, Shelf, waiting_line};
 use mooseng::pb::{Credential, JoinToken, NodeRole};

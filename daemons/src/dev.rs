@@ -3,7 +3,7 @@
 //! Every node has its own thread and runtime, and talks to the others on loopback, as separate daemons do. A
 //! later start with the same data directory continues the same cluster on the same ports.
 
-use crate::cli::connect::{Client, Masters};
+use crate::api::Masters;
 use crate::fail::Fail;
 use crate::nodes::{self, MasterPlan, RunningMaster};
 use crate::signals::Stop;
@@ -16,7 +16,6 @@ use mooseng::erasure::Layout;
 use mooseng::ids::Uuid;
 use mooseng::limits::Limits;
 use mooseng::master::MasterConfig;
-use mooseng::pb;
 use mooseng::seam;
 use mooseng_fuse::{MountConfig, Mounted};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
@@ -324,7 +323,7 @@ async fn start_nodes(
         let fatal = fatal.clone();
         let master = MasterPlan {
             dir: master_dir(data, index),
-            grpc: config::grpc_of(&plan.master(index))?,
+            grpc: config::address::grpc_of(&plan.master(index))?,
             config: MasterConfig {
                 listen: plan.master(index),
                 region: String::new(),
@@ -363,11 +362,7 @@ async fn start_nodes(
 }
 
 async fn add_master(plan: &Plan, index: u16) -> Result<(), Fail> {
-    let ask = |mut client: Client| {
-        let request = pb::AddMasterRequest { address: plan.master(index) };
-        async move { client.add_master(request).await }
-    };
-    Masters::new(&[], &plan.addresses())?.call(ask).await.map(drop)
+    Masters::new(&[], &plan.addresses())?.add_master(&plan.master(index)).await.map(drop)
 }
 
 /// Waits until all chunkservers are alive.
@@ -375,8 +370,7 @@ async fn wait_for_chunkservers(plan: &Plan) -> Result<(), Fail> {
     let masters = Masters::new(&[], &plan.addresses())?;
     let deadline = seam::now() + PATIENCE;
     loop {
-        let ask = |mut client: Client| async move { client.status(pb::StatusRequest {}).await };
-        let status = masters.call(ask).await?;
+        let status = masters.status().await?;
         let alive = status.servers.iter().filter(|server| server.alive).count();
         if alive >= usize::from(plan.chunkservers) {
             return Ok(());

@@ -4,9 +4,9 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 #[cfg(not(feature = "sim"))]
-pub mod address;
-#[cfg(not(feature = "sim"))]
 mod alone;
+#[cfg(not(feature = "sim"))]
+mod api;
 #[cfg(not(feature = "sim"))]
 pub mod bench;
 #[cfg(not(feature = "sim"))]
@@ -16,8 +16,6 @@ pub mod cli;
 #[cfg(not(feature = "sim"))]
 pub mod config;
 #[cfg(not(feature = "sim"))]
-mod config_text;
-#[cfg(not(feature = "sim"))]
 pub mod credentials;
 #[cfg(not(feature = "sim"))]
 pub mod dev;
@@ -25,8 +23,6 @@ pub mod dev;
 pub mod fail;
 #[cfg(not(feature = "sim"))]
 mod files;
-#[cfg(not(feature = "sim"))]
-pub mod limits_config;
 #[cfg(not(feature = "sim"))]
 pub mod logging;
 #[cfg(not(feature = "sim"))]

@@ -1,10 +1,10 @@
 //! `mooseng-master`.
 
-use crate::config::Config;
+use crate::config::{Config, address};
 use crate::fail::{self, Fail};
 use crate::nodes::{self, MasterPlan, RunningMaster};
 use crate::signals::Stop;
-use crate::{address, alone, credentials, files, logging, metrics};
+use crate::{alone, credentials, files, logging, metrics};
 use clap::Parser;
 use mooseng::master::{Master, MasterConfig};
 use mooseng::wire::address::DEFAULT_HOST;

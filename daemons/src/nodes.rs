@@ -1,6 +1,6 @@
 //! Starts masters and chunkservers in this process, for the two daemons and `mooseng dev`.
 
-use crate::address;
+use crate::config::{Config, address};
 use crate::fail::Fail;
 use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
 use mooseng::erasure::Layout;
@@ -126,11 +126,7 @@ pub fn warn_if_open(trust: &mooseng::trust::Trust) {
 
 /// The address to listen at, from the flag or the configuration. By default it is this port of all addresses, or of
 /// loopback while the cluster does not refuse strangers.
-pub fn listen_address(
-    flag: Option<String>,
-    config: &crate::config::Config,
-    port: u16,
-) -> Result<String, Fail> {
+pub fn listen_address(flag: Option<String>, config: &Config, port: u16) -> Result<String, Fail> {
     let default = || Ok(format!("{}:{port}", mooseng::wire::address::DEFAULT_HOST));
     flag.or(config.node.listen.clone()).map_or_else(default, |typed| address::parse(&typed, port))
 }
@@ -139,7 +135,7 @@ pub fn listen_address(
 /// those are the ones at which it listens. An address without a port gets the port of `listen`.
 pub fn advertised(
     flag: Option<String>,
-    config: &crate::config::Config,
+    config: &Config,
     listen: &str,
 ) -> Result<Option<String>, Fail> {
     let typed = flag.or(config.node.advertise.clone()).filter(|typed| !typed.trim().is_empty());
@@ -147,12 +143,12 @@ pub fn advertised(
 }
 
 /// Where this daemon serves its counters; `None` if it does not serve them.
-pub fn metrics_address(config: &crate::config::Config) -> Result<Option<String>, Fail> {
+pub fn metrics_address(config: &Config) -> Result<Option<String>, Fail> {
     let typed = config.node.metrics.as_deref();
     typed.map(|typed| address::parse(typed, address::METRICS_PORT)).transpose()
 }
 
 /// The production limits with the changes of the configuration.
-pub fn limits(config: &crate::config::Config) -> Result<Arc<Limits>, Fail> {
+pub fn limits(config: &Config) -> Result<Arc<Limits>, Fail> {
     Ok(Arc::new(config.limits.limits()?))
 }

@@ -1,8 +1,9 @@
-//! Calls to the masters' gRPC services.
+//! Finds the masters' gRPC services, and sends a call to one after the other.
 
 use super::channel::{self, CONNECT, Login, TOOL};
+use crate::config::{self, Config, address};
+use crate::credentials;
 use crate::fail::Fail;
-use crate::{address, config, credentials};
 use mooseng::limits::Limits;
 use mooseng::pb;
 use mooseng::pb::admin_client::AdminClient;
@@ -10,6 +11,7 @@ use mooseng::trust::Trust;
 use mooseng::trust::credential::Place;
 use mooseng::wire::{Pool, Role};
 use std::error::Error;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::transport::Channel;
@@ -23,7 +25,49 @@ const PAUSE: Duration = Duration::from_millis(400);
 const USUAL_PORT: &str = "masters have port 9420 unless they are started with another one";
 
 /// A connection to one master's gRPC service.
-pub(crate) type Client = AdminClient<Channel>;
+pub(super) type Client = AdminClient<Channel>;
+
+/// What the user has said about the cluster to call. All of it may be left out.
+pub(crate) struct Locator {
+    /// Addresses of masters, as typed.
+    pub masters: Vec<String>,
+    /// Addresses of gRPC services to ask instead of those of `masters`, as typed.
+    pub grpc: Vec<String>,
+    /// The configuration file.
+    pub config: Option<PathBuf>,
+    /// The file of an administrator's credential.
+    pub credential: Option<PathBuf>,
+}
+
+impl Locator {
+    fn load(&self) -> Result<Config, Fail> {
+        Config::load(self.config.as_deref())
+    }
+
+    /// The masters that the user or the configuration names. Calls about a path of a mount find them with
+    /// [`Locator::resolve`].
+    pub(crate) fn connect(&self) -> Result<Masters, Fail> {
+        self.connect_to(self.load()?.masters_or(&self.masters)?)
+    }
+
+    /// These masters, or if there are none those of the credential.
+    pub(super) fn connect_to(&self, mut masters: Vec<String>) -> Result<Masters, Fail> {
+        let services = address::list(&self.grpc, address::GRPC_PORT)?;
+        // The configuration may name the credential of this machine's mounts.
+        let is_own = |path: &PathBuf| {
+            credentials::load(path).is_ok_and(|(_, found)| found.role() == pb::NodeRole::Tool)
+        };
+        let cluster = self.load()?.cluster;
+        let Some(path) = self.credential.clone().or(cluster.credential.filter(is_own)) else {
+            return Ok(Masters::new(&services, &masters)?.with_survivor(&cluster.survivor));
+        };
+        let (place, credential) = credentials::load(&path)?;
+        if masters.is_empty() {
+            masters = credential.roster().addresses();
+        }
+        Masters::new(&services, &masters)?.with_survivor(&cluster.survivor).with_credential(place)
+    }
+}
 
 /// The gRPC services of a cluster's masters. Each of them can carry out every call.
 pub(crate) struct Masters {
@@ -77,13 +121,13 @@ impl Masters {
     }
 
     /// Follows the master with this short key if it has gone on alone.
-    pub(crate) fn with_survivor(mut self, key: &str) -> Masters {
+    fn with_survivor(mut self, key: &str) -> Masters {
         key.trim().clone_into(&mut self.login.get_mut().survivor);
         self
     }
 
     /// Calls with this credential and no other.
-    pub(crate) fn with_credential(mut self, place: Place) -> Result<Masters, Fail> {
+    fn with_credential(mut self, place: Place) -> Result<Masters, Fail> {
         self.login.get_mut().name(place)?;
         Ok(self)
     }
@@ -94,24 +138,25 @@ impl Masters {
     }
 
     /// Makes a call about identity, volumes or exports.
-    pub(crate) async fn access(
+    pub(super) async fn access(
         &self,
         kind: pb::access_request::Kind,
     ) -> Result<pb::AccessReply, Fail> {
-        let ask = |mut client: Client| {
-            let request = pb::AccessRequest { kind: Some(kind.clone()) };
-            async move { client.access(request).await }
-        };
-        self.call(ask).await
+        let request = pb::AccessRequest { kind: Some(kind) };
+        self.call(request, |mut to, request| async move { to.access(request).await }).await
     }
 
     /// All admitted keys, exports and volumes.
-    pub(crate) async fn list_access(&self) -> Result<pb::AccessReply, Fail> {
+    pub(super) async fn list_access(&self) -> Result<pb::AccessReply, Fail> {
         self.access(pb::access_request::Kind::List(pb::EmptyRow {})).await
     }
 
     /// Sends a request to one master after the other until one carries it out.
-    pub(crate) async fn call<T, F>(&self, request: impl Fn(Client) -> F) -> Result<T, Fail>
+    pub(super) async fn call<R: Clone, T, F>(
+        &self,
+        request: R,
+        send: impl Fn(Client, R) -> F,
+    ) -> Result<T, Fail>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -133,7 +178,7 @@ impl Masters {
                         continue;
                     }
                 };
-                match request(client).await {
+                match send(client, request.clone()).await {
                     Ok(response) => return Ok(response.into_inner()),
                     // An error of the connection has a source. An error that the master returned has none.
                     Err(status) if status.source().is_some() => {

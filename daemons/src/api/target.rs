@@ -1,8 +1,7 @@
 //! The path that a command is about. On a mount the command goes through the mount's virtual extended attributes, with
 //! the rights that the user has there. Otherwise, and with older mounts, it calls the masters as an administrator.
 
-use super::Common;
-use super::connect::{Client, Masters};
+use super::{Locator, Masters};
 use crate::fail::Fail;
 use bytes::Bytes;
 use mooseng::pb::{self, admin_answer::Answer};
@@ -17,67 +16,81 @@ use std::path::{Path, PathBuf};
 const EXTENTS_MAX: usize = 8192;
 
 /// A path in a cluster's filesystem.
-pub(super) struct Target {
-    pub masters: Masters,
+pub(crate) struct Target {
+    pub(super) masters: Masters,
     /// The inode at which the path begins; 0 is the root of the filesystem.
-    pub base: u64,
+    pub(super) base: u64,
     /// Without a leading slash.
-    pub path: Bytes,
+    pub(super) path: Bytes,
+    /// The path as the user typed it, for results and errors.
+    pub(super) typed: PathBuf,
     /// The path on this machine, if its mount answers commands.
     mounted: Option<PathBuf>,
 }
 
-/// Finds the cluster of a path that the user typed, and the path in its filesystem. With --masters or --grpc the typed
-/// path begins at the root of that cluster's filesystem, otherwise it leads to a file on a mount.
-pub(super) fn resolve(common: &Common, path: &Path) -> Result<Target, Fail> {
-    if !common.masters.is_empty() || !common.grpc.is_empty() {
-        return from_root(common, path);
+impl Locator {
+    /// Finds the cluster of a path that the user typed, and the path in its filesystem. With --masters or --grpc the typed
+    /// path begins at the root of that cluster's filesystem, otherwise it leads to a file on a mount.
+    pub(crate) fn resolve(&self, path: &Path) -> Result<Target, Fail> {
+        if !self.masters.is_empty() || !self.grpc.is_empty() {
+            return self.at_root(path);
+        }
+        let real = std::fs::canonicalize(path).map_err(|error| failed(path, error))?;
+        self.on_mount(path, real)?.ok_or_else(|| failed(path, "not on a MooseNG mount"))
     }
-    let real = std::fs::canonicalize(path).map_err(|error| failed(path, error))?;
-    on_mount(common, real)?.ok_or_else(|| failed(path, "not on a MooseNG mount"))
-}
 
-/// [`resolve`] for a directory that may not exist yet. A path that leads to no mount begins at the cluster's root.
-pub(super) fn resolve_directory(common: &Common, path: &Path) -> Result<Target, Fail> {
-    let absolute = std::path::absolute(path).map_err(|error| failed(path, error))?;
-    let new = || Some(std::fs::canonicalize(absolute.parent()?).ok()?.join(absolute.file_name()?));
-    let real = std::fs::canonicalize(path).ok().or_else(new);
-    match real.map(|real| on_mount(common, real)).transpose()?.flatten() {
-        Some(target) => Ok(target),
-        None => from_root(common, path),
+    /// [`Locator::resolve`] for a directory that may not exist yet. A path that leads to no mount begins at the cluster's root.
+    pub(crate) fn resolve_directory(&self, path: &Path) -> Result<Target, Fail> {
+        let absolute = std::path::absolute(path).map_err(|error| failed(path, error))?;
+        let new =
+            || Some(std::fs::canonicalize(absolute.parent()?).ok()?.join(absolute.file_name()?));
+        let real = std::fs::canonicalize(path).ok().or_else(new);
+        match real.map(|real| self.on_mount(path, real)).transpose()?.flatten() {
+            Some(target) => Ok(target),
+            None => self.at_root(path),
+        }
+    }
+
+    fn at_root(&self, typed: &Path) -> Result<Target, Fail> {
+        let path = path_bytes(typed.strip_prefix("/").unwrap_or(typed));
+        Ok(Target {
+            masters: self.connect()?,
+            base: 0,
+            path,
+            typed: typed.to_owned(),
+            mounted: None,
+        })
+    }
+
+    fn on_mount(&self, typed: &Path, real: PathBuf) -> Result<Option<Target>, Fail> {
+        let existing = real.ancestors().find(|path| path.exists()).unwrap_or(&real);
+        let mount = mountinfo::containing(existing).map_err(|error| failed(&real, error))?;
+        let Some(mount) = mount.filter(|mount| mount.kind == "fuse.mooseng") else {
+            return Ok(None);
+        };
+        let json = read_xattr(&mount.point, mooseng_fuse::MOUNT)
+            .map_err(|error| failed(&mount.point, error))?;
+        let about: Value =
+            serde_json::from_slice(&json).map_err(|error| failed(&mount.point, error))?;
+        let masters =
+            self.connect_to(serde_json::from_value(about["masters"].clone()).unwrap_or_default())?;
+        let path = path_bytes(real.strip_prefix(&mount.point).unwrap_or(&real));
+        let is_older = matches!(
+            read_xattr(&mount.point, mooseng_fuse::CLASSES),
+            Err(Errno::NODATA | Errno::OPNOTSUPP)
+        );
+        Ok(Some(Target {
+            masters,
+            base: about["root"].as_u64().unwrap_or(0),
+            path,
+            typed: typed.to_owned(),
+            mounted: (!is_older).then_some(real),
+        }))
     }
 }
 
 fn failed(path: &Path, why: impl std::fmt::Display) -> Fail {
     Fail::new(format!("{}: {why}", path.display()))
-}
-
-fn from_root(common: &Common, path: &Path) -> Result<Target, Fail> {
-    let path = path_bytes(path.strip_prefix("/").unwrap_or(path));
-    Ok(Target { masters: common.connect()?, base: 0, path, mounted: None })
-}
-
-fn on_mount(common: &Common, real: PathBuf) -> Result<Option<Target>, Fail> {
-    let existing = real.ancestors().find(|path| path.exists()).unwrap_or(&real);
-    let mount = mountinfo::containing(existing).map_err(|error| failed(&real, error))?;
-    let Some(mount) = mount.filter(|mount| mount.kind == "fuse.mooseng") else { return Ok(None) };
-    let json = read_xattr(&mount.point, mooseng_fuse::MOUNT)
-        .map_err(|error| failed(&mount.point, error))?;
-    let about: Value =
-        serde_json::from_slice(&json).map_err(|error| failed(&mount.point, error))?;
-    let masters =
-        common.connect_to(serde_json::from_value(about["masters"].clone()).unwrap_or_default())?;
-    let path = path_bytes(real.strip_prefix(&mount.point).unwrap_or(&real));
-    let is_older = matches!(
-        read_xattr(&mount.point, mooseng_fuse::CLASSES),
-        Err(Errno::NODATA | Errno::OPNOTSUPP)
-    );
-    Ok(Some(Target {
-        masters,
-        base: about["root"].as_u64().unwrap_or(0),
-        path,
-        mounted: (!is_older).then_some(real),
-    }))
 }
 
 fn path_bytes(path: &Path) -> Bytes {
@@ -98,17 +111,17 @@ fn ask_mount(path: &Path, name: &str) -> Result<Answer, Fail> {
 
 impl Target {
     /// The attributes of the file, and where its bytes are.
-    pub async fn info(&self) -> Result<pb::FileInfoReply, Fail> {
+    pub(super) async fn read_info(&self) -> Result<pb::FileInfoReply, Fail> {
         let Some(path) = &self.mounted else {
-            let ask = |mut client: Client| {
-                let request = pb::FileInfoRequest {
-                    path: self.path.clone(),
-                    base: self.base,
-                    ..Default::default()
-                };
-                async move { client.file_info(request).await }
+            let request = pb::FileInfoRequest {
+                path: self.path.clone(),
+                base: self.base,
+                ..Default::default()
             };
-            return self.masters.call(ask).await;
+            return self
+                .masters
+                .call(request, |mut to, request| async move { to.file_info(request).await })
+                .await;
         };
         let mut all = pb::FileInfoReply::default();
         while all.extents.len() < EXTENTS_MAX {
@@ -131,7 +144,7 @@ impl Target {
     }
 
     /// The storage classes of the cluster.
-    pub async fn classes(&self) -> Result<pb::ListClassesReply, Fail> {
+    pub(super) async fn read_classes(&self) -> Result<pb::ListClassesReply, Fail> {
         match self
             .mounted
             .as_ref()
@@ -139,22 +152,23 @@ impl Target {
             .transpose()?
         {
             Some(Answer::Classes(classes)) => Ok(classes),
-            _ => super::class::classes(&self.masters).await,
+            _ => self.masters.read_classes().await,
         }
     }
 
     /// Chooses the storage class of the file or directory.
-    pub async fn set_class(&self, name: &str, layout: pb::Layout) -> Result<(), Fail> {
+    pub(super) async fn write_class(&self, name: &str, layout: pb::Layout) -> Result<(), Fail> {
         let Some(path) = &self.mounted else {
-            let ask = |mut client: Client| {
-                let request = pb::SetClassRequest {
-                    path: self.path.clone(),
-                    base: self.base,
-                    class: name.to_owned(),
-                };
-                async move { client.set_class(request).await }
+            let request = pb::SetClassRequest {
+                path: self.path.clone(),
+                base: self.base,
+                class: name.to_owned(),
             };
-            return self.masters.call(ask).await.map(drop);
+            return self
+                .masters
+                .call(request, |mut to, request| async move { to.set_class(request).await })
+                .await
+                .map(drop);
         };
         let pb::Layout { data, parity } = layout;
         match rustix::fs::setxattr(

@@ -1,13 +1,9 @@
 //! `mooseng master` and `mooseng chunkserver`.
 
-use super::connect::Client;
 use super::{Common, out, status};
-use crate::address;
-use crate::cli::out::say;
+use crate::config::address;
 use crate::fail::Fail;
 use clap::Subcommand;
-use mooseng::pb;
-use serde_json::json;
 
 #[derive(Subcommand)]
 pub(super) enum MasterCommand {
@@ -48,30 +44,23 @@ pub(super) async fn master(common: &Common, command: MasterCommand) -> Result<()
     match command {
         MasterCommand::Add { address } => {
             let address = address::parse(&address, address::MASTER_PORT)?;
-            let request = pb::AddMasterRequest { address: address.clone() };
-            let ask = |mut client: Client| {
-                let request = request.clone();
-                async move { client.add_master(request).await }
-            };
             let masters = common.connect()?;
-            let node = masters.call(ask).await?.id;
+            let added = masters.add_master(&address).await?;
             masters.update_credential().await;
-            done(common, "node", node, format!("m{node} at {address} is a voter"));
+            out::result(common.json, &added, &format!("m{} at {address} is a voter", added.node));
         }
         MasterCommand::Remove { node } => {
             let node = number(&node, 'm')?;
-            let ask = |mut client: Client| async move {
-                client.remove_master(pb::RemoveMasterRequest { node }).await
-            };
             let masters = common.connect()?;
-            masters.call(ask).await?;
+            let removed = masters.remove_master(node).await?;
             masters.update_credential().await;
-            done(common, "node", node, format!("m{node} is removed from the group: stop it"));
+            let text = format!("m{node} is removed from the group: stop it");
+            out::result(common.json, &removed, &text);
         }
         MasterCommand::List => {
-            let status = status::fetch(common).await?;
+            let status = common.connect()?.status().await?;
             if common.json {
-                out::json(&status::masters_json(&status));
+                out::json(&status.masters);
             } else {
                 status::masters_table(&status);
             }
@@ -83,49 +72,34 @@ pub(super) async fn master(common: &Common, command: MasterCommand) -> Result<()
 pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) -> Result<(), Fail> {
     match command {
         ChunkserverCommand::List => {
-            let status = status::fetch(common).await?;
+            let status = common.connect()?.status().await?;
             if common.json {
-                out::json(&status::servers_json(&status));
+                out::json(&status.servers);
             } else {
                 status::servers_table(&status);
             }
         }
         ChunkserverCommand::Drain { server, cancel } => {
             let server = number(&server, 's')?;
-            let ask = |mut client: Client| async move {
-                client.drain_server(pb::DrainServerRequest { server, cancel }).await
-            };
-            common.connect()?.call(ask).await?;
+            let changed = common.connect()?.drain_server(server, cancel).await?;
             let text = if cancel {
                 format!("s{server} gets new replicas again")
             } else {
                 format!("s{server} is draining: stop it when `chunkserver list` shows 0 replicas")
             };
-            done(common, "server", server, text);
+            out::result(common.json, &changed, &text);
         }
         ChunkserverCommand::Remove { server } => {
             let server = number(&server, 's')?;
-            let ask = |mut client: Client| async move {
-                client.remove_server(pb::RemoveServerRequest { server }).await
-            };
-            common.connect()?.call(ask).await?;
+            let removed = common.connect()?.remove_server(server).await?;
             let text = format!(
                 "s{server} is removed: a disk of it that no other chunkserver has adopted must be \
                  emptied before you use it again"
             );
-            done(common, "server", server, text);
+            out::result(common.json, &removed, &text);
         }
     }
     Ok(())
-}
-
-/// Prints that a change is done: `text` for people, or the id under `key` as JSON.
-fn done(common: &Common, key: &str, id: u64, text: String) {
-    if common.json {
-        out::json(&json!({ key: id }));
-    } else {
-        say!("{text}");
-    }
 }
 
 /// The number of a server, typed as `m3` or `3`.

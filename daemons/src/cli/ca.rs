@@ -1,13 +1,11 @@
 //! `mooseng ca`, `mooseng token` and `mooseng admit`.
 
-use super::{Common, export, out, status};
+use super::{Common, export, out};
 use crate::credentials;
 use crate::fail::Fail;
 use clap::{Args, Subcommand, ValueEnum};
 use mooseng::ids::Uuid;
-use mooseng::pb::{self, Credential, EmptyRow, NodeRole, access_request::Kind};
-use mooseng::trust::short;
-use serde_json::json;
+use mooseng::pb::NodeRole;
 
 #[derive(Args)]
 pub(super) struct Consent {
@@ -79,11 +77,11 @@ pub(super) struct AdmitArgs {
 
 pub(super) async fn run(common: &Common, command: CaCommand) -> Result<(), Fail> {
     let masters = common.connect()?;
-    let text = match command {
+    let (done, text) = match command {
         CaCommand::Create(consent) => return create(common, &consent).await,
         CaCommand::List => return list(common).await,
         CaCommand::Enforce(consent) => {
-            let status = status::fetch(common).await?;
+            let status = common.connect()?.status().await?;
             if status.has_identity {
                 let count = status.in_clear.len();
                 consent.ask(
@@ -91,30 +89,20 @@ pub(super) async fn run(common: &Common, command: CaCommand) -> Result<(), Fail>
                     &status.in_clear,
                 )?;
             }
-            masters.access(Kind::Enforce(EmptyRow {})).await?;
-            "the cluster refuses every process without a credential"
+            (masters.enforce().await?, "the cluster refuses every process without a credential")
         }
         CaCommand::Rotate => {
-            masters.access(Kind::Rotate(EmptyRow {})).await?;
-            "the cluster has a new root; earlier tokens have ended"
+            (masters.rotate().await?, "the cluster has a new root; earlier tokens have ended")
         }
-        CaCommand::Revoke { key } => {
-            let mut parties = masters.list_access().await?.parties.into_iter();
-            let party = parties.find(|party| short(&party.key).eq_ignore_ascii_case(key.trim()));
-            let party = party.ok_or_else(|| {
-                Fail::new(format!("the cluster knows no key {key}: see `mooseng ca list`"))
-            })?;
-            masters.access(Kind::Revoke(party.key)).await?;
-            "the key is revoked"
-        }
+        CaCommand::Revoke { key } => (masters.revoke(&key).await?, "the key is revoked"),
     };
     masters.update_credential().await;
-    out::result(common.json, &json!({}), text);
+    out::result(common.json, &done, text);
     Ok(())
 }
 
 async fn create(common: &Common, consent: &Consent) -> Result<(), Fail> {
-    let status = status::fetch(common).await?;
+    let status = common.connect()?.status().await?;
     if status.has_identity {
         return Err(Fail::new(
             "the cluster has an identity already: `mooseng ca rotate` renews it",
@@ -125,38 +113,24 @@ async fn create(common: &Common, consent: &Consent) -> Result<(), Fail> {
         "these processes get a credential, with all the rights that they have now",
         &status.in_clear,
     )?;
-    let new = Credential::draw(NodeRole::Tool);
-    let reply = common.connect()?.access(Kind::CreateAuthority(new.public_key())).await?;
-    let path =
-        credentials::leave(&new.signed(reply.certificate, reply.roster.unwrap_or_default()))?;
+    let new = common.connect()?.create_identity().await?;
+    let path = &new.credential;
     let text = format!(
         "the administrator's credential is {path}\nwhen `mooseng status` names no process in \
          clear, run `mooseng ca enforce`"
     );
-    out::result(common.json, &json!({ "credential": path }), &text);
+    out::result(common.json, &new, &text);
     Ok(())
 }
 
-/// Which master, chunkserver or export a key belongs to.
-fn name(party: &pb::PartyRow) -> String {
-    match (party.role(), party.node) {
-        (NodeRole::Master, node @ 1..) => format!("m{node}"),
-        (NodeRole::Chunkserver, server @ 1..) => format!("s{server}"),
-        _ => party.export.clone(),
-    }
-}
-
 async fn list(common: &Common) -> Result<(), Fail> {
-    let mut parties = common.connect()?.list_access().await?.parties;
-    parties.sort_by_key(|party| (party.role, party.node));
-    let rows = parties.iter().map(|party| {
-        [short(&party.key), party.role().word().to_owned(), name(party), party.address.clone()]
-    });
+    let keys = common.connect()?.list_keys().await?;
     if common.json {
-        let party = |[key, role, name, from]: [String; 4]| json!({ "key": key, "role": role, "name": name, "from": from });
-        out::json(&rows.map(party).collect());
+        out::json(&keys);
     } else {
-        out::table(&["KEY", "ROLE", "NAME", "ADMITTED FROM"], rows.map(Vec::from));
+        let rows =
+            keys.into_iter().map(|key| vec![key.key, key.role.to_owned(), key.name, key.from]);
+        out::table(&["KEY", "ROLE", "NAME", "ADMITTED FROM"], rows);
     }
     Ok(())
 }
@@ -166,13 +140,11 @@ pub(super) async fn token(common: &Common, args: TokenArgs) -> Result<(), Fail> 
         Joiner::Master => (NodeRole::Master, "\nthen give it a vote:  mooseng master add ADDRESS"),
         Joiner::Chunkserver => (NodeRole::Chunkserver, ""),
     };
-    let request = pb::TokenRequest { role: role.into(), rotate: args.rotate };
-    let token = common.connect()?.access(Kind::Token(request)).await?.token;
-    let command = format!("mooseng-{} --data DIR --join {token}", role.word());
+    let token = common.connect()?.token(role, args.rotate).await?;
     // Standard output has only the word, for `--join $(mooseng token ...)`.
-    out::result(common.json, &json!({ "token": token, "command": command }), &token);
+    out::result(common.json, &token, &token.token);
     if !common.json {
-        eprintln!("on the new machine:   {command}{then}");
+        eprintln!("on the new machine:   {}{then}", token.command);
     }
     Ok(())
 }
@@ -184,26 +156,23 @@ pub(super) async fn admit(common: &Common, args: AdmitArgs) -> Result<(), Fail> 
             args.code
         ))
     };
-    let code = Uuid::parse(args.code.trim()).ok_or_else(malformed)?.to_string();
-    let request = pb::AdmitRequest { code, confirmed: false, like: args.like.unwrap_or_default() };
+    let code = Uuid::parse(args.code.trim()).ok_or_else(malformed)?;
     let masters = common.connect()?;
-    let mut found = masters.access(Kind::Admit(request.clone())).await?;
-    let (party, export) = (found.parties.pop().unwrap_or_default(), found.exports.pop());
-    let rights = match (party.role(), &export) {
-        (_, Some(export)) => export::describe(export, &masters.list_access().await?.volumes),
+    let waiting = masters.find_waiting(code, args.like).await?;
+    let rights = match (waiting.role, &waiting.export) {
+        (_, Some(export)) => export::describe(export),
         (NodeRole::Master, _) => "gets all metadata and the cluster's root key".to_owned(),
         (NodeRole::Chunkserver, _) => "stores bytes of all volumes".to_owned(),
         _ => "may read and change everything".to_owned(),
     };
-    let (role, address) = (party.role().word(), &party.address);
     let lines = [
-        format!("role     {role} {}", name(&party)),
-        format!("address  {address}"),
+        format!("role     {} {}", waiting.role.word(), waiting.name),
+        format!("address  {}", waiting.address),
         format!("rights   {rights}"),
     ];
     args.consent.ask("this process waits under the code", &lines)?;
-    masters.access(Kind::Admit(pb::AdmitRequest { confirmed: true, ..request })).await?;
-    let value = json!({ "role": role, "address": address, "key": short(&party.key) });
-    out::result(common.json, &value, &format!("the {role} at {address} is admitted"));
+    let admitted = masters.admit(waiting).await?;
+    let text = format!("the {} at {} is admitted", admitted.role, admitted.address);
+    out::result(common.json, &admitted, &text);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! `mooseng init`.
 
 use super::{Common, out};
+use crate::api::classes;
 use crate::cli::out::say;
 use crate::fail::Fail;
 use clap::Args;
@@ -25,6 +26,13 @@ pub(super) struct InitArgs {
     without_identity: bool,
 }
 
+#[derive(serde::Serialize)]
+struct NewCluster {
+    cluster: String,
+    data: PathBuf,
+    credential: Option<String>,
+}
+
 pub(super) fn run(common: &Common, args: &InitArgs) -> Result<(), Fail> {
     let config = common.load()?;
     let Some(dir) = args.data.clone().or(config.node.data_dir.clone()) else {
@@ -37,15 +45,13 @@ pub(super) fn run(common: &Common, args: &InitArgs) -> Result<(), Fail> {
         None => config.cluster_id()?,
     };
     let cluster = wanted.unwrap_or_else(seam::rng::random_uuid);
-    let layout = super::class::parse(&args.layout)?;
+    let layout = classes::parse_layout(&args.layout)?;
     let layout = Layout::new(layout.data, layout.parity).map_err(Fail::usage)?;
     let limits = config.limits.limits()?;
     let credential =
         crate::nodes::format_master(&dir, cluster, layout, &limits, !args.without_identity)?;
     if common.json {
-        out::json(
-            &serde_json::json!({ "cluster": cluster.to_string(), "data": dir, "credential": credential }),
-        );
+        out::json(&NewCluster { cluster: cluster.to_string(), data: dir, credential });
     } else {
         say!("cluster {cluster}");
         say!("start its first master: mooseng-master --data {}", dir.display());

@@ -1,24 +1,22 @@
-//! `mooseng`: creates a cluster, shows its state and changes it.
+//! `mooseng`: creates a cluster, shows its state and changes it. The commands parse their arguments, call
+//! [`crate::api`] and print its results.
 
 mod admin;
 mod ca;
-mod channel;
 mod class;
-pub(crate) mod connect;
 mod export;
 mod file;
 mod init;
 pub(crate) mod out;
 mod region;
 mod status;
-mod target;
 mod umount;
 
+use crate::api::{Locator, Masters};
 use crate::config::Config;
 use crate::fail::{self, Fail};
-use crate::{address, bench, credentials, dev};
+use crate::{bench, dev};
 use clap::{Args, Parser, Subcommand};
-use connect::Masters;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -56,29 +54,13 @@ impl Common {
         Config::load(self.config.as_deref())
     }
 
-    /// The masters that the flags or the configuration name. Commands on a path of a mount find them with
-    /// [`target::resolve`].
-    fn connect(&self) -> Result<Masters, Fail> {
-        self.connect_to(self.load()?.masters_or(&self.masters)?)
+    fn locator(&self) -> Locator {
+        let Common { masters, grpc, config, credential, json: _ } = self.clone();
+        Locator { masters, grpc, config, credential }
     }
 
-    /// These masters, or if there are none those of the credential.
-    fn connect_to(&self, mut masters: Vec<String>) -> Result<Masters, Fail> {
-        let services = address::list(&self.grpc, address::GRPC_PORT)?;
-        // The configuration may name the credential of this machine's mounts.
-        let is_own = |path: &PathBuf| {
-            credentials::load(path)
-                .is_ok_and(|(_, found)| found.role() == mooseng::pb::NodeRole::Tool)
-        };
-        let cluster = self.load()?.cluster;
-        let Some(path) = self.credential.clone().or(cluster.credential.filter(is_own)) else {
-            return Ok(Masters::new(&services, &masters)?.with_survivor(&cluster.survivor));
-        };
-        let (place, credential) = credentials::load(&path)?;
-        if masters.is_empty() {
-            masters = credential.roster().addresses();
-        }
-        Masters::new(&services, &masters)?.with_survivor(&cluster.survivor).with_credential(place)
+    fn connect(&self) -> Result<Masters, Fail> {
+        self.locator().connect()
     }
 }
 

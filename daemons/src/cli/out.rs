@@ -1,7 +1,7 @@
 //! Prints results: JSON for programs, tables for people.
 
 use comfy_table::{Table, presets};
-use serde_json::Value;
+use serde::Serialize;
 use std::fmt::Arguments;
 use std::io::{ErrorKind, Write};
 
@@ -23,13 +23,14 @@ pub(crate) fn line(text: Arguments<'_>) {
     }
 }
 
-/// Prints pretty JSON.
-pub(crate) fn json(value: &Value) {
+/// Prints pretty JSON with sorted keys, whatever the order of the fields is.
+pub(crate) fn json(value: &impl Serialize) {
+    let value = serde_json::to_value(value).expect("JSON needs paths in UTF-8");
     say!("{value:#}");
 }
 
 /// Prints the result of a command: `value` for programs, or `text` for people.
-pub(crate) fn result(as_json: bool, value: &Value, text: &str) {
+pub(crate) fn result(as_json: bool, value: &impl Serialize, text: &str) {
     if as_json { json(value) } else { say!("{text}") }
 }
 
@@ -56,11 +57,6 @@ pub(crate) fn size(bytes: u64) -> String {
         unit += 1;
     }
     if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", UNITS[unit]) }
-}
-
-/// The bytes of an id as hexadecimal text.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

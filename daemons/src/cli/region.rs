@@ -1,13 +1,10 @@
 //! `mooseng region`.
 
-use super::connect::Client;
 use super::out::{self, say};
 use super::{Common, status};
+use crate::api::regions::Unreadable;
 use crate::fail::Fail;
 use clap::Subcommand;
-use mooseng::pb::{self, region_of};
-use serde_json::json;
-use std::collections::BTreeMap;
 
 #[derive(Subcommand)]
 pub(super) enum RegionCommand {
@@ -38,72 +35,27 @@ pub(super) enum RegionCommand {
     },
 }
 
-#[derive(Default, serde::Serialize)]
-struct Region {
-    masters: Vec<u64>,
-    observers: Vec<u64>,
-    servers: usize,
-    alive: usize,
-    round_trip_us: u64,
-    /// The longest log of its masters that answer.
-    last_index: u64,
-    /// Its place in the order, from 1; 0 if it has none.
-    order: usize,
-    behind_bytes: u64,
-    behind_seconds: u64,
-    limit_bytes_per_second: u64,
-}
-
 pub(super) async fn run(common: &Common, command: RegionCommand) -> Result<(), Fail> {
     match command {
-        RegionCommand::List => list(common).await,
-        RegionCommand::Order { regions } => order(common, pb::RegionOrder { regions }).await,
-        RegionCommand::Limit { region, rate } => {
-            limit(common, pb::RegionLimit { region, bytes_per_second: parse_rate(&rate)? }).await
-        }
+        RegionCommand::List => list(common).await?,
+        RegionCommand::Order { regions } => order(common, regions).await?,
+        RegionCommand::Limit { region, rate } => limit(common, &region, parse_rate(&rate)?).await?,
         RegionCommand::Unreadable => {
-            let ask =
-                |mut client: Client| async move { client.list_unreadable(pb::EmptyRow {}).await };
-            unreadable(common, &common.connect()?.call(ask).await?, "");
-            Ok(())
+            unreadable(common, &common.connect()?.list_unreadable().await?, "")
         }
         RegionCommand::Lost { region, home } => {
-            lost(common, pb::LoseRegionRequest { region, home: home.unwrap_or_default() }).await
+            let files = common.connect()?.lose_region(&region, home).await?;
+            unreadable(common, &files, &format!("the chunkservers of {region} count as dead; "));
         }
     }
-}
-
-fn gather(status: &pb::StatusReply) -> BTreeMap<&str, Region> {
-    let mut regions: BTreeMap<&str, Region> = BTreeMap::new();
-    for master in &status.masters {
-        let region = regions.entry(&master.region).or_default();
-        region.masters.push(master.node);
-        region.observers.extend(master.observer.then_some(master.node));
-        region.round_trip_us = region.round_trip_us.max(master.round_trip_us);
-        region.last_index = region.last_index.max(master.last_index);
-    }
-    for server in &status.servers {
-        let region = regions.entry(region_of(&server.labels)).or_default();
-        region.servers += 1;
-        region.alive += usize::from(server.alive);
-    }
-    for (place, name) in (1..).zip(&status.region_order) {
-        regions.entry(name).or_default().order = place;
-    }
-    for copies in &status.regions {
-        let region = regions.entry(&copies.name).or_default();
-        region.behind_bytes = copies.behind_bytes;
-        region.behind_seconds = copies.behind_ms.div_ceil(1000);
-        region.limit_bytes_per_second = copies.bytes_per_second;
-    }
-    regions
+    Ok(())
 }
 
 async fn list(common: &Common) -> Result<(), Fail> {
-    let status = status::fetch(common).await?;
-    let regions = gather(&status);
+    let status = common.connect()?.status().await?;
+    let regions = status.regions();
     if common.json {
-        out::json(&json!(regions));
+        out::json(&regions);
         return Ok(());
     }
     let unless_zero = |number: u64, text: String| if number == 0 { String::new() } else { text };
@@ -111,7 +63,7 @@ async fn list(common: &Common) -> Result<(), Fail> {
         let master = |node| {
             format!("m{node}{}", if region.observers.contains(node) { " (observer)" } else { "" })
         };
-        let copies = status.regions.iter().find(|copies| copies.name == name);
+        let copies = status.copies_behind.get(name);
         let limit = region.limit_bytes_per_second;
         vec![
             if name.is_empty() { "(unknown)" } else { name }.to_owned(),
@@ -141,34 +93,25 @@ async fn list(common: &Common) -> Result<(), Fail> {
     Ok(())
 }
 
-async fn order(common: &Common, request: pb::RegionOrder) -> Result<(), Fail> {
-    let ask = |mut client: Client| {
-        let request = request.clone();
-        async move { client.order_regions(request).await }
-    };
-    common.connect()?.call(ask).await?;
-    let text = match request.regions.first() {
+async fn order(common: &Common, regions: Vec<String>) -> Result<(), Fail> {
+    let chosen = common.connect()?.order_regions(regions).await?;
+    let text = match chosen.order.first() {
         Some(first) => {
             format!("a master of {first} leads once that region has been steady for a minute")
         }
         None => "any master may lead".to_owned(),
     };
-    out::result(common.json, &json!({ "order": request.regions }), &text);
+    out::result(common.json, &chosen, &text);
     Ok(())
 }
 
-async fn limit(common: &Common, request: pb::RegionLimit) -> Result<(), Fail> {
-    let ask = |mut client: Client| {
-        let request = request.clone();
-        async move { client.limit_region(request).await }
-    };
-    common.connect()?.call(ask).await?;
-    let (region, rate) = (&request.region, request.bytes_per_second);
+async fn limit(common: &Common, region: &str, rate: u64) -> Result<(), Fail> {
+    let limit = common.connect()?.limit_region(region, rate).await?;
     let text = match rate {
         0 => format!("copies into {region} have no limit"),
         _ => format!("copies into {region} take at most {}/s", out::size(rate)),
     };
-    out::result(common.json, &json!({ "region": region, "bytes_per_second": rate }), &text);
+    out::result(common.json, &limit, &text);
     Ok(())
 }
 
@@ -191,24 +134,14 @@ fn parse_rate(text: &str) -> Result<u64, Fail> {
     Ok((number * f64::from(1 << (10 * power))).ceil() as u64)
 }
 
-async fn lost(common: &Common, request: pb::LoseRegionRequest) -> Result<(), Fail> {
-    let ask = |mut client: Client| {
-        let request = request.clone();
-        async move { client.lose_region(request).await }
-    };
-    let reply = common.connect()?.call(ask).await?;
-    unreadable(common, &reply, &format!("the chunkservers of {} count as dead; ", request.region));
-    Ok(())
-}
-
 /// Prints the paths, and on the standard error their number after the words `before`.
-fn unreadable(common: &Common, reply: &pb::LoseRegionReply, before: &str) {
-    let paths: Vec<_> = reply.unreadable.iter().map(|path| String::from_utf8_lossy(path)).collect();
+fn unreadable(common: &Common, files: &Unreadable, before: &str) {
     if common.json {
-        return out::json(&json!({ "unreadable": paths, "complete": reply.complete }));
+        return out::json(files);
     }
+    let paths = &files.unreadable;
     paths.iter().for_each(|path| say!("{}", path.replace(char::is_control, "?")));
-    let more = if reply.complete { "" } else { ", and perhaps more" };
+    let more = if files.complete { "" } else { ", and perhaps more" };
     eprintln!("{before}{} files cannot be read{more}", paths.len());
 }
 

@@ -1,15 +1,14 @@
 //! `mooseng status`.
 
 use super::{Common, out};
+use crate::api::status::{Behind, Server, Status};
 use crate::cli::out::say;
 use crate::fail::Fail;
-use mooseng::pb;
-use serde_json::{Value, json};
 
 pub(super) async fn run(common: &Common) -> Result<(), Fail> {
-    let status = fetch(common).await?;
+    let status = common.connect()?.status().await?;
     if common.json {
-        out::json(&as_json(&status));
+        out::json(&status);
         return Ok(());
     }
     say!(
@@ -35,8 +34,8 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
             status.below_policy
         );
     }
-    for region in status.regions.iter().filter(|region| region.behind_bytes > 0) {
-        say!("the copies in {} are behind by {}", region.name, behind(region));
+    for (region, copies) in status.copies_behind.iter().filter(|(_, copies)| copies.bytes > 0) {
+        say!("the copies in {region} are behind by {}", behind(copies));
     }
     if !status.warning.is_empty() {
         say!("warning: {}", status.warning);
@@ -55,19 +54,11 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
 }
 
 /// How far the copies in a region are behind.
-pub(super) fn behind(region: &pb::RegionStatus) -> String {
-    format!("{}, {} s", out::size(region.behind_bytes), region.behind_ms.div_ceil(1000))
+pub(super) fn behind(copies: &Behind) -> String {
+    format!("{}, {} s", out::size(copies.bytes), copies.seconds)
 }
 
-/// The status of the cluster, from any of its masters.
-pub(super) async fn fetch(common: &Common) -> Result<pb::StatusReply, Fail> {
-    let ask = |mut client: super::connect::Client| async move {
-        client.status(pb::StatusRequest {}).await
-    };
-    common.connect()?.call(ask).await
-}
-
-pub(super) fn masters_table(status: &pb::StatusReply) {
+pub(super) fn masters_table(status: &Status) {
     let rows = status.masters.iter().map(|master| {
         let role = if master.leader {
             "leader"
@@ -83,7 +74,7 @@ pub(super) fn masters_table(status: &pb::StatusReply) {
     out::table(&["MASTER", "ADDRESS", "ROLE"], rows);
 }
 
-pub(super) fn servers_table(status: &pb::StatusReply) {
+pub(super) fn servers_table(status: &Status) {
     let rows = status.servers.iter().map(|server| {
         let free = server.disks.iter().map(|disk| disk.free_bytes).sum();
         let total = server.disks.iter().map(|disk| disk.total_bytes).sum();
@@ -95,7 +86,7 @@ pub(super) fn servers_table(status: &pb::StatusReply) {
         vec![
             format!("s{}", server.server),
             server.address.clone(),
-            state(server).to_owned(),
+            server.state.to_owned(),
             alive(server).to_owned(),
             disks,
             format!("{} of {}", out::size(free), out::size(total)),
@@ -107,108 +98,12 @@ pub(super) fn servers_table(status: &pb::StatusReply) {
     out::table(&header, rows);
 }
 
-fn alive(server: &pb::ServerStatus) -> &'static str {
+fn alive(server: &Server) -> &'static str {
     if server.alive {
         "yes"
     } else if server.starting {
         "starting"
     } else {
         "no"
-    }
-}
-
-fn state(server: &pb::ServerStatus) -> &'static str {
-    match server.state() {
-        pb::ServerState::Active => "active",
-        pb::ServerState::Draining => "draining",
-        pb::ServerState::Dead => "dead",
-        pb::ServerState::Removed => "removed",
-        pb::ServerState::Unspecified => "unknown",
-    }
-}
-
-pub(super) fn masters_json(status: &pb::StatusReply) -> Value {
-    let master = |m: &pb::MasterStatus| {
-        json!({
-            "node": m.node,
-            "address": m.address,
-            "voter": m.voter,
-            "observer": m.observer,
-            "last_index": m.last_index,
-            "region": m.region,
-            "round_trip_us": m.round_trip_us,
-            "leader": m.leader,
-        })
-    };
-    status.masters.iter().map(master).collect()
-}
-
-pub(super) fn servers_json(status: &pb::StatusReply) -> Value {
-    let disk = |d: &pb::DiskStatus| {
-        json!({
-            "disk": out::hex(&d.disk),
-            "total_bytes": d.total_bytes,
-            "free_bytes": d.free_bytes,
-            "failed": d.failed,
-            "replicas": d.replicas,
-        })
-    };
-    let server = |s: &pb::ServerStatus| {
-        json!({
-            "server": s.server,
-            "address": s.address,
-            "state": state(s),
-            "alive": s.alive,
-            "starting": s.starting,
-            "disks": s.disks.iter().map(disk).collect::<Value>(),
-            "replicas": s.replicas,
-            "labels": s.labels,
-        })
-    };
-    status.servers.iter().map(server).collect()
-}
-
-fn as_json(status: &pb::StatusReply) -> Value {
-    let behind = |region: &pb::RegionStatus| {
-        let seconds = region.behind_ms.div_ceil(1000);
-        (region.name.clone(), json!({ "bytes": region.behind_bytes, "seconds": seconds }))
-    };
-    json!({
-        "cluster": status.cluster,
-        "leader": status.leader,
-        "term": status.term,
-        "applied_index": status.applied_index,
-        "masters": masters_json(status),
-        "servers": servers_json(status),
-        "chunks": status.chunks,
-        "under_replicated": status.under_replicated,
-        "below_policy": status.below_policy,
-        "copies_behind": status.regions.iter().map(behind).collect::<serde_json::Map<_, _>>(),
-        "region_order": status.region_order,
-        "epoch": status.epoch,
-        "unreadable": status.unreadable,
-        "deleting": status.deleting,
-        "inodes": status.inodes,
-        "bytes": status.bytes,
-        "sessions": status.sessions,
-        "log_fsyncs": status.log_fsyncs,
-        "log_operations": status.log_operations,
-        "warning": status.warning,
-        "has_identity": status.has_identity,
-        "enforced": status.enforced,
-        "in_clear": status.in_clear,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn json_has_the_warning() {
-        let warning = "the disk of master m1 is nearly full".to_owned();
-        let status = pb::StatusReply { warning: warning.clone(), ..Default::default() };
-        assert_eq!(as_json(&status)["warning"], warning);
-        assert_eq!(as_json(&pb::StatusReply::default())["warning"], "");
     }
 }

@@ -14,10 +14,15 @@ pub(super) struct UmountArgs {
     manner: Manner,
 }
 
+#[derive(serde::Serialize)]
+struct Unmounted {
+    unmounted: PathBuf,
+}
+
 pub(super) fn run(common: &Common, args: &UmountArgs) -> Result<(), Fail> {
     let dir = unmount(&args.dir, args.manner)?;
     if common.json {
-        out::json(&serde_json::json!({ "unmounted": dir }));
+        out::json(&Unmounted { unmounted: dir });
     }
     Ok(())
 }

@@ -3,11 +3,12 @@
 //! The file is TOML with the sections below. The environment variable `MOOSENG_SECTION__KEY` sets a key; commas
 //! separate the items of a list. Variables without `__`, such as the simulator's `MOOSENG_SEED`, are no configuration.
 
-pub use crate::address::grpc_of;
+pub mod address;
+pub mod limits;
+mod text;
 
 use crate::fail::Fail;
-use crate::limits_config::LimitsConfig;
-use crate::{address, config_text};
+use limits::LimitsConfig;
 use serde::Deserialize;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -97,13 +98,13 @@ impl Config {
             Some((name, value.into_string()))
         });
         match file {
-            Some(path) => Config::read(Some((path, config_text::read(path)?)), vars),
+            Some(path) => Config::read(Some((path, text::read(path)?)), vars),
             None => {
                 let path = Path::new(DEFAULT_FILE);
                 // A file that exists but cannot be read is an error.
                 let absent = std::fs::metadata(path)
                     .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
-                let text = if absent { None } else { Some(config_text::read(path)?) };
+                let text = if absent { None } else { Some(text::read(path)?) };
                 Config::read(text.map(|text| (path, text)), vars)
             }
         }
@@ -117,7 +118,7 @@ impl Config {
         let mut merged = toml::Table::new();
         if let Some((path, text)) = file {
             let source = path.display().to_string();
-            let table = config_text::parse(&source, &text)?;
+            let table = text::parse(&source, &text)?;
             decode(&source, table.clone())?;
             merged = table;
         }
@@ -126,7 +127,7 @@ impl Config {
             let source = format!("environment variable {name}");
             let value = value.map_err(|_| Fail::usage(format!("{source} is not UTF-8")))?;
             let keys = [(key, value.into())].into_iter().collect();
-            let keys = config_text::normalize_section(&source, &section, keys)?;
+            let keys = text::normalize_section(&source, &section, keys)?;
             let alone = [(section.clone(), toml::Value::Table(keys.clone()))].into_iter().collect();
             decode(&source, alone)?;
             let slot = merged.entry(section).or_insert_with(|| toml::Table::new().into());

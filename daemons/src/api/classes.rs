@@ -1,0 +1,171 @@
+//! Creates and lists storage classes, and shows and chooses the class of a path.
+
+use super::{Masters, Target};
+use crate::fail::Fail;
+use mooseng::erasure::Layout;
+use mooseng::pb;
+use serde::Serialize;
+use std::path::PathBuf;
+
+/// A storage class. [`pb::Policy`] explains the last three fields.
+#[derive(Serialize)]
+pub(crate) struct Class {
+    pub id: u32,
+    pub name: String,
+    pub data: u32,
+    pub parity: u32,
+    /// Files without a class are stored in this way.
+    pub default: bool,
+    pub home: String,
+    pub survive_region: bool,
+    pub copies: Vec<String>,
+}
+
+impl Class {
+    fn new(class: &pb::StorageClass, default: bool) -> Class {
+        let pb::Layout { data, parity } = class.layout.unwrap_or_default();
+        let pb::Policy { home, survive_region, copies } = class.policy.clone().unwrap_or_default();
+        Class {
+            id: class.id,
+            name: class.name.clone(),
+            data,
+            parity,
+            default,
+            home,
+            survive_region,
+            copies,
+        }
+    }
+}
+
+/// The class that a call has created or changed.
+#[derive(Serialize)]
+pub(crate) struct NewClass {
+    pub id: u64,
+    pub name: String,
+}
+
+/// The class of a file or directory.
+#[derive(Serialize)]
+pub(crate) struct ClassOfPath {
+    #[serde(flatten)]
+    pub class: Class,
+    /// The path has no class of its own, and so that of the cluster.
+    pub inherited: bool,
+}
+
+/// The class that a call has chosen for a path.
+#[derive(Serialize)]
+pub(crate) struct ChosenClass {
+    pub path: PathBuf,
+    pub class: String,
+}
+
+impl Masters {
+    /// Creates a class, or gives one that exists another policy.
+    pub(crate) async fn create_class(
+        &self,
+        name: &str,
+        layout: pb::Layout,
+        policy: Option<pb::Policy>,
+    ) -> Result<NewClass, Fail> {
+        let request = pb::CreateClassRequest {
+            name: name.to_owned(),
+            layout: Some(layout),
+            policy: policy.clone(),
+        };
+        let reply = self
+            .call(request, |mut to, request| async move { to.create_class(request).await })
+            .await?;
+        // A master of an older version ignores the field.
+        let has_policy = |class: &pb::StorageClass| class.name == name && class.policy == policy;
+        if policy.clone().unwrap_or_default() != pb::Policy::default()
+            && !self.read_classes().await?.classes.iter().any(has_policy)
+        {
+            return Err(Fail::new(format!(
+                "class {name} has no regions: upgrade all masters, and repeat the command"
+            )));
+        }
+        Ok(NewClass { id: reply.id, name: name.to_owned() })
+    }
+
+    /// All storage classes.
+    pub(crate) async fn list_classes(&self) -> Result<Vec<Class>, Fail> {
+        let known = self.read_classes().await?;
+        let default = known.default_class.as_ref().map(|class| class.id);
+        Ok(known.classes.iter().map(|class| Class::new(class, Some(class.id) == default)).collect())
+    }
+
+    pub(super) async fn read_classes(&self) -> Result<pb::ListClassesReply, Fail> {
+        let request = pb::ListClassesRequest {};
+        self.call(request, |mut to, request| async move { to.list_classes(request).await }).await
+    }
+}
+
+impl Target {
+    /// The class of the file or directory.
+    pub(crate) async fn class(&self) -> Result<ClassOfPath, Fail> {
+        let info = self.read_info().await?;
+        let known = self.read_classes().await?;
+        let id = info.attr.map(|attr| attr.class).unwrap_or_default();
+        let own = known.classes.iter().find(|class| class.id == id);
+        // Class 0 is the cluster's default.
+        let inherited = own.is_none() || id == 0;
+        let Some(class) = own.or(known.default_class.as_ref()) else {
+            return Err(Fail::new(format!(
+                "{}: the cluster has no class {id}",
+                self.typed.display()
+            )));
+        };
+        Ok(ClassOfPath { class: Class::new(class, inherited), inherited })
+    }
+
+    /// Chooses the class of the file or directory. `class` is the name of one, or a layout.
+    pub(crate) async fn set_class(&self, class: &str) -> Result<ChosenClass, Fail> {
+        let known = self.read_classes().await?;
+        let (name, layout) = match known.classes.iter().find(|one| one.name == class) {
+            Some(named) => (named.name.clone(), named.layout.unwrap_or_default()),
+            // No class has that name, so the text must be a layout. If no class has the layout, one is created and named
+            // after it.
+            None => {
+                let layout = parse_layout(class)?;
+                let has_layout =
+                    |one: &&pb::StorageClass| one.layout == Some(layout) && one.policy.is_none();
+                match known.classes.iter().find(has_layout) {
+                    Some(fitting) => (fitting.name.clone(), layout),
+                    None => {
+                        self.masters.create_class(class, layout, None).await?;
+                        (class.to_owned(), layout)
+                    }
+                }
+            }
+        };
+        self.write_class(&name, layout).await?;
+        Ok(ChosenClass { path: self.typed.clone(), class: name })
+    }
+}
+
+/// Reads a layout such as `4+2`.
+pub(crate) fn parse_layout(text: &str) -> Result<pb::Layout, Fail> {
+    let bad = || {
+        Fail::usage(format!("`{text}` is neither a storage class nor a layout such as 1+1 or 4+2"))
+    };
+    let (data, parity) = text.split_once('+').ok_or_else(bad)?;
+    let data: u32 = data.trim().parse().map_err(|_| bad())?;
+    let parity: u32 = parity.trim().parse().map_err(|_| bad())?;
+    Layout::new(data, parity).map_err(|e| Fail::usage(format!("{text}: {e}")))?;
+    Ok(pb::Layout { data, parity })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn layouts_are_two_numbers_that_fit() {
+        assert_eq!(parse_layout("4+2").unwrap(), pb::Layout { data: 4, parity: 2 });
+        for bad in ["", "4", "4+", "+2", "a+b", "0+1", "200+100"] {
+            assert_eq!(parse_layout(bad).unwrap_err().code(), 2, "{bad}");
+        }
+    }
+}

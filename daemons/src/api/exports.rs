@@ -1,0 +1,226 @@
+//! Volumes, and the exports that say which machines may mount them.
+
+use super::{Masters, Target};
+use crate::fail::Fail;
+use mooseng::pb::{self, Credential, NodeRole, Owner, access_request::Kind};
+use mooseng::trust::credential::Place;
+use serde::Serialize;
+
+/// A directory that can be exported by itself.
+#[derive(Serialize)]
+pub(crate) struct Volume {
+    pub volume: u64,
+    /// Where it was made.
+    pub path: String,
+}
+
+impl From<pb::VolumeRow> for Volume {
+    fn from(row: pb::VolumeRow) -> Volume {
+        Volume { volume: row.volume, path: String::from_utf8_lossy(&row.path).into_owned() }
+    }
+}
+
+/// The rights of mounts to one volume.
+#[derive(Serialize)]
+pub(crate) struct Export {
+    pub name: String,
+    /// The path of the volume.
+    pub volume: String,
+    pub read_only: bool,
+    /// Root keeps its rights.
+    pub root: bool,
+    /// Every user counts as this `uid:gid`.
+    pub all_as: Option<String>,
+    /// The networks of the mounts; none allows every address.
+    pub from: Vec<String>,
+    /// Mounts need no credential.
+    pub open: bool,
+}
+
+impl Export {
+    pub(super) fn new(export: &pb::ExportRow, volumes: &[pb::VolumeRow]) -> Export {
+        let grant = export.grant.unwrap_or_default();
+        Export {
+            name: export.name.clone(),
+            volume: path_of(grant.volume, volumes),
+            read_only: grant.read_only,
+            root: !grant.squash,
+            all_as: grant.all_as.map(|Owner { uid, gid }| format!("{uid}:{gid}")),
+            from: export.from.clone(),
+            open: export.key.is_empty(),
+        }
+    }
+}
+
+/// The export that a call has created.
+#[derive(Serialize)]
+pub(crate) struct NewExport {
+    #[serde(flatten)]
+    pub export: Export,
+    /// The path of its credential, unless it is open.
+    pub credential: Option<String>,
+    /// The addresses at which a mount finds the cluster.
+    #[serde(skip)]
+    pub masters: Vec<String>,
+}
+
+/// The export that a call has changed.
+#[derive(Serialize)]
+pub(crate) struct ChangedExport {
+    #[serde(flatten)]
+    pub export: Export,
+    #[serde(skip)]
+    pub copies: Vec<ExportCopy>,
+}
+
+/// The export that a call has removed.
+#[derive(Serialize)]
+pub(crate) struct RemovedExport {
+    pub name: String,
+    #[serde(skip)]
+    pub copies: Vec<ExportCopy>,
+}
+
+/// An export that an older `mooseng admit --like` may have copied from the one that a call is about.
+pub(crate) struct ExportCopy {
+    pub name: String,
+    /// The masters have changed or removed it too.
+    pub is_reached: bool,
+}
+
+/// An export as it was read. The masters refuse to change it if it has changed since.
+pub(crate) struct FoundExport {
+    row: pb::ExportRow,
+    all: pb::AccessReply,
+}
+
+/// A change of the fields of an [`Export`]. Those that are `None` stay as they are.
+pub(crate) struct RightsChange {
+    pub read_only: Option<bool>,
+    pub root: Option<bool>,
+    pub all_as: Option<Owner>,
+    pub from: Option<Vec<String>>,
+}
+
+impl RightsChange {
+    fn apply(self, mut export: pb::ExportRow) -> pb::ExportRow {
+        let grant = export.grant.get_or_insert_default();
+        grant.read_only = self.read_only.unwrap_or(grant.read_only);
+        grant.squash = self.root.map_or(grant.squash, |root| !root);
+        grant.all_as = self.all_as.or(grant.all_as);
+        export.from = self.from.unwrap_or(export.from);
+        export
+    }
+}
+
+impl Masters {
+    /// All volumes.
+    pub(crate) async fn list_volumes(&self) -> Result<Vec<Volume>, Fail> {
+        Ok(self.list_access().await?.volumes.into_iter().map(Volume::from).collect())
+    }
+
+    /// All exports.
+    pub(crate) async fn list_exports(&self) -> Result<Vec<Export>, Fail> {
+        let pb::AccessReply { exports, volumes, .. } = self.list_access().await?;
+        Ok(exports.iter().map(|export| Export::new(export, &volumes)).collect())
+    }
+
+    /// Reads an export for [`Masters::set_export`].
+    pub(crate) async fn find_export(&self, name: &str) -> Result<FoundExport, Fail> {
+        let all = self.list_access().await?;
+        let row = all.exports.iter().find(|export| export.name == name).cloned();
+        let row = row.ok_or_else(|| {
+            Fail::new(format!("there is no export {name}: see `mooseng export list`"))
+        })?;
+        Ok(FoundExport { row, all })
+    }
+
+    /// Changes the rights of an export.
+    pub(crate) async fn set_export(
+        &self,
+        found: FoundExport,
+        rights: RightsChange,
+    ) -> Result<ChangedExport, Fail> {
+        let FoundExport { row: old, all } = found;
+        let new = rights.apply(old.clone());
+        let command = pb::PutExportCmd { export: Some(new.clone()), old: Some(old) };
+        let changed = self.access(Kind::SetExport(command)).await?.exports;
+        Ok(ChangedExport {
+            export: Export::new(&new, &all.volumes),
+            copies: copies_of(&new.name, &all.exports, &changed),
+        })
+    }
+
+    /// Removes an export. With `now` its tickets for chunkservers end at once.
+    pub(crate) async fn remove_export(&self, name: &str, now: bool) -> Result<RemovedExport, Fail> {
+        let request = pb::RemoveExportRequest { name: name.to_owned(), now };
+        let before = self.list_access().await?.exports;
+        let removed = self.access(Kind::RemoveExport(request)).await?.exports;
+        Ok(RemovedExport { name: name.to_owned(), copies: copies_of(name, &before, &removed) })
+    }
+}
+
+impl Target {
+    /// Makes a volume of this new or empty directory.
+    pub(crate) async fn create_volume(&self, owner: Option<Owner>) -> Result<Volume, Fail> {
+        let request = pb::CreateVolumeRequest { path: self.path.clone(), base: self.base, owner };
+        let mut reply = self.masters.access(Kind::CreateVolume(request)).await?;
+        Ok(reply.volumes.pop().unwrap_or_default().into())
+    }
+
+    /// Exports this volume, and stores the credential at `place`. Without a place the export is open. Unless `rights`
+    /// says otherwise, mounts at any address can read and write, and root is squashed.
+    pub(crate) async fn create_export(
+        &self,
+        name: &str,
+        rights: RightsChange,
+        place: Option<&Place>,
+    ) -> Result<NewExport, Fail> {
+        let grant = Some(pb::Grant { squash: true, ..Default::default() });
+        let export = pb::ExportRow { name: name.to_owned(), grant, ..Default::default() };
+        let new = Credential::draw(NodeRole::Client);
+        let request = pb::CreateExportRequest {
+            export: Some(rights.apply(export)),
+            path: self.path.clone(),
+            base: self.base,
+            public_key: place.map(|_| new.public_key()).unwrap_or_default(),
+        };
+        let mut reply = self.masters.access(Kind::CreateExport(request)).await?;
+        let roster = reply.roster.unwrap_or_default();
+        let masters = roster.addresses();
+        if let Some(place) = place {
+            let failed = |error| {
+                Fail::new(format!(
+                    "{place}: {error}; run `mooseng export remove {name}`, and create it again"
+                ))
+            };
+            place.store(&new.signed(reply.certificate, roster)).map_err(failed)?;
+        }
+        let volumes = self.masters.list_access().await?.volumes;
+        let export = Export::new(&reply.exports.pop().unwrap_or_default(), &volumes);
+        Ok(NewExport { export, credential: place.map(Place::to_string), masters })
+    }
+}
+
+/// The possible copies of the export `name`. `all` are the exports before the call, `reached` the copies that the
+/// masters have changed or removed too.
+fn copies_of(name: &str, all: &[pb::ExportRow], reached: &[pb::ExportRow]) -> Vec<ExportCopy> {
+    let volume = |export: &pb::ExportRow| export.grant.unwrap_or_default().volume;
+    let Some(original) = all.iter().find(|export| export.name == name && !export.is_copy()) else {
+        return Vec::new();
+    };
+    let copies = all.iter().filter(|copy| copy.is_copy() && volume(copy) == volume(original));
+    let fate = |copy: &pb::ExportRow| ExportCopy {
+        name: copy.name.clone(),
+        is_reached: reached.iter().any(|export| export.name == copy.name),
+    };
+    copies.map(fate).collect()
+}
+
+fn path_of(volume: u64, volumes: &[pb::VolumeRow]) -> String {
+    match volumes.iter().find(|row| row.volume == volume) {
+        Some(row) => String::from_utf8_lossy(&row.path).into_owned(),
+        None if volume == 0 => "/".to_owned(),
+        None => "a removed volume".to_owned(),
+    }
+}

@@ -1,0 +1,146 @@
+//! The identity of the cluster: its root, its tokens, and the keys that it admits.
+
+use super::exports::Export;
+use super::{Done, Masters};
+use crate::credentials;
+use crate::fail::Fail;
+use mooseng::ids::Uuid;
+use mooseng::pb::{self, Credential, EmptyRow, NodeRole, access_request::Kind};
+use mooseng::trust::short;
+use serde::Serialize;
+
+/// The identity that a call has given to the cluster.
+#[derive(Serialize)]
+pub(crate) struct NewIdentity {
+    /// The path of the administrator's credential.
+    pub credential: String,
+}
+
+/// A key that the cluster has admitted.
+#[derive(Serialize)]
+pub(crate) struct Key {
+    /// Its short form.
+    pub key: String,
+    pub role: &'static str,
+    /// The master, chunkserver or export that it belongs to.
+    pub name: String,
+    /// The address from which it was admitted.
+    pub from: String,
+}
+
+/// The word with which a new master or chunkserver joins.
+#[derive(Serialize)]
+pub(crate) struct Token {
+    pub token: String,
+    /// The command line for the new machine.
+    pub command: String,
+}
+
+/// A process that waits until an administrator admits it.
+pub(crate) struct Waiting {
+    pub role: NodeRole,
+    /// The master, chunkserver or export that its key will belong to.
+    pub name: String,
+    pub address: String,
+    /// The rights that it gets if it is a mount.
+    pub export: Option<Export>,
+    key: String,
+    request: pb::AdmitRequest,
+}
+
+/// The process that a call has admitted.
+#[derive(Serialize)]
+pub(crate) struct Admitted {
+    pub role: &'static str,
+    pub address: String,
+    /// The short form of its key.
+    pub key: String,
+}
+
+impl Masters {
+    /// Gives a cluster from version 0.1.0 its identity, and leaves the administrator's credential with this user.
+    pub(crate) async fn create_identity(&self) -> Result<NewIdentity, Fail> {
+        let new = Credential::draw(NodeRole::Tool);
+        let reply = self.access(Kind::CreateAuthority(new.public_key())).await?;
+        let signed = new.signed(reply.certificate, reply.roster.unwrap_or_default());
+        Ok(NewIdentity { credential: credentials::leave(&signed)? })
+    }
+
+    /// Makes the cluster refuse every process without a credential.
+    pub(crate) async fn enforce(&self) -> Result<Done, Fail> {
+        self.access(Kind::Enforce(EmptyRow {})).await.map(|_| Done {})
+    }
+
+    /// Draws a new root and new ticket keys, and ends all tokens.
+    pub(crate) async fn rotate(&self) -> Result<Done, Fail> {
+        self.access(Kind::Rotate(EmptyRow {})).await.map(|_| Done {})
+    }
+
+    /// Forgets the key with this short form.
+    pub(crate) async fn revoke(&self, key: &str) -> Result<Done, Fail> {
+        let mut parties = self.list_access().await?.parties.into_iter();
+        let party = parties.find(|party| short(&party.key).eq_ignore_ascii_case(key.trim()));
+        let party = party.ok_or_else(|| {
+            Fail::new(format!("the cluster knows no key {key}: see `mooseng ca list`"))
+        })?;
+        self.access(Kind::Revoke(party.key)).await.map(|_| Done {})
+    }
+
+    /// The admitted keys, sorted by role and number.
+    pub(crate) async fn list_keys(&self) -> Result<Vec<Key>, Fail> {
+        let mut parties = self.list_access().await?.parties;
+        parties.sort_by_key(|party| (party.role, party.node));
+        let key = |party: pb::PartyRow| Key {
+            key: short(&party.key),
+            role: party.role().word(),
+            name: name(&party),
+            from: party.address,
+        };
+        Ok(parties.into_iter().map(key).collect())
+    }
+
+    /// The token for masters or chunkservers. With `rotate` all earlier tokens of the role end.
+    pub(crate) async fn token(&self, role: NodeRole, rotate: bool) -> Result<Token, Fail> {
+        let request = pb::TokenRequest { role: role.into(), rotate };
+        let token = self.access(Kind::Token(request)).await?.token;
+        let command = format!("mooseng-{} --data DIR --join {token}", role.word());
+        Ok(Token { token, command })
+    }
+
+    /// Describes the process that has printed `code`. A mount will get the rights of the export `like`.
+    pub(crate) async fn find_waiting(
+        &self,
+        code: Uuid,
+        like: Option<String>,
+    ) -> Result<Waiting, Fail> {
+        let request = pb::AdmitRequest {
+            code: code.to_string(),
+            confirmed: false,
+            like: like.unwrap_or_default(),
+        };
+        let mut found = self.access(Kind::Admit(request.clone())).await?;
+        let party = found.parties.pop().unwrap_or_default();
+        let export = match found.exports.pop() {
+            Some(export) => Some(Export::new(&export, &self.list_access().await?.volumes)),
+            None => None,
+        };
+        let (role, name, key) = (party.role(), name(&party), short(&party.key));
+        Ok(Waiting { role, name, address: party.address, export, key, request })
+    }
+
+    /// Lets a waiting process in.
+    pub(crate) async fn admit(&self, waiting: Waiting) -> Result<Admitted, Fail> {
+        let Waiting { role, address, key, request, .. } = waiting;
+        self.access(Kind::Admit(pb::AdmitRequest { confirmed: true, ..request })).await?;
+        Ok(Admitted { role: role.word(), address, key })
+    }
+}
+
+/// Which master, chunkserver or export a key belongs to.
+fn name(party: &pb::PartyRow) -> String {
+    match (party.role(), party.node) {
+        (NodeRole::Master, node @ 1..) => format!("m{node}"),
+        (NodeRole::Chunkserver, server @ 1..) => format!("s{server}"),
+        _ => party.export.clone(),
+    }
+}

@@ -1,0 +1,56 @@
+//! Adds and removes masters, and drains and removes chunkservers.
+
+use super::Masters;
+use crate::fail::Fail;
+use mooseng::pb;
+use serde::Serialize;
+
+/// The master that a call has changed.
+#[derive(Serialize)]
+pub(crate) struct ChangedMaster {
+    pub node: u64,
+}
+
+/// The chunkserver that a call has changed.
+#[derive(Serialize)]
+pub(crate) struct ChangedServer {
+    pub server: u64,
+}
+
+impl Masters {
+    /// Gives a vote to the master at `address`, which is `host:port`.
+    pub(crate) async fn add_master(&self, address: &str) -> Result<ChangedMaster, Fail> {
+        let request = pb::AddMasterRequest { address: address.to_owned() };
+        let reply = self
+            .call(request, |mut to, request| async move { to.add_master(request).await })
+            .await?;
+        Ok(ChangedMaster { node: reply.id })
+    }
+
+    /// Removes a master from the group.
+    pub(crate) async fn remove_master(&self, node: u64) -> Result<ChangedMaster, Fail> {
+        let request = pb::RemoveMasterRequest { node };
+        self.call(request, |mut to, request| async move { to.remove_master(request).await })
+            .await?;
+        Ok(ChangedMaster { node })
+    }
+
+    /// Begins to copy all replicas of a chunkserver to others, or with `cancel` ends that.
+    pub(crate) async fn drain_server(
+        &self,
+        server: u64,
+        cancel: bool,
+    ) -> Result<ChangedServer, Fail> {
+        let request = pb::DrainServerRequest { server, cancel };
+        self.call(request, |mut to, request| async move { to.drain_server(request).await }).await?;
+        Ok(ChangedServer { server })
+    }
+
+    /// Removes a chunkserver that will never come back.
+    pub(crate) async fn remove_server(&self, server: u64) -> Result<ChangedServer, Fail> {
+        let request = pb::RemoveServerRequest { server };
+        self.call(request, |mut to, request| async move { to.remove_server(request).await })
+            .await?;
+        Ok(ChangedServer { server })
+    }
+}

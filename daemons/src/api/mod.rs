@@ -1,0 +1,22 @@
+//! The one way into administration. Each call is a method of [`Masters`], or of [`Target`] if it is about a path.
+//!
+//! The methods print no results and ask no questions. They return types whose serialised fields are the keys of `--json`,
+//! so renaming such a field breaks the scripts of users. Fields with `serde(skip)` serve only the text for people.
+
+mod channel;
+pub(crate) mod classes;
+mod connect;
+pub(crate) mod exports;
+pub(crate) mod files;
+pub(crate) mod identity;
+mod members;
+pub(crate) mod regions;
+pub(crate) mod status;
+mod target;
+
+pub(crate) use connect::{Locator, Masters};
+pub(crate) use target::Target;
+
+/// The result of a change about which there is nothing to tell.
+#[derive(serde::Serialize)]
+pub(crate) struct Done {}
