@@ -3,73 +3,25 @@
 //! Methods named `*_cached` and `*_buffered` never wait, so a kernel thread may call them directly. The others are
 //! asynchronous, each with a deadline. No lock is held across an await.
 
-mod aged;
-mod ahead;
 mod attempts;
-mod attributes;
-mod blocks;
-mod carry;
-mod chunk;
-mod classes;
-mod clock;
-mod closing;
-mod commands;
-mod creating;
-mod cut;
-mod dirs;
-mod dirty;
+mod cache;
+mod chunks;
 mod early;
-mod extents;
-mod fetch;
-mod flush;
-mod forget;
-mod found_dirs;
-mod giving_back;
 mod handles;
-mod held_locks;
-mod inline;
-mod inode;
 pub mod kernel;
-mod leases;
-mod listing;
-mod locks;
 mod masters;
-mod meta;
-mod misses;
-mod names;
-mod nearest;
-mod open_dirs;
-mod opening;
-mod order;
-mod parent;
-mod pieces;
-mod plan;
-mod predecessor;
-mod query;
-mod queue;
-mod reach;
-mod read;
-mod readahead;
-mod recall;
-mod removals;
-mod reports;
-mod resize;
-mod rights;
+mod ops;
 mod session;
-mod syncing;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
 mod types;
-mod watch;
-mod write;
-mod writers;
-mod xattrs;
+mod writeback;
 
 pub use attempts::{Attempt, Way};
-pub use listing::{ListedEntry, OpenDir};
-pub use locks::{LockFound, LockRequest};
-pub use rights::as_user;
-pub use syncing::NotDurable;
+pub use ops::listing::{ListedEntry, OpenDir};
+pub use ops::locks::{LockFound, LockRequest};
+pub use ops::rights::as_user;
+pub use ops::syncing::NotDurable;
 pub use types::*;
 
 use crate::admission::{Admission, Keeper, Keeping, NotAdmitted, Process};
@@ -79,19 +31,19 @@ use crate::limits::Limits;
 use crate::seam;
 use crate::seam::Mutex;
 use crate::wire::{Identity, Pool, Role};
-use classes::Classes;
-use fetch::Fetcher;
-use found_dirs::FoundDirs;
+use cache::Meta;
+use chunks::fetch::Fetcher;
+use chunks::writers::Writers;
 use handles::Handles;
+use handles::found_dirs::FoundDirs;
+use handles::removals::Removals;
+use masters::classes::Classes;
+use masters::query::Queries;
 use masters::{MasterError, Masters};
-use meta::Meta;
-use query::Queries;
-use removals::Removals;
 use session::Session;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-use writers::Writers;
 
 /// How often the client looks for inodes that it holds and does not use.
 const RELEASED_EVERY: Duration = Duration::from_millis(500);
@@ -120,7 +72,7 @@ pub struct Client {
     /// Whether close(2) waits for the commit in any case.
     sync_close: AtomicBool,
     /// Files that were closed or renamed a moment ago, and whose write-back begins soon.
-    gathered: Mutex<Vec<Arc<inode::Inode>>>,
+    gathered: Mutex<Vec<Arc<cache::inode::Inode>>>,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
     keeping: Mutex<Option<Keeping>>,
     cluster: Uuid,
@@ -194,15 +146,15 @@ impl Client {
         ready.map_err(|errno| {
             ConnectError::Refused(format!("cannot read storage classes: {errno}"))
         })?;
-        nearest::locate(&client.masters).await;
+        masters::nearest::locate(&client.masters).await;
         Ok(client)
     }
 
     fn start(self: &Arc<Client>) {
-        let watching = seam::spawn(watch::run(self.masters.clone(), self.session.clone()));
-        let giving_back = seam::spawn(giving_back::run(self.me.clone()));
+        let watching = seam::spawn(session::watch::run(self.masters.clone(), self.session.clone()));
+        let giving_back = seam::spawn(ops::return_leases::run(self.me.clone()));
         let housekeeping = seam::spawn(housekeeping(self.me.clone(), self.tick_interval()));
-        let locating = seam::spawn(nearest::run(self.masters.clone()));
+        let locating = seam::spawn(masters::nearest::run(self.masters.clone()));
         *self.tasks.lock() = vec![watching, giving_back, housekeeping, locating];
     }
 
@@ -242,7 +194,7 @@ impl Client {
 
     /// Whether the masters keep locks on files. Those of version 0.1.0 do not, nor do newer ones in a group with them.
     pub fn has_locks(&self) -> bool {
-        self.session.rules() >= locks::RULES
+        self.session.rules() >= ops::locks::RULES
     }
 
     /// Lets the nearest master answer at an open, from a state that is at most so old. Then an open may miss what another

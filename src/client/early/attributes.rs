@@ -1,11 +1,12 @@
 //! Changing attributes.
 
-use super::super::Client;
-use super::super::attributes::setattr_op;
-use super::super::inode::{Inode, State};
-use super::super::types::SetAttr;
 use super::changes;
-use crate::pb::{Attr, op::Op};
+use crate::client::Client;
+use crate::client::cache::inode::{Inode, State};
+use crate::client::ops::attributes::setattr_op;
+use crate::client::types::SetAttr;
+use crate::pb::Attr;
+use crate::pb::op::Op;
 use crate::posix::effects;
 use std::sync::Arc;
 

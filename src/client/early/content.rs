@@ -2,11 +2,12 @@
 //! the commit is certain to succeed. Neither close(2), nor a change of times, nor a rename needs to wait for the
 //! commit.
 
-use super::super::Client;
-use super::super::carry::{commit_op, inline_extents};
-use super::super::inode::{Inode, State};
 use super::changes;
-use crate::pb::{CommitOp, op::Op};
+use crate::client::Client;
+use crate::client::cache::inode::{Inode, State};
+use crate::client::writeback::commit::{commit_op, inline_extents};
+use crate::pb::CommitOp;
+use crate::pb::op::Op;
 use crate::posix::effects;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,10 +3,10 @@
 //!
 //! If the client cannot commit the data for too long, it discards the data, the rename and the dependent operations.
 
-use super::super::Client;
-use super::super::closing::GIVEN_UP_AFTER;
-use super::super::inode::{FileData, Flight, Inode, Renamed, State};
-use super::super::queue::WaitingRename;
+use crate::client::Client;
+use crate::client::cache::inode::{FileData, Flight, Inode, Renamed, State};
+use crate::client::ops::closing::GIVEN_UP_AFTER;
+use crate::client::session::queue::WaitingRename;
 use crate::errno::Errno;
 use crate::seam;
 use std::sync::{Arc, Weak};

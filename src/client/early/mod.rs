@@ -25,10 +25,10 @@ mod data;
 mod names;
 mod rename;
 
-use super::Client;
-use super::ahead::Changes;
-use super::inode::{Inode, State};
-use super::leases::Lease;
+use crate::client::Client;
+use crate::client::cache::inode::{Inode, State};
+use crate::client::cache::leases::Lease;
+use crate::client::cache::pending::Changes;
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::{Attr, FileKind};

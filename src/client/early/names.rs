@@ -1,16 +1,17 @@
 //! Creating and removing names.
 
-use super::super::Client;
-use super::super::dirs::{CachedName, Target};
-use super::super::extents::ExtentMap;
-use super::super::inode::{FileData, Inode, Pin, State};
-use super::super::leases::Lease;
-use super::super::names::create_op;
-use super::super::types::NewNode;
 use super::{When, changes};
+use crate::client::Client;
+use crate::client::cache::dirs::{CachedName, Target};
+use crate::client::cache::extents::ExtentMap;
+use crate::client::cache::inode::{FileData, Inode, Pin, State};
+use crate::client::cache::leases::Lease;
+use crate::client::ops::names::create_op;
+use crate::client::types::NewNode;
 use crate::ids::InodeId;
 use crate::limits::NAME_BYTES_MAX;
-use crate::pb::{self, Attr, FileKind, op::Op};
+use crate::pb::op::Op;
+use crate::pb::{self, Attr, FileKind};
 use crate::posix::effects;
 use crate::seam::Mono;
 use bytes::Bytes;

@@ -1,12 +1,13 @@
 //! Renaming files and directories.
 
-use super::super::Client;
-use super::super::dirs::{CachedName, Dir, Target};
-use super::super::inode::{Inode, State};
 use super::names::is_name;
 use super::{When, changes};
+use crate::client::Client;
+use crate::client::cache::dirs::{CachedName, Dir, Target};
+use crate::client::cache::inode::{Inode, State};
 use crate::ids::InodeId;
-use crate::pb::{self, FileKind, op::Op};
+use crate::pb::op::Op;
+use crate::pb::{self, FileKind};
 use crate::seam::{Mono, MutexGuard};
 use bytes::Bytes;
 use std::sync::Arc;

@@ -15,7 +15,8 @@ use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::seam::{Mono, Mutex, MutexGuard, now};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use unnumbered::Unnumbered;
 

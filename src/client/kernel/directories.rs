@@ -5,7 +5,8 @@ use crate::ids::InodeId;
 use crate::seam::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 type OpenDirs = BTreeMap<u64, Arc<OpenDir>>;
 

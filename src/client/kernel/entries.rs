@@ -2,7 +2,7 @@
 
 use super::view::ALWAYS;
 use super::{Call, Frontend, export};
-use crate::client::cut::APPLIED_AFTER;
+use crate::client::cache::truncated_tail::APPLIED_AFTER;
 use crate::client::{Attempt, NewNode, SetAttr};
 use crate::errno::Errno;
 use crate::ids::InodeId;

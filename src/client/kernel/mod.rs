@@ -16,15 +16,15 @@ mod opening;
 mod requests;
 mod view;
 
-pub use super::{LockFound, LockRequest};
+pub use crate::client::{LockFound, LockRequest};
 pub use calls::{Call, Caller};
 pub use content::{WriteRequest, Writing};
 pub use entries::Cacheable;
 pub use opening::Opened;
 pub use requests::{Counters, Request};
 
-use super::Client;
-use super::inode::FileData;
+use crate::client::Client;
+use crate::client::cache::inode::FileData;
 use crate::ids::InodeId;
 use calls::Callers;
 use directories::Directories;

@@ -1,6 +1,7 @@
 //! Counts the kernel's requests by kind. CI checks these counts, because times differ from run to run.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 macro_rules! requests {
     ($($variant:ident $name:literal),* $(,)?) => {

@@ -1,8 +1,8 @@
 //! The end of a session, and the opening of the next one.
 
-use super::super::masters::{MasterError, Masters};
-use super::super::queue::Queued;
+use super::queue::Queued;
 use super::{Lost, Session};
+use crate::client::masters::{MasterError, Masters};
 use crate::ids::NthSession;
 use crate::pb;
 use crate::seam::{self, Mono};

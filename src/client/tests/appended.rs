@@ -1,9 +1,9 @@
 //! When the kernel gets the new size of a file to which a program has appended.
 
-use super::super::SetAttr;
-use super::super::kernel::{Call, Caller, Dropping, Frontend, KernelCache, Request, WriteRequest};
 use super::cluster::Cluster;
 use super::*;
+use crate::client::SetAttr;
+use crate::client::kernel::{Call, Caller, Dropping, Frontend, KernelCache, Request, WriteRequest};
 use crate::limits::Limits;
 use crate::seam::now;
 use std::time::Duration;

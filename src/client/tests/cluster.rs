@@ -1,7 +1,7 @@
 //! A cluster in this process. Every server has a tokio runtime of its own, so that a test can kill it like a process.
 
-use super::super::{Client, ClientConfig};
 use crate::chunkserver::{Chunkserver, ChunkserverConfig};
+use crate::client::{Client, ClientConfig};
 use crate::erasure::Layout;
 use crate::limits::Limits;
 use crate::master::{self, Master, MasterConfig};

@@ -1,8 +1,8 @@
 //! Names, open files and several mounts.
 
-use super::super::{ListedEntry, NewNode, OpenDir, SetAttr};
 use super::cluster::Cluster;
 use super::*;
+use crate::client::{ListedEntry, NewNode, OpenDir, SetAttr};
 use crate::pb::FileKind;
 use bytes::Bytes;
 use std::time::Duration;
@@ -298,7 +298,7 @@ fn xattrs_and_modes() {
         assert_eq!(a.listxattr(ino).await.unwrap(), ["user.k"]);
         a.removexattr(ino, b"user.k").await.unwrap();
         assert!(a.listxattr(ino).await.unwrap().is_empty());
-        let suid = super::super::SetAttr { mode: Some(0o4755), ..Default::default() };
+        let suid = crate::client::SetAttr { mode: Some(0o4755), ..Default::default() };
         assert_eq!(a.setattr(ino, suid).await.unwrap().mode, 0o4755);
         write(&a, handle, 0, b"by another").await.unwrap();
         a.kill_priv(handle);

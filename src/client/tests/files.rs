@@ -1,8 +1,8 @@
 //! Reads return what was written, on the same mount and on another one.
 
-use super::super::{Client, SetAttr, SetTime};
 use super::cluster::Cluster;
 use super::*;
+use crate::client::{Client, SetAttr, SetTime};
 use crate::limits::Limits;
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Inodes that one mount holds and others want.
 
-use super::super::{Attempt, NewNode, SetAttr, SetTime};
 use super::cluster::Cluster;
 use super::locks::mounts;
 use super::*;
+use crate::client::{Attempt, NewNode, SetAttr, SetTime};
 use crate::limits::Limits;
 use crate::pb::FileKind;
 use crate::seam;

@@ -1,9 +1,9 @@
 //! Locks on files between two mounts.
 
-use super::super::LockRequest;
 use super::appended::{self, frontend, read_page, size_now};
 use super::cluster::Cluster;
 use super::*;
+use crate::client::LockRequest;
 use crate::pb::LockKind;
 use crate::seam;
 use crate::wire::calls;

@@ -11,7 +11,7 @@ mod log;
 mod memory;
 mod watch;
 
-use super::{Client, Handle, NewFile};
+use crate::client::{Client, Handle, NewFile};
 use crate::errno::Errno;
 use crate::ids::{InodeId, ROOT};
 use std::sync::Arc;

@@ -2,12 +2,12 @@
 
 use super::cluster::Cluster;
 use super::*;
-use crate::client::locks;
+use crate::client::cache::Meta;
 use crate::client::masters::Masters;
-use crate::client::meta::Meta;
-use crate::client::query::Queries;
+use crate::client::masters::query::Queries;
+use crate::client::ops::locks;
+use crate::client::session::watch;
 use crate::client::session::{Operation, Session};
-use crate::client::watch;
 use crate::limits::Limits;
 use crate::pb::{self, op::Op, query::Query};
 use crate::seam::{self, Mutex};

@@ -12,7 +12,8 @@ use crate::ids::InodeId;
 use crate::pb::Attr;
 use crate::seam::{Mono, Mutex, now};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// The kernel has repeated a call within this time after ESTALE, unless a lookup was slow.

@@ -1,0 +1,152 @@
+//! Written bytes that are not committed yet: their number in all files, and what the client records when they are
+//! lost.
+
+use super::Meta;
+use super::inode::{Inode, State};
+use crate::errno::Errno;
+use crate::ids::{InodeId, NthSession};
+use crate::seam::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use tokio::sync::Notify;
+
+/// The dirty bytes of all inodes, those in flights included.
+#[derive(Debug, Default)]
+pub struct Dirty {
+    bytes: AtomicUsize,
+    inodes: Mutex<BTreeMap<InodeId, Arc<Inode>>>,
+    /// Notified when bytes were committed or given up, and when a write-back failed.
+    pub room: Notify,
+    /// Number of failed write-backs.
+    pub failed: AtomicU64,
+    /// Bytes that were lost while the file was not open here, so that no call could report the loss.
+    pub lost: AtomicU64,
+    /// How often written bytes were lost, whether the file was open or not, or changes that were answered early.
+    losses: AtomicU64,
+    /// Losses that the next sync of the whole mount reports.
+    pub untold: Mutex<Untold>,
+}
+
+/// What was lost although its system calls had succeeded.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Untold {
+    /// Bytes of files that were closed without waiting.
+    pub bytes: u64,
+    /// Operations that were answered early.
+    pub changes: u64,
+}
+
+impl Dirty {
+    /// Bytes that wait to be committed.
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Acquire)
+    }
+
+    /// How often written bytes were lost, or changes that were answered early.
+    pub fn losses(&self) -> u64 {
+        self.losses.load(Ordering::Acquire)
+    }
+
+    /// Counts a loss.
+    pub fn lose(&self) {
+        self.losses.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// The number of dirty bytes of one inode has changed from `before` to `after`.
+    pub fn changed(&self, before: usize, after: usize) {
+        if after >= before {
+            self.bytes.fetch_add(after - before, Ordering::AcqRel);
+        } else {
+            self.bytes.fetch_sub(before - after, Ordering::AcqRel);
+            self.room.notify_waiters();
+        }
+    }
+
+    fn map(&self) -> MutexGuard<'_, BTreeMap<InodeId, Arc<Inode>>> {
+        self.inodes.lock()
+    }
+
+    /// The inode has dirty bytes from now on.
+    pub fn add(&self, inode: &Arc<Inode>) {
+        self.map().insert(inode.id, inode.clone());
+    }
+
+    /// Removes an inode from the list of dirty ones if it has no dirty bytes any more.
+    pub fn remove(&self, inode: &Inode) {
+        let mut map = self.map();
+        let still = inode.lock().file.as_ref().is_some_and(|file| file.is_dirty());
+        if !still {
+            map.remove(&inode.id);
+        }
+    }
+
+    /// Inodes with dirty bytes.
+    pub fn all(&self) -> Vec<Arc<Inode>> {
+        self.map().values().cloned().collect()
+    }
+}
+
+impl Meta {
+    /// The session has ended. No other session may commit the bytes that were written in it (rule B1), so these are
+    /// lost, and every open file description reports that. A file that was clean at the end and was written since
+    /// keeps its bytes, because they belong to the next session.
+    pub fn session_lost(&self, session: NthSession) {
+        for inode in self.table.all() {
+            let mut state = inode.lock();
+            let Some(file) = &mut state.file else { continue };
+            if file.is_dirty() && file.session <= session {
+                crate::mark!("dirty data lost with the session");
+                self.give_up(&mut state, Errno::EIO);
+            }
+            drop(state);
+            self.dirty.remove(&inode);
+            inode.changed.notify_waiters();
+        }
+    }
+
+    /// Drops the file's dirty bytes and records the error, which its open file descriptions report.
+    pub fn give_up(&self, state: &mut State, errno: Errno) {
+        let Some(file) = &mut state.file else { return };
+        self.failed(file, errno);
+        self.drop_dirty(state);
+    }
+
+    /// Drops the file's dirty bytes. The caller has recorded the error before. The next rename or link of the file
+    /// reports the loss too. If the file is not open here, the loss is also counted and logged.
+    pub fn drop_dirty(&self, state: &mut State) {
+        let Some(file) = &mut state.file else { return };
+        let bytes = file.dirty_bytes();
+        file.untold |= file.opens == 0 && file.closed > file.committed;
+        if file.closed > file.committed {
+            self.dirty.untold.lock().bytes += bytes as u64;
+        }
+        file.dirty.take();
+        file.flights.clear();
+        file.dirty_since = None;
+        let committed = file.committed;
+        if let Some(renamed) = &mut file.renamed {
+            renamed.lost |= committed < renamed.upto;
+        }
+        file.committed = file.written;
+        if bytes > 0 {
+            file.lost = Some(file.failure.unwrap_or(Errno::EIO));
+            // The loss is counted before the dirty bytes are subtracted, because a rename does not look for a loss in
+            // its file if it finds both numbers at 0.
+            self.dirty.lose();
+        }
+        let closed = file.opens == 0;
+        self.dirty.changed(bytes, 0);
+        if closed && bytes > 0 {
+            self.dirty.lost.fetch_add(bytes as u64, Ordering::Relaxed);
+            tracing::error!(bytes, "written data of a closed file is lost");
+        }
+    }
+
+    /// Records a failed write-back.
+    pub fn failed(&self, file: &mut crate::client::cache::inode::FileData, errno: Errno) {
+        file.failures += 1;
+        file.failure = Some(errno);
+        self.dirty.failed.fetch_add(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,116 @@
+//! Invalidates cached attributes, names and extents, so that the client asks the masters again.
+
+use super::Meta;
+use super::inode::Inode;
+use crate::ids::InodeId;
+use crate::pb::{self, op};
+use crate::seam::Mono;
+
+impl Meta {
+    /// Invalidates everything that an operation may have changed, because its outcome is unknown.
+    pub fn unknown(&self, op: &op::Op) {
+        match op {
+            op::Op::Create(op) => self.forget_dir(InodeId(op.parent)),
+            op::Op::Link(op) => {
+                self.forget_dir(InodeId(op.parent));
+                self.forget(InodeId(op.inode));
+            }
+            op::Op::Unlink(op) => self.forget_name(InodeId(op.parent), &op.name),
+            op::Op::Rmdir(op) => self.forget_name(InodeId(op.parent), &op.name),
+            op::Op::Rename(op) => {
+                self.forget_name(InodeId(op.parent), &op.name);
+                self.forget_name(InodeId(op.new_parent), &op.new_name);
+            }
+            op::Op::Setattr(op) => self.forget(InodeId(op.inode)),
+            op::Op::Commit(op) => self.forget(InodeId(op.inode)),
+            op::Op::Setxattr(_)
+            | op::Op::Removexattr(_)
+            | op::Op::Pin(_)
+            | op::Op::Unpin(_)
+            | op::Op::AllocInodes(_)
+            | op::Op::SealOwn(_)
+            | op::Op::Refused(_)
+            | op::Op::Lock(_)
+            | op::Op::Unlock(_)
+            | op::Op::Hold(_)
+            | op::Op::Release(_)
+            | op::Op::MakeVolume(_) => {}
+        }
+    }
+
+    /// Invalidates the directory's names, and the attributes of the inode that has this name.
+    fn forget_name(&self, parent: InodeId, name: &[u8]) {
+        if let Some(inode) = self.hint(parent, name) {
+            self.forget(inode.id);
+        }
+        self.forget_dir(parent);
+    }
+
+    /// Invalidates the names and attributes of a directory.
+    pub(in crate::client) fn forget_dir(&self, id: InodeId) {
+        if let Some(inode) = self.table.get(id) {
+            let mut state = inode.lock();
+            if let Some(dir) = &mut state.dir {
+                dir.clear();
+            }
+            state.outdate();
+        }
+    }
+
+    /// Invalidates the inode's attributes and extents.
+    pub fn forget(&self, id: InodeId) {
+        if let Some(inode) = self.table.get(id) {
+            let mut state = inode.lock();
+            state.outdate();
+            let change = state.attr.map_or(0, |attr| attr.change);
+            if let Some(file) = &mut state.file {
+                file.extents.reset(change);
+            }
+        }
+    }
+
+    /// Records that the masters have deleted the inode. Cached names that lead to it are looked up again.
+    ///
+    /// If a file is open here, its attributes stay in the cache, with a link count of 0. Those of other kinds of inodes
+    /// always stay, because this mount cannot tell whether they are in use: the kernel opens pipes, sockets and devices
+    /// itself, and a directory may be a working directory.
+    pub fn deleted(&self, inode: &Inode) {
+        let mut state = inode.lock();
+        state.attr_until = Mono(0);
+        state.hold = None;
+        let is_file = state.attr.is_some_and(|attr| attr.kind() == pb::FileKind::Regular);
+        let open = state.file.as_ref().is_some_and(|file| file.opens > 0);
+        if is_file && !open {
+            state.attr = None;
+        } else if let Some(attr) = &mut state.attr {
+            attr.nlink = 0;
+        }
+    }
+
+    /// The cluster has begun a new epoch, whose change counters may be lower than the cached ones, or equal for other
+    /// content (rule R4). That counts as a loss, so that the kernel drops its pages.
+    pub fn forget_history(&self) {
+        if crate::guard!(NOSTALGIA, true) {
+            for inode in self.table.all() {
+                inode.lock().attr.iter_mut().for_each(|attr| attr.change = 0);
+            }
+        }
+        self.drop_clean();
+        self.dirty.lose();
+    }
+
+    /// Invalidates everything except uncommitted data.
+    pub fn drop_clean(&self) {
+        for inode in self.table.all() {
+            let mut state = inode.lock();
+            state.outdate();
+            let change = state.attr.map_or(0, |attr| attr.change);
+            if let Some(file) = &mut state.file {
+                file.extents.reset(change);
+            }
+            if let Some(dir) = &mut state.dir {
+                dir.clear();
+            }
+        }
+    }
+}

@@ -1,0 +1,622 @@
+//! Exclusive leases: the inodes that this mount holds. Until it gives an inode back, no other mount can use or change
+//! it, so what the client has cached of the inode is valid without a time to live.
+//!
+//! The masters end the session of a silent client after 10 s at the earliest, and with it the client's leases. So the
+//! client relies on its leases only for [`RELIED_ON`] after it has sent a call that the leader has answered.
+//!
+//! A mount holds the inodes that it creates. It also requests the lease of a directory whose entries it changes twice
+//! within a second. `giving_back` ends recalled and idle leases.
+
+use super::Meta;
+use super::inode::{Inode, State};
+use crate::ids::{InodeId, NthSession};
+use crate::pb::{Attr, FileKind, op};
+use crate::seam::{self, Mono, Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// The client relies on its leases for this long after it has sent a call that the leader has answered.
+const RELIED_ON: Duration = Duration::from_secs(2);
+/// If this mount changes the entries of a directory twice within this time, the client requests its lease.
+const CHANGES_WITHIN: Duration = Duration::from_secs(1);
+/// Backoff: after another mount has wanted a directory, the client does not request its lease for this long. The time
+/// doubles with each further conflict, up to [`YIELDED_MAX`].
+const YIELDED_MIN: Duration = Duration::from_secs(2);
+const YIELDED_MAX: Duration = Duration::from_secs(60);
+/// The client prunes old entries of [`Wishes`] only if there are more than this many.
+const WISHES_PRUNED_ABOVE: usize = 1024;
+
+/// What all leases of one session have in common.
+#[derive(Debug)]
+pub struct Lease {
+    /// The session.
+    pub session: NthSession,
+    /// Until when the leases may be relied on, nanoseconds of the monotonic clock.
+    until: AtomicU64,
+    /// Whether the session has ended.
+    over: AtomicBool,
+    /// Whether the masters have room for operations that are answered early.
+    roomy: AtomicBool,
+    /// Whether the masters have said that they lack room.
+    full: AtomicBool,
+}
+
+impl Lease {
+    fn new(session: NthSession) -> Lease {
+        let [over, roomy, full] = [(); 3].map(|()| AtomicBool::new(false));
+        Lease { session, until: 0.into(), over, roomy, full }
+    }
+
+    /// Until when the leases may be relied on.
+    pub fn until(&self) -> Mono {
+        let over = self.over.load(Ordering::Acquire);
+        Mono(if over { 0 } else { self.until.load(Ordering::Acquire) })
+    }
+
+    /// Whether the masters have room for operations that are answered early.
+    pub fn is_roomy(&self) -> bool {
+        self.roomy.load(Ordering::Relaxed)
+    }
+
+    /// Records whether the leader has reported enough free space for early answers.
+    pub fn set_roomy(&self, roomy: bool) {
+        self.roomy.store(roomy, Ordering::Relaxed);
+        self.full.store(!roomy, Ordering::Relaxed);
+    }
+
+    /// Whether the masters have reported a lack of space. Taking or giving back a lease then gains nothing, and uses up
+    /// the remaining space because it changes a row.
+    pub fn is_full(&self) -> bool {
+        self.full.load(Ordering::Relaxed)
+    }
+
+    /// The leader has answered a call of this session that was sent at `asked`, so the session was alive then.
+    pub fn renewed(&self, asked: Mono) {
+        self.until.fetch_max((asked + RELIED_ON).0, Ordering::AcqRel);
+    }
+
+    fn end(&self) {
+        self.over.store(true, Ordering::Release);
+    }
+}
+
+/// This mount's lease of one inode.
+#[derive(Debug)]
+pub struct Hold {
+    /// State shared by all leases of the session that holds the inode.
+    pub lease: Arc<Lease>,
+    /// Whether this mount created the inode and has held it ever since.
+    pub born: bool,
+    /// Until when other mounts may have cached names of this directory.
+    pub seen_until: Mono,
+    /// The directory that has the only name of this file, if this mount holds that directory too. Then no other mount
+    /// can rename or remove the file.
+    pub home: Option<InodeId>,
+    /// Whether the cached attributes are those that the masters have when all queued operations are applied.
+    pub exact: bool,
+    /// The client is giving the inode back.
+    pub leaving: bool,
+    /// When this mount last changed the inode.
+    pub used: Mono,
+}
+
+impl Hold {
+    /// Whether no other mount can have changed the inode. If the leader has not answered for long, it may have ended
+    /// the session.
+    pub fn is_alone(&self) -> bool {
+        !self.leaving && seam::now() < self.lease.until()
+    }
+}
+
+impl State {
+    /// Whether the cached names, content and extents are valid because this mount holds the inode. For attributes see
+    /// [`State::knows_attr`].
+    pub fn is_held(&self, now: Mono) -> bool {
+        let serves = |hold: &Hold| hold.exact && !hold.leaving && now < hold.lease.until();
+        self.hold.as_ref().is_some_and(serves)
+    }
+
+    /// Whether the cached attributes are valid because this mount holds the inode. Other mounts can link, rename and
+    /// remove a held file, unless this mount also holds the directory that has its only name.
+    pub fn knows_attr(&self, now: Mono) -> bool {
+        self.is_changed_alone() && self.is_held(now)
+    }
+
+    /// Whether the cached size and content of the file are valid: this mount holds the file, or their time to live has
+    /// not expired.
+    pub fn knows_content(&self, now: Mono) -> bool {
+        self.is_held(now) || self.fresh(now).is_some()
+    }
+
+    /// The attributes of a file that this mount holds and whose extents are all cached. The client need not ask the
+    /// masters about such a file.
+    pub fn held_content(&self, now: Mono) -> Option<Attr> {
+        let complete = self.file.as_ref().is_some_and(|file| file.extents.is_complete());
+        self.attr.filter(|_| complete && self.knows_attr(now))
+    }
+
+    /// When a cache entry of this inode expires whose own time to live ends at `until`. The lease may extend that time.
+    pub fn valid_until(&self, until: Mono, now: Mono) -> Mono {
+        let held = self.hold.as_ref().filter(|_| self.knows_attr(now));
+        held.map_or(until, |hold| until.max(hold.lease.until()))
+    }
+
+    /// Records that the masters have granted this mount the inode's lease. The cached attributes must be current.
+    pub fn begin_hold(&mut self, lease: &Arc<Lease>, born: bool, now: Mono) {
+        let lease = lease.clone();
+        let (home, exact, leaving, seen_until) = (None, true, false, Mono(0));
+        self.hold = Some(Hold { lease, born, seen_until, home, exact, leaving, used: now });
+    }
+
+    /// The client is about to give the inode back. The cached attributes and names stay valid until `until`, as if the
+    /// client had just fetched them.
+    pub fn leave(&mut self, now: Mono, until: Mono) {
+        if self.knows_attr(now) {
+            self.attr_until = self.attr_until.max(until);
+            if let Some(dir) = &mut self.dir {
+                dir.renew(until);
+            }
+        }
+        if let Some(hold) = &mut self.hold {
+            hold.leaving = true;
+        }
+    }
+
+    /// Drops the lease, because its session is over or the masters did not grant it. Other mounts may have changed the
+    /// file since.
+    pub fn lose_hold(&mut self) {
+        if self.hold.take().is_some()
+            && let Some(file) = &mut self.file
+        {
+            let change = file.extents.change;
+            file.extents.reset(change);
+        }
+    }
+
+    /// Makes the client ask for the attributes again before it uses them.
+    pub fn outdate(&mut self) {
+        self.attr_until = Mono(0);
+        if let Some(hold) = &mut self.hold {
+            hold.exact = false;
+        }
+    }
+}
+
+impl Meta {
+    /// Records the lease that the masters have granted in answer to `op`, on the inode with these attributes. `seen` is
+    /// true for a directory whose names other mounts may have cached.
+    pub fn held(&self, op: &op::Op, attr: &Attr, seen: bool, leases: &Leases) {
+        let (id, lease, now) = (InodeId(attr.inode), leases.current(), seam::now());
+        let parent = match op {
+            op::Op::Create(op) if attr.kind() != FileKind::Directory => {
+                self.table.get(InodeId(op.parent))
+            }
+            _ => None,
+        };
+        // While the directory is locked, the client does not begin to give it back.
+        let dir = parent.as_ref().map(|parent| parent.lock());
+        let inode = self.table.get_or_new(id);
+        let mut state = inode.lock();
+        if state.hold.as_ref().is_some_and(|hold| hold.lease.session == lease.session) {
+            return;
+        }
+        if let Some(names) = &mut state.dir {
+            // Drop the cached names if another mount has changed the directory since.
+            names.observe(attr.change, self.until(now));
+        }
+        state.begin_hold(&lease, matches!(op, op::Op::Create(_)), now);
+        let is_alone = |dir: &State| dir.hold.as_ref().is_some_and(Hold::is_alone);
+        let at_home = dir.as_deref().is_some_and(is_alone) && state.ahead.unknown == 0;
+        if let Some(hold) = &mut state.hold {
+            hold.home = parent.as_ref().filter(|_| at_home).map(|parent| parent.id);
+            if seen {
+                hold.seen_until = now + self.limits.name_use_max();
+            }
+            // If the first answer to `op` was lost, a recall may have arrived before this one. Then the client is
+            // already giving the inode back.
+            hold.leaving = leases.is_wanted(id);
+        }
+        drop(state);
+        leases.add(inode);
+    }
+
+    /// The masters have taken these inodes back.
+    pub fn released(&self, inodes: &[u64]) {
+        for inode in inodes.iter().filter_map(|id| self.table.get(InodeId(*id))) {
+            let mut state = inode.lock();
+            if state.hold.as_ref().is_some_and(|hold| hold.leaving) {
+                state.hold = None;
+            }
+        }
+    }
+}
+
+/// The history from which the client decides whether to request the lease of a directory.
+#[derive(Clone, Copy, Debug, Default)]
+struct Wish {
+    /// When this mount last changed a name in the directory.
+    changed: Mono,
+    /// The client does not ask before this time.
+    not_before: Mono,
+    /// Length of the latest backoff after another mount wanted the directory.
+    yielded: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Wishes {
+    dirs: BTreeMap<InodeId, Wish>,
+    pruned_above: usize,
+}
+
+impl Wishes {
+    fn of(&mut self, dir: InodeId, now: Mono) -> &mut Wish {
+        if self.dirs.len() > self.pruned_above.max(WISHES_PRUNED_ABOVE) {
+            self.dirs.retain(|_, wish| {
+                now.since(wish.changed) < CHANGES_WITHIN || now.since(wish.not_before) < YIELDED_MAX
+            });
+            self.pruned_above = self.dirs.len() * 2;
+        }
+        self.dirs.entry(dir).or_default()
+    }
+}
+
+/// Inodes that other mounts want.
+#[derive(Debug, Default)]
+struct Recalled {
+    /// Those that are not given back yet.
+    all: BTreeSet<InodeId>,
+    /// Those of them that the client has not begun to give back.
+    new: Vec<InodeId>,
+}
+
+/// All leases of a mount.
+#[derive(Debug)]
+pub struct Leases {
+    current: Mutex<Arc<Lease>>,
+    /// The held inodes. These references keep them in the cache.
+    held: Mutex<VecDeque<Arc<Inode>>>,
+    /// Length of `held`.
+    count: AtomicUsize,
+    held_max: usize,
+    /// Held by [`Leases::sweep`], which must see all held inodes.
+    sweeping: Mutex<()>,
+    wishes: Mutex<Wishes>,
+    recalled: Mutex<Recalled>,
+    /// Notified when another mount wants an inode.
+    wanted: Notify,
+    /// Notified when the first inode is held.
+    began: Notify,
+}
+
+impl Leases {
+    /// No leases. The client holds at most `held_max` inodes.
+    pub fn new(held_max: usize) -> Leases {
+        Leases {
+            current: Mutex::new(Arc::new(Lease::new(NthSession(0)))),
+            held: Mutex::default(),
+            count: AtomicUsize::new(0),
+            held_max,
+            sweeping: Mutex::default(),
+            wishes: Mutex::default(),
+            recalled: Mutex::default(),
+            wanted: Notify::new(),
+            began: Notify::new(),
+        }
+    }
+
+    fn held(&self) -> MutexGuard<'_, VecDeque<Arc<Inode>>> {
+        self.held.lock()
+    }
+
+    // ---- sessions ----
+
+    /// The leases of the current session.
+    pub fn current(&self) -> Arc<Lease> {
+        self.current.lock().clone()
+    }
+
+    /// Begins the leases of a new session. `asked` is when the client sent the request that opened it.
+    pub fn begin_session(&self, session: NthSession, asked: Mono) {
+        let lease = Lease::new(session);
+        lease.renewed(asked);
+        *self.current.lock() = Arc::new(lease);
+    }
+
+    /// The session is over, and no lease of it may be relied on any more.
+    pub fn end_session(&self) {
+        self.current().end();
+        *self.recalled.lock() = Recalled::default();
+    }
+
+    // ---- held inodes ----
+
+    /// Whether the client may request more leases.
+    pub fn may_grow(&self) -> bool {
+        self.count.load(Ordering::Relaxed) < self.held_max && !self.current.lock().is_full()
+    }
+
+    /// Whether the client holds more than half of the inodes that it may hold.
+    pub fn is_crowded(&self) -> bool {
+        self.count.load(Ordering::Relaxed) > self.held_max / 2
+    }
+
+    /// Whether the client holds any inode.
+    pub fn any(&self) -> bool {
+        self.count.load(Ordering::Relaxed) > 0
+    }
+
+    /// The client holds this inode from now on.
+    pub fn add(&self, inode: Arc<Inode>) {
+        self.held().push_back(inode);
+        if self.count.fetch_add(1, Ordering::Relaxed) == 0 {
+            self.began.notify_one();
+        }
+    }
+
+    /// Returns when the client holds its first inode.
+    pub async fn began(&self) {
+        self.began.notified().await;
+    }
+
+    /// Calls `stays` for each held inode, and forgets those for which it returns false. The caller must not have locked
+    /// an inode.
+    pub fn sweep(&self, mut stays: impl FnMut(&Arc<Inode>) -> bool) {
+        let _alone = self.sweeping.lock();
+        let mut all = std::mem::take(&mut *self.held());
+        let before = all.len();
+        all.retain(&mut stays);
+        self.count.fetch_sub(before - all.len(), Ordering::Relaxed);
+        let mut held = self.held();
+        all.append(&mut held);
+        *held = all;
+    }
+
+    // ---- directories to ask for ----
+
+    /// Records that this mount changes a name in a directory that it does not hold. Returns whether to request the
+    /// lease. A program that has just listed the directory (`listed`) will most likely change more, as `rm -r` does.
+    pub fn wants(&self, dir: InodeId, listed: bool, now: Mono) -> bool {
+        let mut wishes = self.wishes.lock();
+        let wish = wishes.of(dir, now);
+        let again = wish.changed > Mono(0) && now.since(wish.changed) < CHANGES_WITHIN;
+        wish.changed = now;
+        let asks = (again || listed) && now >= wish.not_before;
+        if asks {
+            // Do not repeat the request while its answer is on the way.
+            wish.not_before = now + CHANGES_WITHIN;
+        }
+        asks
+    }
+
+    /// Backs off from requesting the directory's lease, because another mount wants or holds it.
+    pub fn yields(&self, dir: InodeId, now: Mono) {
+        let mut wishes = self.wishes.lock();
+        let wish = wishes.of(dir, now);
+        if now.since(wish.not_before) > YIELDED_MAX {
+            wish.yielded = Duration::ZERO;
+        }
+        wish.yielded = (wish.yielded * 2).clamp(YIELDED_MIN, YIELDED_MAX);
+        wish.not_before = now + wish.yielded;
+    }
+
+    // ---- recalls ----
+
+    /// Records a recall of these inodes. The leader repeats the recall until the client has given them back.
+    pub fn recall(&self, inodes: &[u64]) {
+        if inodes.is_empty() {
+            return;
+        }
+        let mut recalled = self.recalled.lock();
+        for inode in inodes.iter().copied().map(InodeId) {
+            if recalled.all.insert(inode) {
+                recalled.new.push(inode);
+            }
+        }
+        if !recalled.new.is_empty() {
+            self.wanted.notify_one();
+        }
+    }
+
+    /// Whether another mount wants the inode, and the masters have not taken it back yet.
+    fn is_wanted(&self, inode: InodeId) -> bool {
+        self.recalled.lock().all.contains(&inode)
+    }
+
+    /// Whether other mounts want any inode that the masters have not taken back yet.
+    pub fn any_wanted(&self) -> bool {
+        !self.recalled.lock().all.is_empty()
+    }
+
+    /// Waits until other mounts want inodes. Returns each inode once until [`Leases::returned`] is called.
+    pub async fn next_recalled(&self) -> Vec<InodeId> {
+        loop {
+            let new = std::mem::take(&mut self.recalled.lock().new);
+            if !new.is_empty() {
+                return new;
+            }
+            self.wanted.notified().await;
+        }
+    }
+
+    /// The masters have taken these inodes back, or the client could not give them back. If the leader repeats the
+    /// recall, the client tries again.
+    pub fn returned(&self, inodes: &[u64]) {
+        let mut recalled = self.recalled.lock();
+        for inode in inodes {
+            recalled.all.remove(&InodeId(*inode));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::cache::extents::{ExtentMap, Source};
+    use crate::client::cache::inode::Table;
+    use crate::client::cache::pending::Changes;
+    use crate::limits::Limits;
+    use crate::pb::{self, OpResult};
+    use futures_util::FutureExt;
+
+    const DIR: InodeId = InodeId(7);
+
+    fn at(ms: u64) -> Mono {
+        Mono(ms * 1_000_000)
+    }
+
+    fn dir(inode: u64) -> Attr {
+        let kind = FileKind::Directory.into();
+        Attr { inode, kind, nlink: 2, change: 5, ..Attr::default() }
+    }
+
+    /// The caches and leases of a mount whose session has just begun.
+    fn mount() -> (Meta, Leases) {
+        let (meta, leases) = (Meta::new(Arc::new(Limits::tiny())), Leases::new(10));
+        leases.begin_session(NthSession(1), seam::now());
+        (meta, leases)
+    }
+
+    #[test]
+    fn a_lease_needs_no_time_to_live_while_the_leader_answers() {
+        let leases = Leases::new(10);
+        leases.begin_session(NthSession(1), at(1_000));
+        let mut state = State::default();
+        state.learn(&dir(9), at(1_500));
+        state.begin_hold(&leases.current(), true, at(1_000));
+        assert!(state.fresh(at(2_999)).is_some() && state.fresh(at(3_000)).is_none());
+        leases.current().renewed(at(2_500));
+        leases.current().renewed(at(2_000));
+        assert!(state.fresh(at(4_499)).is_some(), "the latest answered call counts");
+        assert_eq!(state.valid_until(state.attr_until, at(4_000)), at(4_500));
+        state.leave(at(4_000), at(4_200));
+        assert!(state.fresh(at(4_100)).is_some() && state.fresh(at(4_200)).is_none());
+    }
+
+    #[test]
+    fn an_ended_session_has_no_lease() {
+        let leases = Leases::new(10);
+        leases.begin_session(NthSession(1), at(1_000));
+        let mut state = State::default();
+        state.learn(&Attr { inode: 9, change: 5, ..Attr::default() }, at(1_500));
+        let lease = leases.current();
+        state.begin_hold(&lease, true, at(1_000));
+        leases.end_session();
+        lease.renewed(at(2_000));
+        assert!(!state.is_held(at(2_000)), "a late answer does not bring the lease back");
+        assert!(state.fresh(at(2_000)).is_none());
+    }
+
+    /// The answer that grants the lease is lost, and the repeated answer arrives after the recall.
+    #[test]
+    fn the_client_does_not_rely_on_a_lease_that_others_want_already() {
+        let (meta, leases) = mount();
+        leases.recall(&[5]);
+        for inode in [5, 6] {
+            meta.held(&op::Op::Hold(pb::HoldOp { inode }), &dir(inode), true, &leases);
+        }
+        let is_held = |id| meta.table.get(InodeId(id)).unwrap().lock().is_held(seam::now());
+        assert!(!is_held(5) && is_held(6));
+        meta.released(&[5, 6]);
+        assert!(is_held(6), "the masters have taken back only what the client has given back");
+    }
+
+    #[test]
+    fn a_new_inode_is_not_held_if_the_masters_gave_no_lease() {
+        let (meta, leases) = mount();
+        let create = op::Op::Create(pb::CreateOp { inode: 5, hold: true, ..Default::default() });
+        meta.held(&create, &dir(5), false, &leases);
+        let is_held = |holds| {
+            let result = OpResult { attr: Some(dir(5)), holds, ..OpResult::default() };
+            meta.confirmed(&Changes::default(), &create, &result, seam::now());
+            meta.table.get(InodeId(5)).unwrap().lock().hold.is_some()
+        };
+        assert!(is_held(true) && !is_held(false));
+    }
+
+    /// The masters may have ended the session, and other mounts may have changed the file since.
+    #[test]
+    fn content_is_not_kept_if_the_leader_has_not_answered_for_long() {
+        for (answered, kept) in [(seam::now(), true), (Mono(0), false)] {
+            let leases = Leases::new(10);
+            leases.begin_session(NthSession(1), answered);
+            let mut state = State::default();
+            let attr = |change| Attr { inode: 9, change, ..Attr::default() };
+            state.learn(&attr(5), Mono(1));
+            state.file().extents = ExtentMap::of_new_file(5);
+            state.begin_hold(&leases.current(), true, seam::now());
+            state.learn(&attr(6), Mono(1));
+            assert_eq!(state.file().extents.is_complete(), kept);
+        }
+    }
+
+    /// The answer to a query about the file overtakes the answer to a commit of this mount.
+    #[test]
+    fn own_commits_that_are_under_way_are_not_taken_for_renames() {
+        let (meta, leases) = mount();
+        let kind = FileKind::Regular.into();
+        let attr = |change| Attr { inode: 9, kind, nlink: 2, size: 3, change, ..Attr::default() };
+        let inode = meta.learn(&attr(1), seam::now());
+        inode.lock().file().extents = ExtentMap::of_new_file(1);
+        inode.lock().begin_hold(&leases.current(), true, seam::now());
+        let source = Some(pb::extent::Source::Inline("new".into()));
+        let extents = vec![pb::Extent { file_off: 0, len: 3, source }];
+        let commit = op::Op::Commit(pb::CommitOp { inode: 9, extents, ..Default::default() });
+        let changes = meta.begun(&commit);
+        meta.learn(&attr(2), seam::now());
+        let result = OpResult { attr: Some(attr(2)), ..OpResult::default() };
+        meta.applied(&commit, &result, seam::now());
+        meta.ended(&changes);
+        let found = inode.lock().file().extents.lookup(0, 3);
+        assert_eq!(found, [(0, 3, Some(Source::Inline("new".into())))]);
+    }
+
+    #[test]
+    fn a_directory_is_wanted_at_the_second_change_within_a_second() {
+        let leases = Leases::new(10);
+        let wanted = |times: &[u64]| -> Vec<bool> {
+            times.iter().map(|ms| leases.wants(DIR, false, at(*ms))).collect()
+        };
+        assert_eq!(wanted(&[1_000, 2_500, 3_000, 3_100]), [false, false, true, false]);
+        leases.yields(DIR, at(4_000));
+        assert_eq!(wanted(&[5_000, 5_900, 6_100]), [false, false, true]);
+        leases.yields(DIR, at(7_000));
+        assert_eq!(wanted(&[10_000, 10_900, 11_100]), [false, false, true], "twice as long");
+        leases.yields(DIR, at(200_000));
+        assert_eq!(wanted(&[201_000, 201_900, 202_100]), [false, false, true], "long after that");
+    }
+
+    #[test]
+    fn a_recall_is_taken_once_until_the_inode_is_given_back() {
+        let leases = Leases::new(10);
+        leases.recall(&[5, 6]);
+        leases.recall(&[5, 6, 7]);
+        let next = || leases.next_recalled().now_or_never();
+        assert_eq!(next(), Some(vec![InodeId(5), InodeId(6), InodeId(7)]));
+        leases.recall(&[5, 6]);
+        assert_eq!(next(), None);
+        leases.returned(&[5]);
+        leases.recall(&[5, 6]);
+        assert_eq!(next(), Some(vec![InodeId(5)]), "the masters still have the lease");
+    }
+
+    #[test]
+    fn held_inodes_are_bounded_and_stay_cached() {
+        let (table, leases) = (Table::new(4), Leases::new(2));
+        for id in [1, 2] {
+            assert!(leases.may_grow());
+            leases.add(table.get_or_new(InodeId(id)));
+        }
+        assert!(!leases.may_grow() && !Leases::new(0).may_grow());
+        (100..200).for_each(|id| drop(table.get_or_new(InodeId(id))));
+        assert!(table.get(InodeId(1)).is_some() && table.get(InodeId(2)).is_some());
+        leases.sweep(|inode| inode.id != InodeId(1));
+        assert!(leases.may_grow() && leases.any());
+        leases.current().set_roomy(false);
+        assert!(!leases.may_grow(), "the masters' disks are nearly full");
+        (200..300).for_each(|id| drop(table.get_or_new(InodeId(id))));
+        assert!(table.get(InodeId(1)).is_none() && table.get(InodeId(2)).is_some());
+    }
+}

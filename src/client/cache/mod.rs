@@ -1,0 +1,568 @@
+//! The metadata cache of a mount: attributes, names, extents. Every answer of the masters fills it, this mount's own
+//! operations update it, and entries expire after their time to live.
+
+pub mod closed_extents;
+pub mod cookies;
+pub mod dirs;
+pub mod dirty;
+pub mod dirty_map;
+pub mod extents;
+pub mod follower_answers;
+pub mod held_locks;
+pub mod inode;
+pub mod invalidate;
+pub mod leases;
+pub mod pending;
+pub mod prefetch;
+pub mod truncated_tail;
+pub mod xattrs;
+
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::limits::{Limits, NAME_BYTES_MAX};
+use crate::pb::{self, Attr, FileKind, OpResult, op};
+use crate::seam::{self, Mono, Mutex};
+use closed_extents::InlineKept;
+use dirs::{CachedName, Dir, Target};
+use dirty::Dirty;
+use follower_answers::Aged;
+use held_locks::HeldLocks;
+use inode::{Inode, Pin, Table};
+use pending::{LeaseRequests, Losses};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+/// The extents of closed files may take so many times less memory than cached chunk bytes.
+const INLINE_SHARE: usize = 4;
+/// Most directory entries that the client asks for at a time.
+const PAGE_ENTRIES: usize = 1024;
+
+/// The caches.
+#[derive(Debug)]
+pub struct Meta {
+    pub table: Table,
+    /// How many names are cached of all directories. It may be too high, because names that were dropped since the last
+    /// count are still included.
+    names: AtomicUsize,
+    /// Uncommitted bytes of all files.
+    pub dirty: Dirty,
+    /// Closed files with extents in memory.
+    pub inline_kept: InlineKept,
+    /// This mount's locks on files.
+    pub locks: HeldLocks,
+    /// Inodes with lost changes.
+    pub losses: Losses,
+    /// Requests for leases of directories.
+    pub lease_requests: Mutex<LeaseRequests>,
+    /// Answers of followers.
+    pub aged: Aged,
+    /// Bounds and times.
+    pub limits: Arc<Limits>,
+}
+
+impl Meta {
+    /// Empty caches.
+    pub fn new(limits: Arc<Limits>) -> Meta {
+        Meta {
+            table: Table::new(limits.inodes_cached_max),
+            names: AtomicUsize::new(0),
+            dirty: Dirty::default(),
+            inline_kept: InlineKept::new(limits.data_cache_bytes / INLINE_SHARE),
+            locks: HeldLocks::default(),
+            losses: Losses::default(),
+            lease_requests: Mutex::default(),
+            aged: Aged::default(),
+            limits,
+        }
+    }
+
+    /// Most entries on one page of a directory. The cache must have room for the inodes of a whole page.
+    pub fn page_entries(&self) -> usize {
+        PAGE_ENTRIES.min(self.limits.inodes_cached_max / 2).max(1)
+    }
+
+    /// Until when the answer to a query or operation that was sent at `asked` may be used.
+    pub fn until(&self, asked: Mono) -> Mono {
+        asked + self.limits.attr_ttl
+    }
+
+    /// For how long the inode's attributes may still be used without asking the masters. With `parent`: for how long
+    /// both these and the names of that directory may be used.
+    pub fn usable_for(&self, parent: Option<InodeId>, id: InodeId) -> Duration {
+        let now = seam::now();
+        let attrs = self.table.get(id).map_or(Mono(0), |inode| {
+            let state = inode.lock();
+            state.valid_until(state.attr_until, now)
+        });
+        let names = parent.map(|parent| self.names_until(parent, now));
+        now.until(attrs.min(names.unwrap_or(attrs)))
+    }
+
+    /// Until when the cached names of the directory may be used.
+    pub fn names_until(&self, id: InodeId, now: Mono) -> Mono {
+        let Some(inode) = self.table.get(id) else { return Mono(0) };
+        let state = inode.lock();
+        let until = state.dir.as_ref().map(|dir| state.valid_until(dir.usable_until(), now));
+        until.unwrap_or(Mono(0))
+    }
+
+    /// Records attributes from the masters. Those of a directory renew its cached names if it has
+    /// not changed; see [`Dir::learn_change`].
+    pub fn learn(&self, attr: &Attr, asked: Mono) -> Arc<Inode> {
+        let inode = self.table.get_or_new(InodeId(attr.inode));
+        let until = self.until(asked);
+        let mut state = inode.lock();
+        state.learn(attr, until);
+        if let Some(dir) = &mut state.dir {
+            dir.learn_change(attr.change, until, seam::now());
+        }
+        drop(state);
+        inode
+    }
+
+    /// What the cache says about a name, with the attributes of its inode; `None` if the masters must be asked.
+    pub fn find(&self, parent: InodeId, name: &[u8]) -> Option<Result<Attr, Errno>> {
+        if crate::guard!(LONGNAME, name.len() > NAME_BYTES_MAX) {
+            return Some(Err(Errno::ENAMETOOLONG));
+        }
+        // `.` and `..` are never among the cached names, so they would look absent when all names are cached.
+        if matches!(name, b"." | b"..") {
+            return None;
+        }
+        if crate::fault!("client: name not remembered") {
+            return None;
+        }
+        let now = seam::now();
+        let known = {
+            let dir = self.table.get(parent)?;
+            let state = dir.lock();
+            let names = state.dir.as_ref()?;
+            let is_held = state.is_held(now);
+            let known = if is_held { names.find(name) } else { names.get(name, now) };
+            let is_sure = || is_held || now < names.exact_until || self.aged.trusts_absence(now);
+            if crate::guard!(UNLISTED, known == CachedName::Absent && !is_sure()) {
+                return None;
+            }
+            known
+        };
+        match known {
+            CachedName::Is(inode) => self.table.get(inode)?.lock().fresh(now).map(Ok),
+            CachedName::Absent => Some(Err(Errno::ENOENT)),
+            CachedName::Unknown => None,
+        }
+    }
+
+    /// Calls `ask` on the cached names of a directory, however old they are; `None` if there are none.
+    pub fn names_of<T>(&self, id: InodeId, ask: impl FnOnce(&Dir) -> T) -> Option<T> {
+        let inode = self.table.get(id)?;
+        let state = inode.lock();
+        state.dir.as_deref().map(ask)
+    }
+
+    /// The inode that the name led to when it was last seen; may be out of date.
+    pub fn hint(&self, parent: InodeId, name: &[u8]) -> Option<Arc<Inode>> {
+        let inode = self.table.get(parent)?.lock().dir.as_ref()?.hint(name)?;
+        self.table.get(inode)
+    }
+
+    /// Records the answer to a lookup: the directory's attributes, and those of the inode if the name exists.
+    pub fn looked_up(
+        &self,
+        parent: InodeId,
+        name: &[u8],
+        dir: Option<&Attr>,
+        found: Option<&Attr>,
+        asked: Mono,
+    ) {
+        if let Some(attr) = found {
+            self.learn(attr, asked);
+        }
+        let Some(dir) = dir else { return };
+        let inode = self.learn(dir, asked);
+        let until = self.until(asked);
+        let mut state = inode.lock();
+        let known = state.dir();
+        if known.observe(dir.change, until) {
+            let before = known.len();
+            known.record(name, found.map(Target::of));
+            let added = known.len().saturating_sub(before);
+            drop(state);
+            self.bound_names(parent, added);
+        }
+    }
+
+    /// The leader has shown this directory in its answer to a call that was sent at `asked`.
+    pub fn exact(&self, dir: &Attr, asked: Mono) {
+        if let Some(inode) = self.table.get(InodeId(dir.inode))
+            && let Some(names) = inode.lock().dir.as_mut().filter(|names| names.is_of(dir.change))
+        {
+            names.exact_until = names.exact_until.max(self.until(asked));
+        }
+    }
+
+    /// Records a page of a directory that was read from `cookie` on.
+    pub fn listed(
+        &self,
+        ino: InodeId,
+        cookie: u64,
+        dir: Option<&Attr>,
+        page: &pb::ReaddirResult,
+        asked: Mono,
+    ) {
+        for entry in &page.entries {
+            let Some(attr) = &entry.attr else { continue };
+            let inode = self.learn(attr, asked);
+            let mut state = inode.lock();
+            if entry.no_xattrs && state.attr.is_some_and(|known| known.change == attr.change) {
+                state.no_xattrs();
+            }
+        }
+        let Some(dir) = dir else { return };
+        let inode = self.learn(dir, asked);
+        let until = self.until(asked);
+        let mut state = inode.lock();
+        let known = state.dir();
+        if known.observe(dir.change, until) {
+            let before = known.len();
+            known.page(cookie, page);
+            let added = known.len().saturating_sub(before);
+            drop(state);
+            self.bound_names(ino, added);
+        }
+    }
+
+    /// Must be called after names were added to a directory, while no inode is locked. If too many names are cached in
+    /// all, drops those of whole directories until at most three quarters of the allowed number are left. Directories
+    /// with more than half of the allowed number come first, because one of them would evict all others again and
+    /// again. Then come those whose names expire first; the directory that got the new names comes last.
+    pub fn bound_names(&self, added_to: InodeId, added: usize) {
+        let most = self.limits.inodes_cached_max * 2;
+        if self.names.fetch_add(added, Ordering::Relaxed) + added <= most {
+            return;
+        }
+        let mut dirs = Vec::new();
+        for inode in self.table.all() {
+            if let Some(dir) = &inode.lock().dir
+                && !dir.is_empty()
+            {
+                let order = (dir.len() <= most / 2, inode.id == added_to, dir.usable_until());
+                dirs.push((order, inode.id, dir.len()));
+            }
+        }
+        dirs.sort_unstable();
+        let mut held: usize = dirs.iter().map(|(_, _, names)| names).sum();
+        for (_, id, names) in dirs {
+            if held <= most / 4 * 3 {
+                break;
+            }
+            crate::mark!("names forgotten by the client");
+            if let Some(inode) = self.table.get(id)
+                && let Some(dir) = &mut inode.lock().dir
+            {
+                dir.forget_names();
+            }
+            held -= names;
+        }
+        self.names.store(held, Ordering::Relaxed);
+    }
+
+    // ---- this mount's operations ----
+
+    /// Updates the caches after the masters have executed or refused an operation of this mount. The session calls this
+    /// in the order of its operations, before the caller gets the result.
+    pub fn applied(&self, op: &op::Op, result: &OpResult, asked: Mono) {
+        let ok = result.errno == 0;
+        if ok {
+            self.names_changed(op, result, asked);
+            self.data_changed(op, result);
+        } else if let op::Op::Create(create) = op
+            && let (Some(attr), Some(dir)) = (&result.attr, &result.parent)
+        {
+            self.looked_up(InodeId(create.parent), &create.name, Some(dir), Some(attr), asked);
+        }
+        let attrs = [&result.attr, &result.parent, &result.new_parent, &result.victim];
+        for attr in attrs.into_iter().flatten() {
+            self.learn(attr, asked);
+        }
+        if let op::Op::Create(create) = op
+            && ok
+            && let Some(attr) = &result.attr
+        {
+            self.created(create, attr, asked);
+        }
+        result.parent.iter().chain(&result.new_parent).for_each(|dir| self.exact(dir, asked));
+        self.pins_changed(op, result);
+        self.locks.applied(op, result);
+    }
+
+    /// Records that a new inode is empty, or has the content that its create brought.
+    fn created(&self, create: &pb::CreateOp, attr: &Attr, asked: Mono) {
+        let inode = self.table.get_or_new(InodeId(attr.inode));
+        let mut state = inode.lock();
+        // If the create was sent again, another client may have changed the new inode before this answer came.
+        let is_new = state.attr.is_none_or(|known| known.change <= attr.change);
+        match attr.kind() {
+            FileKind::Directory if is_new => {
+                let parent = InodeId(create.parent);
+                state.dir().created(parent, attr.change, self.until(asked));
+            }
+            FileKind::Regular => {
+                let file = state.file();
+                if is_new {
+                    file.extents =
+                        crate::client::cache::extents::ExtentMap::of_new_file(attr.change);
+                    file.extents.commit(&create.extents);
+                }
+            }
+            _ => {}
+        }
+        if is_new {
+            state.no_xattrs();
+        }
+    }
+
+    /// Updates this mount's pins after an operation that sets or drops one.
+    pub fn pins_changed(&self, op: &op::Op, result: &OpResult) {
+        if let Some(id) = kept_by(op, result) {
+            self.table.get_or_new(id).lock().file().pinned();
+        } else if let op::Op::Unpin(op) = op
+            && let Some(inode) = self.table.get(InodeId(op.inode))
+        {
+            inode.lock().file().unpinned();
+        }
+    }
+
+    /// Whether the client must drop a pin now that was made by an operation whose caller has given up. If the file is
+    /// open, its last close drops the pin.
+    pub fn let_go(&self, id: InodeId) -> bool {
+        self.table.get(id).is_some_and(|inode| inode.lock().file().release_pin())
+    }
+
+    /// The session has ended, and the masters have dropped all of its pins, locks and leases.
+    pub fn keep_nothing(&self) {
+        self.locks.clear();
+        for inode in self.table.all() {
+            let mut state = inode.lock();
+            state.lose_hold();
+            if let Some(file) = &mut state.file {
+                file.pin = Pin::None;
+            }
+        }
+    }
+
+    /// Updates the cached names of directories after an operation of this mount.
+    fn names_changed(&self, op: &op::Op, result: &OpResult, asked: Mono) {
+        let target = result.attr.as_ref().map(Target::of);
+        let parent = result.parent.as_ref();
+        match op {
+            op::Op::Create(op) => self.own_change(parent, &[(&op.name, target)], asked),
+            op::Op::Link(op) => self.own_change(parent, &[(&op.name, target)], asked),
+            op::Op::Unlink(op) => self.own_change(parent, &[(&op.name, None)], asked),
+            op::Op::Rmdir(op) => self.own_change(parent, &[(&op.name, None)], asked),
+            op::Op::Rename(op) => self.renamed(op, result, target, asked),
+            // These change attributes of a directory and none of its names.
+            op::Op::Setattr(_) | op::Op::Setxattr(_) | op::Op::Removexattr(_) => {
+                self.keep_names(result.attr.as_ref(), None, asked);
+            }
+            op::Op::Commit(_)
+            | op::Op::Pin(_)
+            | op::Op::Unpin(_)
+            | op::Op::AllocInodes(_)
+            | op::Op::SealOwn(_)
+            | op::Op::Refused(_)
+            | op::Op::Lock(_)
+            | op::Op::Unlock(_)
+            | op::Op::Hold(_)
+            | op::Op::Release(_)
+            | op::Op::MakeVolume(_) => {}
+        }
+    }
+
+    fn renamed(&self, op: &pb::RenameOp, result: &OpResult, moved: Option<Target>, asked: Mono) {
+        let exchange = op.flags & libc::RENAME_EXCHANGE != 0;
+        let victim = result.victim.as_ref().map(Target::of);
+        let left = if exchange { victim } else { None };
+        let old: (&[u8], Option<Target>) = (&op.name, left);
+        let new: (&[u8], Option<Target>) = (&op.new_name, moved);
+        self.keep_names(result.attr.as_ref(), Some(InodeId(op.new_parent)), asked);
+        if exchange {
+            self.keep_names(result.victim.as_ref(), Some(InodeId(op.parent)), asked);
+        }
+        if moved.is_none() || (exchange && victim.is_none()) {
+            // The answer does not say which inodes have the names now.
+            self.forget_dir(InodeId(op.parent));
+            self.forget_dir(InodeId(op.new_parent));
+        } else if op.parent == op.new_parent {
+            let both = if op.name == op.new_name { vec![new] } else { vec![old, new] };
+            self.own_change(result.parent.as_ref().or(result.new_parent.as_ref()), &both, asked);
+        } else {
+            self.own_change(result.parent.as_ref(), &[old], asked);
+            self.own_change(result.new_parent.as_ref(), &[new], asked);
+        }
+    }
+
+    /// Records that an operation of this mount made these names of a directory lead to these inodes (`None`: removed
+    /// the name).
+    fn own_change(&self, dir: Option<&Attr>, names: &[(&[u8], Option<Target>)], asked: Mono) {
+        let Some(attr) = dir else { return };
+        let inode = self.table.get_or_new(InodeId(attr.inode));
+        let added = {
+            let mut state = inode.lock();
+            let dir = state.dir();
+            let before = dir.len();
+            dir.own_change(names, attr.change, self.until(asked));
+            dir.len().saturating_sub(before)
+        };
+        self.bound_names(inode.id, added);
+    }
+
+    /// Keeps the cached names of a directory valid after an operation of this mount that changed the directory, but
+    /// none of its names. With `parent` the operation has moved the directory there. Does nothing for other inodes.
+    fn keep_names(&self, attr: Option<&Attr>, parent: Option<InodeId>, asked: Mono) {
+        let Some(attr) = attr.filter(|attr| attr.kind() == FileKind::Directory) else { return };
+        let Some(inode) = self.table.get(InodeId(attr.inode)) else { return };
+        if let Some(dir) = &mut inode.lock().dir {
+            dir.own_change(&[], attr.change, self.until(asked));
+            parent.into_iter().for_each(|parent| dir.moved(parent));
+        }
+    }
+
+    /// Keeps the extent map valid after a commit, truncation or change of attributes by this mount, unless another
+    /// client changed the file in between.
+    fn data_changed(&self, op: &op::Op, result: &OpResult) {
+        let Some(attr) = &result.attr else { return };
+        let Some(inode) = self.table.get(InodeId(attr.inode)) else { return };
+        let mut state = inode.lock();
+        if let op::Op::Setattr(pb::SetattrOp { size: Some(size), .. }) = op {
+            let dropped = state.resized(attr, *size);
+            self.dirty.changed(dropped, 0);
+            return;
+        }
+        let is_own = state.is_own_change(attr.change);
+        let Some(file) = &mut state.file else { return };
+        let (known, version) = (file.extents.change, attr.change);
+        tracing::trace!(inode = attr.inode, known, version, "this mount's operation answered");
+        // The map stays valid only if this operation was the single change between the two versions. An operation that
+        // never raises the change counter, such as an unpin, cannot have been that change.
+        if !is_own {
+            return;
+        }
+        match op {
+            op::Op::Commit(commit) => file.extents.commit(&commit.extents),
+            op::Op::Setattr(_) | op::Op::Link(_) | op::Op::Setxattr(_) | op::Op::Removexattr(_) => {
+            }
+            op::Op::Create(_)
+            | op::Op::Unlink(_)
+            | op::Op::Rmdir(_)
+            | op::Op::Rename(_)
+            | op::Op::Pin(_)
+            | op::Op::Unpin(_)
+            | op::Op::AllocInodes(_)
+            | op::Op::SealOwn(_)
+            | op::Op::Refused(_)
+            | op::Op::Lock(_)
+            | op::Op::Unlock(_)
+            | op::Op::Hold(_)
+            | op::Op::Release(_)
+            | op::Op::MakeVolume(_) => return,
+        }
+        file.extents.change = attr.change;
+    }
+}
+
+/// The inode that this operation has pinned for the session, if any.
+pub fn kept_by(op: &op::Op, result: &OpResult) -> Option<InodeId> {
+    let kept = match op {
+        op::Op::Create(op) if op.pin => result.attr,
+        op::Op::Unlink(op) if op.pin => result.victim.or(result.attr),
+        op::Op::Rename(op) if op.pin_victim && op.flags & libc::RENAME_EXCHANGE == 0 => {
+            result.victim
+        }
+        op::Op::Pin(_) => result.attr,
+        _ => None,
+    };
+    kept.filter(|_| result.errno == 0).map(|attr| InodeId(attr.inode))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::cache::extents::Source;
+
+    fn attr(change: u64) -> Attr {
+        Attr { inode: 9, kind: FileKind::Regular.into(), change, size: 100, ..Attr::default() }
+    }
+
+    fn result(change: u64) -> OpResult {
+        OpResult { attr: Some(attr(change)), ..OpResult::default() }
+    }
+
+    fn known(meta: &Meta) -> Option<Source> {
+        let inode = meta.table.get(InodeId(9)).expect("known");
+        let found = inode.lock().file().extents.lookup(0, 100);
+        found[0].2.clone()
+    }
+
+    /// The bound holds for names from listings, and for names that this mount creates and removes.
+    #[test]
+    fn the_names_of_one_directory_are_bounded() {
+        let limits = Limits::tiny();
+        let most = limits.inodes_cached_max * 3;
+        let meta = Meta::new(Arc::new(limits));
+        let dir = |change| Attr { inode: 1, change, kind: FileKind::Directory.into(), ..attr(1) };
+        let known = |meta: &Meta| meta.table.get(InodeId(1)).expect("known").lock().dir().len();
+        for page in 0..50u64 {
+            let entry = |n: u64| pb::DirEntry {
+                name: format!("{page}-{n}").into(),
+                inode: 100 + n,
+                cookie: page * 8 + n + 1,
+                ..Default::default()
+            };
+            let listing =
+                pb::ReaddirResult { entries: (0..8).map(entry).collect(), ..Default::default() };
+            meta.listed(InodeId(1), page * 8, Some(&dir(5)), &listing, Mono(0));
+            assert!(known(&meta) <= most, "{} names listed", known(&meta));
+        }
+        for change in 6..500 {
+            let name = format!("gone {change}");
+            meta.own_change(Some(&dir(change)), &[(name.as_bytes(), None)], Mono(0));
+            assert!(known(&meta) <= most, "{} names that came and went", known(&meta));
+        }
+    }
+
+    /// Another client writes the new file before a repeated create is answered. The late answer must not make the
+    /// file look empty.
+    #[test]
+    fn a_late_answer_to_a_create_does_not_empty_the_file() {
+        let meta = Meta::new(Arc::new(Limits::tiny()));
+        let inode = meta.learn(&attr(6), Mono(0));
+        let data = pb::extent::Source::Inline("by another".into());
+        let extent = pb::Extent { file_off: 0, len: 10, source: Some(data) };
+        assert!(inode.lock().file().extents.load(6, 0, u64::MAX, &[extent]));
+        let create = op::Op::Create(pb::CreateOp { inode: 9, pin: true, ..Default::default() });
+        meta.applied(&create, &result(5), Mono(0));
+        assert_eq!(known(&meta), Some(Source::Inline("by another".into())));
+        assert_eq!(inode.lock().file().pin, Pin::Held, "the create has pinned the file");
+        let other = pb::CreateOp { inode: 9, ..Default::default() };
+        meta.applied(&op::Op::Create(other), &result(7), Mono(0));
+        assert_eq!(known(&meta), Some(Source::Hole), "nothing newer is known");
+    }
+
+    /// An unpin never raises the change counter. If its answer has a higher counter, another client has changed the
+    /// file, and the cached extents are void.
+    #[test]
+    fn a_commit_of_another_client_is_not_taken_for_an_unpin() {
+        let meta = Meta::new(Arc::new(Limits::tiny()));
+        let inode = meta.learn(&attr(5), Mono(0));
+        assert!(inode.lock().file().extents.load(5, 0, u64::MAX, &[]));
+        assert_eq!(known(&meta), Some(Source::Hole));
+        let setxattr = op::Op::Setxattr(pb::SetxattrOp { inode: 9, ..Default::default() });
+        meta.applied(&setxattr, &result(6), Mono(0));
+        assert_eq!(known(&meta), Some(Source::Hole), "this mount changed only attributes");
+        meta.applied(&op::Op::Unpin(pb::UnpinOp { inode: 9 }), &result(6), Mono(0));
+        assert_eq!(known(&meta), Some(Source::Hole), "no client changed the file");
+        meta.applied(&op::Op::Unpin(pb::UnpinOp { inode: 9 }), &result(7), Mono(0));
+        assert_eq!(known(&meta), None, "another client changed the file");
+    }
+}

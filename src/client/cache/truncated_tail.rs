@@ -1,0 +1,374 @@
+//! A truncation (here called a cut) removes bytes from a file. The client keeps these old bytes for a moment, for a
+//! kernel that does not know the new size yet.
+//!
+//! To fill its page cache the kernel sends page reads, which ask for whole pages. It fills a short answer with zeros,
+//! and returns as many bytes to the application as the size that it knows. If it still knew the size from before a cut,
+//! the application would read zeros that were never in the file. So from the beginning of a cut until the kernel has
+//! applied the new size, page reads get the old bytes. Stored bytes are immutable, so the old ones are still in their
+//! chunks. Reads that bypass the page cache, and those of all other callers of this library, never get old bytes.
+
+use super::inode::{State, WRITES_APART_NS};
+use crate::client::Client;
+use crate::client::handles::OpenFile;
+use crate::client::ops::read::{Part, plan, plan_at};
+use crate::client::types::{Handle, OldPages, Pages};
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::limits::BLOCK_BYTES;
+use crate::pb::Attr;
+use crate::seam::{self, Mono};
+use bytes::Bytes;
+use std::time::Duration;
+
+/// The kernel has applied an answer at the latest this long after it got it. It does so when the thread that waits for the
+/// answer runs.
+pub(in crate::client) const APPLIED_AFTER: Duration = Duration::from_millis(200);
+/// If the old bytes for a page read cannot be read any more, the read checks this often whether the kernel must have
+/// the new size by now.
+const CHECK_AGAIN: Duration = Duration::from_millis(5);
+/// Value of [`Cut::until`] while the cut is under way.
+const UNDER_WAY: Mono = Mono(u64::MAX);
+
+/// The old bytes of one cut: those behind the new end of the file.
+#[derive(Debug)]
+pub struct Cut {
+    /// The old bytes in order and without gaps, each part with its offset in the file.
+    parts: Vec<(u64, Part)>,
+    /// Offset in the file of the first byte after them.
+    end: u64,
+    /// From this time on the kernel must have the new size; [`UNDER_WAY`] until the masters have answered.
+    until: Mono,
+    /// The thread that cut the file on this mount; 0 if that is not known. See [`Cut::is_applied_for`].
+    thread: u32,
+    /// Whether another mount cut the file.
+    foreign: bool,
+    /// Whether a page read got old bytes when the kernel may already have had the new size.
+    shown_late: bool,
+}
+
+impl Cut {
+    /// Whether this read proves that the kernel has applied the new size: the thread that cut the file reads again. The
+    /// kernel reads ahead on behalf of that thread too, so a read proves nothing if it began before the cut ended.
+    fn is_applied_for(&self, read: PageRead) -> bool {
+        let is_later = self.until <= read.began + APPLIED_AFTER;
+        self.thread != 0 && self.thread == read.thread && is_later
+    }
+
+    /// Where the old bytes from `from` to `to` come from.
+    fn parts(&self, from: u64, to: u64) -> Vec<Part> {
+        let ends = self.parts.iter().skip(1).map(|(at, _)| *at).chain([self.end]);
+        let stretches = self.parts.iter().zip(ends).filter_map(|((at, part), end)| {
+            let (a, b) = (from.max(*at), to.min(end));
+            (a < b).then(|| part.slice(a - at, b - a))
+        });
+        stretches.collect()
+    }
+}
+
+/// A read for the kernel's page cache, on behalf of a thread (0 if that is not known).
+#[derive(Clone, Copy, Debug)]
+struct PageRead {
+    from: u64,
+    to: u64,
+    thread: u32,
+    began: Mono,
+}
+
+impl PageRead {
+    fn begin(from: u64, len: usize, thread: u32) -> PageRead {
+        PageRead { from, to: from.saturating_add(len as u64), thread, began: seam::now() }
+    }
+}
+
+impl State {
+    /// Must be called before the cached size falls to `size`. Keeps the bytes behind that offset for page reads: until
+    /// `until` if another mount has cut the file, or until [`State::forget_cut`] if this mount has.
+    pub(in crate::client) fn keep_cut(&mut self, size: u64, until: Mono) {
+        let old = self.size();
+        let Some(file) = &self.file else { return };
+        let own = file.resizing > 0;
+        // Several answers may tell of the same cut. The first one has already kept all of the old bytes.
+        let kept_before = file.cut.as_ref().is_some_and(|cut| own && cut.until == UNDER_WAY);
+        if old <= size || kept_before || (file.opens == 0 && !own) {
+            return;
+        }
+        let parts = plan_at(self, size, old - size);
+        let until = if own { UNDER_WAY } else { until };
+        let cut = Cut { parts, end: old, until, thread: 0, foreign: !own, shown_late: false };
+        self.file().cut = Some(Box::new(cut));
+    }
+
+    /// Records that the masters have changed the file's size for this mount, and answered with `attr`. Also drops the
+    /// dirty bytes behind the new end, so that no reader sees them with the new size. Returns their number.
+    #[must_use]
+    pub fn resized(&mut self, attr: &Attr, size: u64) -> usize {
+        if self.file.is_none() {
+            return 0;
+        }
+        if self.attr.is_none_or(|known| known.change <= attr.change) {
+            self.keep_cut(size, self.attr_until);
+        }
+        let file = self.file();
+        if size == 0 {
+            // The application replaces the whole content, so an earlier loss of written bytes does not matter any more.
+            file.lost = None;
+        }
+        let dropped = if file.resizing > 0 { file.dirty.truncate(size) } else { 0 };
+        // Later commits must not set the modification time back to one before the cut.
+        file.written_at = file.written_at.max(attr.mtime_ns.saturating_add(WRITES_APART_NS));
+        file.keep_mtime = false;
+        // If no other mount has changed the file in between, the extents stay valid.
+        if self.is_own_change(attr.change) {
+            let file = self.file();
+            file.extents.truncate(size);
+            file.extents.change = attr.change;
+            self.attr = Some(*attr);
+        }
+        dropped
+    }
+
+    /// A change of size for `thread` has ended, and the kernel gets the answer next. Returns whether old bytes are kept
+    /// until the kernel has applied the new size. If so, the caller must call [`State::forget_cut`] after
+    /// [`APPLIED_AFTER`].
+    pub(in crate::client) fn resize_ended(&mut self, thread: u32) -> bool {
+        let file = self.file();
+        file.resizing -= 1;
+        let cut = file.cut.as_mut().filter(|cut| cut.until == UNDER_WAY);
+        let kept = cut.filter(|_| file.resizing == 0);
+        let Some(cut) = kept else { return false };
+        (cut.until, cut.thread) = (seam::now() + APPLIED_AFTER, thread);
+        true
+    }
+
+    /// Forgets the old bytes if the kernel must have the new size by now. Old bytes that another mount cut off are also
+    /// forgotten if the file is not open here.
+    pub(in crate::client) fn forget_cut(&mut self) {
+        if let Some(file) = &mut self.file {
+            let open = file.opens > 0;
+            file.cut.take_if(|cut| cut.until <= seam::now() || (cut.foreign && !open));
+        }
+    }
+
+    /// Must be called when the kernel has sent another change of the file. The kernel sends one change at a time, so it
+    /// has applied all earlier cuts by this mount, and the old bytes are forgotten.
+    pub(in crate::client) fn end_own_cut(&mut self) {
+        if let Some(file) = &mut self.file
+            && file.resizing == 0
+            && file.cut.as_ref().is_some_and(|cut| !cut.foreign)
+        {
+            file.cut = None;
+        }
+    }
+
+    /// Where the bytes of a page read come from if it needs old ones, and whether another mount cut these off. `None`
+    /// if it needs no old bytes.
+    fn plan_old(&mut self, read: PageRead) -> Option<(Vec<Part>, bool)> {
+        self.file.as_ref()?.cut.as_ref()?;
+        let size = self.size();
+        let slot = &mut self.file().cut;
+        let cut = slot.as_ref()?;
+        if cut.is_applied_for(read) || cut.until <= seam::now() {
+            *slot = None;
+            return None;
+        }
+        let start = cut.parts.first()?.0;
+        // While the cut is under way, this mount changes nothing else in the file. Afterwards the file may have grown
+        // again, and its newer bytes are returned instead of old ones.
+        let from = if cut.until == UNDER_WAY { start } else { start.max(size) };
+        let (old, foreign) = (cut.parts(from.max(read.from), read.to), cut.foreign);
+        if old.is_empty() || size < start {
+            return None;
+        }
+        let mut parts = plan(self, read.from, from.saturating_sub(read.from));
+        parts.extend(old);
+        Some((parts, foreign))
+    }
+
+    /// Must be called when old bytes are about to go to the kernel. If the kernel may have the new size already, this
+    /// returns the pages that it must drop later, once for each cut. If the kernel kept these pages, a memory mapping
+    /// would show old bytes behind the end of the file, where it must show zeros.
+    fn old_pages(&mut self) -> Option<OldPages> {
+        let (inode, size) = (InodeId(self.attr?.inode), self.size());
+        let cut = self.file.as_mut()?.cut.as_mut()?;
+        if cut.until == UNDER_WAY || std::mem::replace(&mut cut.shown_late, true) {
+            return None;
+        }
+        let after = seam::now().until(cut.until);
+        Some(OldPages { inode, from: size - size % BLOCK_BYTES as u64, after })
+    }
+}
+
+impl Client {
+    /// [`Client::read`] for the kernel's page cache, on behalf of `thread` (0 if that is not known). While the kernel
+    /// may not know yet that the file was truncated, it gets the bytes from before the truncation.
+    pub async fn read_pages(
+        &self,
+        handle: Handle,
+        off: u64,
+        len: usize,
+        thread: u32,
+    ) -> Result<Pages, Errno> {
+        let open = self.handles.get(handle)?;
+        let read = PageRead::begin(off, len, thread);
+        loop {
+            match plan_old(&open, read) {
+                None => {
+                    let pieces = self.read(handle, off, len).await?;
+                    if is_whole(&open, read, &pieces) {
+                        return Ok(Pages { pieces, old: None });
+                    }
+                }
+                Some((parts, foreign)) => match self.old_bytes(parts).await {
+                    Some(pieces) => {
+                        return Ok(Pages { pieces, old: open.inode.lock().old_pages() });
+                    }
+                    None if foreign => {
+                        // An ordinary read also fetches the file's current extents. They may be needed for the bytes of
+                        // the page that are still part of the file.
+                        let pieces = self.read(handle, off, len).await?;
+                        let old = match plan_old(&open, read) {
+                            Some((parts, _)) => self.old_bytes(parts).await,
+                            None => None,
+                        };
+                        let Some(pieces) = old else { return Ok(Pages { pieces, old: None }) };
+                        return Ok(Pages { pieces, old: open.inode.lock().old_pages() });
+                    }
+                    // The kernel would fill a short answer with zeros: wait until it has the new size.
+                    None => tokio::time::sleep(CHECK_AGAIN).await,
+                },
+            }
+        }
+    }
+
+    /// [`Client::read_pages`] from the caches, if they hold all of it.
+    pub fn read_pages_cached(
+        &self,
+        handle: Handle,
+        off: u64,
+        len: usize,
+        thread: u32,
+    ) -> Option<Pages> {
+        let open = self.handles.get(handle).ok()?;
+        let read = PageRead::begin(off, len, thread);
+        if let Some((parts, _)) = plan_old(&open, read) {
+            let pieces = self.cached(parts)?;
+            return Some(Pages { pieces, old: open.inode.lock().old_pages() });
+        }
+        let pieces = self.read_cached(handle, off, len)?;
+        is_whole(&open, read, &pieces).then_some(Pages { pieces, old: None })
+    }
+
+    /// Reads old bytes; `None` if their extents are not known, or if they cannot be read any more.
+    async fn old_bytes(&self, parts: Vec<Part>) -> Option<Vec<Bytes>> {
+        let known = parts.iter().all(|part| !matches!(part, Part::Unknown(_)));
+        if known { self.gather(parts).await.ok() } else { None }
+    }
+}
+
+/// [`State::plan_old`] for an open file. A file opened with `O_APPEND` or `O_DIRECT` bypasses the page cache, so the
+/// kernel fills no short answer with zeros, and no old bytes are needed.
+fn plan_old(open: &OpenFile, read: PageRead) -> Option<(Vec<Part>, bool)> {
+    let direct = open.bypasses_pages();
+    if direct || !open.readable() { None } else { open.inode.lock().plan_old(read) }
+}
+
+/// Whether the answer can go to the kernel: it has all bytes that were asked for, or the file ends there. If the file
+/// was cut during the read, the answer lacks old bytes, and this returns `false`.
+fn is_whole(open: &OpenFile, read: PageRead, pieces: &[Bytes]) -> bool {
+    let found: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
+    read.from + found >= read.to || plan_old(open, read).is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pb::{Extent, extent::Source};
+
+    const FOR_EVER: Mono = Mono(u64::MAX - 1);
+
+    /// An open file of 64 bytes `r`, of which the last 10 are not committed.
+    fn log() -> State {
+        let mut state = State::default();
+        state.learn(&Attr { inode: 9, change: 4, size: 54, ..Attr::default() }, FOR_EVER);
+        let file = state.file();
+        let committed = Some(Source::Inline(vec![b'r'; 54].into()));
+        file.extents.load(4, 0, u64::MAX, &[Extent { file_off: 0, len: 54, source: committed }]);
+        file.dirty.write(54, &[b'r'; 10]);
+        file.opens = 1;
+        state
+    }
+
+    fn cut(state: &mut State, size: u64) {
+        let change = state.attr.unwrap().change + 1;
+        let attr = Attr { inode: 9, change, size, ..Attr::default() };
+        assert_eq!(state.resized(&attr, size), 10);
+        state.learn(&attr, FOR_EVER);
+    }
+
+    /// What the kernel gets for the first page.
+    fn page(state: &mut State, thread: u32) -> Vec<u8> {
+        let read = PageRead::begin(0, 4096, thread);
+        let parts = state.plan_old(read).map_or_else(|| plan(state, 0, 4096), |(parts, _)| parts);
+        let bytes = parts.into_iter().flat_map(|part| match part {
+            Part::Memory(data) => data.to_vec(),
+            other => panic!("{other:?}"),
+        });
+        bytes.collect()
+    }
+
+    #[test]
+    fn readers_for_the_kernel_get_the_old_bytes_until_it_has_the_new_size() {
+        let whole = [b'r'; 64];
+        for size in [0, 20] {
+            let mut state = log();
+            state.file().resizing = 1;
+            cut(&mut state, size);
+            assert_eq!(state.size(), size, "the attributes show the new size");
+            assert_eq!(page(&mut state, 7), whole);
+            assert!(state.old_pages().is_none(), "the kernel drops these pages itself");
+            assert!(state.resize_ended(7));
+            assert_eq!(page(&mut state, 8), whole);
+            assert!(state.old_pages().is_some() && state.old_pages().is_none());
+            assert_eq!(page(&mut state, 7).len() as u64, size, "the kernel has applied its cut");
+            assert_eq!(page(&mut state, 8).len() as u64, size);
+        }
+    }
+
+    #[test]
+    fn read_ahead_from_before_a_cut_does_not_end_the_old_bytes() {
+        let mut state = log();
+        let under_way = PageRead { began: Mono(0), ..PageRead::begin(0, 4096, 7) };
+        state.file().resizing = 1;
+        cut(&mut state, 20);
+        assert!(state.resize_ended(7));
+        assert!(state.plan_old(under_way).is_some());
+        assert_eq!(page(&mut state, 8), [b'r'; 64]);
+    }
+
+    #[test]
+    fn bytes_written_after_a_cut_are_not_mixed_with_old_ones() {
+        let mut state = log();
+        state.file().resizing = 1;
+        cut(&mut state, 0);
+        assert!(state.resize_ended(7));
+        state.end_own_cut();
+        state.file().dirty.write(0, b"new");
+        assert_eq!(page(&mut state, 8), b"new");
+    }
+
+    #[test]
+    fn a_cut_by_another_mount_shows_when_the_old_attributes_have_expired() {
+        let mut state = log();
+        state.file().dirty.take();
+        let attr = Attr { inode: 9, change: 6, size: 3, ..Attr::default() };
+        state.learn(&attr, seam::now() + Duration::from_secs(60));
+        let now = Some(Source::Inline(Bytes::from_static(b"new")));
+        let now = Extent { file_off: 0, len: 3, source: now };
+        state.file().extents.load(6, 0, u64::MAX, &[now]);
+        assert_eq!(page(&mut state, 8), [b"new", &[b'r'; 51][..]].concat());
+        state.end_own_cut();
+        assert_eq!(page(&mut state, 8).len(), 54, "the kernel does not know the other mount's cut");
+        state.file().cut.as_mut().unwrap().until = Mono(0);
+        assert!(state.plan_old(PageRead::begin(0, 4096, 8)).is_none());
+    }
+}

@@ -1,0 +1,191 @@
+//! Read-ahead: when the client reads bytes before a program asks for them, and how many. All readers of a mount share
+//! the memory for these bytes.
+
+use crate::client::Client;
+use crate::client::handles::OpenFile;
+use crate::seam::{self, Mono, Mutex};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Sequential readers are counted in periods of this length.
+const PERIOD: Duration = Duration::from_secs(1);
+/// The client reads at most so many pieces ahead (rule N2): on a slow link about five seconds.
+const PIECES_AHEAD_MAX: u64 = 32;
+
+/// Counts the open files that are read sequentially, and divides the memory for read-ahead among them. If they read
+/// ahead more bytes than the cache holds, bytes would be evicted before their reader gets to them.
+#[derive(Debug)]
+pub struct Readers {
+    bytes_max: u64,
+    lately: Mutex<Lately>,
+}
+
+#[derive(Debug, Default)]
+struct Lately {
+    /// When the current period began.
+    since: Mono,
+    /// Readers in the current period.
+    count: u64,
+    /// Readers in the period before.
+    before: u64,
+}
+
+impl Readers {
+    /// Readers that share `bytes_max` bytes for read-ahead.
+    pub fn new(bytes_max: u64) -> Readers {
+        Readers { bytes_max, lately: Mutex::default() }
+    }
+
+    /// How many bytes the client may read ahead for one reader. `counted` is the period in which this reader was last
+    /// counted.
+    fn share(&self, counted: &mut Option<Mono>) -> u64 {
+        let now = seam::now();
+        let mut lately = self.lately.lock();
+        let age = now.since(lately.since);
+        if age >= PERIOD {
+            let before = if age < PERIOD * 2 { lately.count } else { 0 };
+            *lately = Lately { since: now, count: 0, before };
+        }
+        if *counted != Some(lately.since) {
+            *counted = Some(lately.since);
+            lately.count += 1;
+        }
+        self.bytes_max / lately.count.max(lately.before).max(1)
+    }
+}
+
+/// How one open file is being read.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReadAhead {
+    /// End of the last read.
+    next: u64,
+    /// Sequential reads in a row.
+    streak: u32,
+    /// End of what was read ahead.
+    until: u64,
+    /// The period in which this file was last counted among the readers.
+    counted: Option<Mono>,
+}
+
+impl ReadAhead {
+    /// Records that a program reads `[off, off + len)`. Returns the range to read ahead now, at most `window` bytes.
+    /// Reads of several kernel threads arrive slightly out of order, so a read near the last one counts as sequential.
+    pub fn read(
+        &mut self,
+        off: u64,
+        len: u64,
+        window: u64,
+        readers: &Readers,
+    ) -> Option<(u64, u64)> {
+        let end = off + len;
+        let near = off <= self.next.saturating_add(window / 2)
+            && off.saturating_add(window / 2) >= self.next;
+        let follows = self.streak > 0 && near || off == self.next;
+        if !follows || len == 0 {
+            *self = ReadAhead { next: end, streak: 0, until: end, counted: self.counted };
+            return None;
+        }
+        self.next = self.next.max(end);
+        self.streak = self.streak.saturating_add(1);
+        let share = readers.share(&mut self.counted);
+        let ahead = (len << self.streak.min(16)).min(window).min(share);
+        self.until = self.until.max(end);
+        // While the program has used less than half of the bytes that were read ahead, no more are read. So there are
+        // few large reads instead of many small ones.
+        if ahead < len || self.until >= end + ahead / 2 {
+            return None;
+        }
+        if crate::fault!("client: not read ahead") {
+            return None;
+        }
+        let from = self.until;
+        self.until = end + ahead;
+        Some((from, self.until))
+    }
+}
+
+impl Client {
+    /// Starts reading what a sequential reader will need next.
+    pub(in crate::client) fn read_ahead(&self, open: &Arc<OpenFile>, off: u64, len: usize) {
+        let window = self.limits.readahead_bytes.min(self.limits.data_cache_bytes / 4) as u64;
+        let window = window.min(self.fetcher.piece() * PIECES_AHEAD_MAX);
+        let next = {
+            let mut ahead = open.ahead.lock();
+            ahead.read(off, len as u64, window, &self.fetcher.readers)
+        };
+        let Some((from, to)) = next else { return };
+        let to = to.min(open.inode.lock().size());
+        if from >= to {
+            return;
+        }
+        let (Some(me), inode) = (self.me.upgrade(), open.inode.clone()) else { return };
+        self.runtime.spawn(async move {
+            // If this fails, the reader that needs the bytes reads them again and gets the error.
+            let _ = me.read_range(&inode, from, to - from).await;
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const W: u64 = 4 << 20;
+
+    fn alone() -> Readers {
+        Readers::new(W)
+    }
+
+    #[test]
+    fn readers_share_the_memory() {
+        let (readers, len) = (Readers::new(W * 4), 16 << 10);
+        let mut files = vec![ReadAhead::default(); 200];
+        let mut ahead = 0;
+        for i in 0..64u64 {
+            ahead = 0;
+            for file in &mut files {
+                file.read(i * len, len, W, &readers);
+                ahead += file.until - (i + 1) * len;
+            }
+        }
+        assert!((1..=W * 4).contains(&ahead), "{ahead} bytes are read ahead for 200 readers");
+        let share = readers.share(&mut files[0].counted);
+        assert_eq!(share, W * 4 / 200, "each reader counts once");
+    }
+
+    #[test]
+    fn sequential_readers_are_served_before_they_ask() {
+        let mut ahead = ReadAhead::default();
+        let mut until = 0;
+        for i in 0..64u64 {
+            let off = i << 17;
+            if let Some((from, to)) = ahead.read(off, 1 << 17, W, &alone()) {
+                assert!(from >= until && to > from);
+                until = to;
+            }
+            assert!(i < 1 || until >= off + (1 << 17), "read {i} would wait");
+            assert!(until <= off + (1 << 17) + W);
+        }
+    }
+
+    #[test]
+    fn random_readers_cause_no_read_ahead() {
+        let mut ahead = ReadAhead::default();
+        ahead.read(100 << 20, 4096, W, &alone());
+        for off in [50u64 << 20, 7 << 20, 900 << 20, 30 << 20] {
+            assert_eq!(ahead.read(off, 4096, W, &alone()), None);
+        }
+    }
+
+    #[test]
+    fn slightly_reordered_reads_are_sequential() {
+        let mut ahead = ReadAhead::default();
+        let mut until = 0;
+        for off in [0u64, 1, 3, 2, 5, 4, 6, 7] {
+            if let Some((_, to)) = ahead.read(off << 17, 1 << 17, W, &alone()) {
+                until = to;
+            }
+        }
+        assert!(until >= 9 << 17);
+    }
+}

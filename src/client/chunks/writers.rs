@@ -1,0 +1,780 @@
+//! Packing: the bytes of many files go one after another into the open chunks of their storage class.
+//!
+//! Each volume, class and layout has a queue and two lanes.
+//! A lane has one open chunk and one append under way, so the appends
+//! of a chunk stay in order while both lanes work at the same time. When a server of a chunk fails, the client gives
+//! the chunk up. Bytes that were not acknowledged go back into the queue, and from there into another chunk. Bytes that
+//! were acknowledged and not committed are placed again by their flight, which keeps them until the commit (rule A3).
+//!
+//! When the disk of a server is full, the client does not give the chunk up. The chunk takes no more bytes, but those
+//! that were acknowledged stay in it and are committed, and only the others go into another chunk. If all bytes were
+//! placed again, giving up one chunk would free the space for the next one, and a flight would go on for ever. Instead
+//! it fails as soon as the masters answer that no server has room.
+
+use super::encode::{Packer, Rope, stripes};
+use super::open_chunk::{NotAppended, OpenChunk, named};
+use crate::client::masters::{MasterError, Masters, jitter};
+use crate::client::session::{Current, Operation, Session};
+use crate::erasure::{Codec, Layout};
+use crate::errno::Errno;
+use crate::ids::{NthSession, ServerId};
+use crate::limits::Limits;
+use crate::pb;
+use crate::seam::{self, Mono, Mutex, MutexGuard};
+use crate::wire::{FIRST_PIECE_BYTES, Way, calls};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Lanes of one class and layout.
+const LANES: usize = 2;
+/// A mount keeps at most so many pieces dirty, which its links carry in about five seconds (rule N2). It must commit
+/// them within a minute when another mount wants their file.
+const PIECES_DIRTY_MAX: usize = 32;
+/// So many bytes may be dirty on any link: two flights.
+const DIRTY_BYTES_MIN: usize = 2 << 20;
+/// An append lets at most so many times its length more become dirty, because a link may let a burst through.
+const DIRTY_GROWTH: usize = 8;
+
+/// A placement: a run of bytes that every server of a chunk has acknowledged.
+#[derive(Clone, Debug)]
+pub struct Placed {
+    /// Offset of the bytes, as the caller of [`Writers::place`] gave it.
+    pub off: u64,
+    /// Their number.
+    pub len: u64,
+    /// The chunk that holds them.
+    pub chunk: Arc<OpenChunk>,
+    /// Their logical offset in the chunk.
+    pub at: u64,
+}
+
+/// One call of [`Writers::place`]. It ends when all its bytes are acknowledged.
+struct Job {
+    /// The session in which the bytes were written, as [`Current::nth`].
+    session: NthSession,
+    /// Whether its last append also syncs the chunk.
+    sync: bool,
+    /// When it began, by [`crate::wire::Pool::clock`].
+    since: Mono,
+    state: Mutex<JobState>,
+}
+
+struct JobState {
+    /// Number of bytes that wait in the queue.
+    queued: u64,
+    /// Number of bytes that are not acknowledged yet.
+    left: u64,
+    /// The bytes that are acknowledged.
+    placed: Vec<Placed>,
+    /// When the masters first answered that no server has room for a chunk. `None` again once bytes of the job are
+    /// acknowledged.
+    no_room_since: Option<Mono>,
+    /// Takes the outcome to the caller; `None` once the job has ended.
+    done: Option<oneshot::Sender<Result<Vec<Placed>, Errno>>>,
+}
+
+impl Job {
+    fn state(&self) -> MutexGuard<'_, JobState> {
+        self.state.lock()
+    }
+
+    /// Ends the job with an error. Returns its placements, which the caller must release.
+    #[must_use]
+    fn fail(&self, errno: Errno) -> Vec<Placed> {
+        let (done, placed) = {
+            let mut state = self.state();
+            (state.done.take(), std::mem::take(&mut state.placed))
+        };
+        if let Some(done) = done {
+            let _ = done.send(Err(errno));
+        }
+        placed
+    }
+
+    /// Records that no server has room for a chunk now. Returns since when that has been so.
+    fn no_room_since(&self, now: Mono) -> Mono {
+        *self.state().no_room_since.get_or_insert(now)
+    }
+
+    /// Whether the job has ended, or its caller is gone.
+    fn is_over(&self) -> bool {
+        self.state().done.as_ref().is_none_or(oneshot::Sender::is_closed)
+    }
+}
+
+/// A run of a job that waits in the queue.
+struct Segment {
+    job: Arc<Job>,
+    off: u64,
+    rope: Rope,
+}
+
+/// A part of a segment that was taken out of the queue for an append. It goes to offset `at` of the chunk.
+struct Taken {
+    job: Arc<Job>,
+    off: u64,
+    rope: Rope,
+    at: u64,
+}
+
+/// Jobs with the same key share a queue and lanes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    class: u32,
+    volume: u64,
+    layout: Layout,
+}
+
+#[derive(Default)]
+struct Lane {
+    busy: bool,
+    chunk: Option<Arc<OpenChunk>>,
+    /// The number of a request for a chunk whose outcome is not known: the masters may still open one for it.
+    request: Option<u64>,
+}
+
+/// The queue and the lanes of one key.
+#[derive(Default)]
+struct Group {
+    waiting: VecDeque<Segment>,
+    lanes: Vec<Lane>,
+}
+
+/// How one append ended.
+enum Appended {
+    All,
+    /// A server failed, or the masters have sealed the chunk.
+    Failed,
+    /// A server's disk is full.
+    Full,
+}
+
+/// Counters of all writes.
+#[derive(Debug, Default)]
+pub struct Counts {
+    /// Append calls answered.
+    pub appends: AtomicU64,
+    /// Sync calls answered.
+    pub syncs: AtomicU64,
+    /// Chunks given up.
+    pub chunks_lost: AtomicU64,
+    /// Bytes placed.
+    pub bytes: AtomicU64,
+}
+
+/// The queues, lanes and open chunks of all classes.
+pub struct Writers {
+    masters: Arc<Masters>,
+    session: Arc<Session>,
+    limits: Arc<Limits>,
+    groups: Mutex<BTreeMap<Key, Group>>,
+    /// Servers on which this client wants no new chunks, each with the time until when.
+    avoid: Mutex<BTreeMap<ServerId, Mono>>,
+    /// Number of the latest request for a chunk.
+    requests: AtomicU64,
+    /// When an append last succeeded, as [`Mono`].
+    placed_at: AtomicU64,
+    /// When a job last failed because no server had room, as [`Mono`].
+    refused_at: AtomicU64,
+    /// How many dirty bytes the links allow.
+    dirty_allowed: AtomicUsize,
+    /// Counters.
+    pub counts: Counts,
+}
+
+impl Writers {
+    /// No chunk is open yet.
+    pub fn new(masters: Arc<Masters>, session: Arc<Session>) -> Arc<Writers> {
+        Arc::new(Writers {
+            limits: masters.limits.clone(),
+            masters,
+            session,
+            groups: Mutex::default(),
+            avoid: Mutex::default(),
+            requests: AtomicU64::new(0),
+            placed_at: AtomicU64::new(0),
+            refused_at: AtomicU64::new(0),
+            dirty_allowed: AtomicUsize::new(FIRST_PIECE_BYTES * PIECES_DIRTY_MAX),
+            counts: Counts::default(),
+        })
+    }
+
+    fn groups(&self) -> MutexGuard<'_, BTreeMap<Key, Group>> {
+        self.groups.lock()
+    }
+
+    /// Most dirty bytes of the mount now. On a slow link they are fewer than the limit.
+    pub fn dirty_bytes_max(&self) -> usize {
+        self.limits.dirty_bytes_max.min(self.dirty_allowed.load(Ordering::Relaxed))
+    }
+
+    /// Logical bytes that suit the slowest link to a server of the chunk (rule N2).
+    fn piece(&self, chunk: &OpenChunk) -> usize {
+        let pool = &self.masters.pool;
+        let pieces = chunk.homes().iter().map(|home| pool.piece(&home.address, Way::Out));
+        pieces.min().unwrap_or(FIRST_PIECE_BYTES) * chunk.layout.data()
+    }
+
+    /// An append of `len` bytes has shown how fast the links to the chunk's servers are.
+    fn allow_dirty(&self, chunk: &OpenChunk, len: u64) {
+        let carried = (self.piece(chunk) * PIECES_DIRTY_MAX).max(DIRTY_BYTES_MIN);
+        let grown = self.dirty_allowed.load(Ordering::Relaxed) + len as usize * DIRTY_GROWTH;
+        self.dirty_allowed.store(carried.min(grown), Ordering::Relaxed);
+    }
+
+    /// Appends runs (offset and bytes) to chunks of this layout. If it is k+m with k > 1, the runs must be whole
+    /// stripes. Returns when all servers have acknowledged the bytes. With `sync` the last append also syncs its chunk.
+    /// The caller must pass each placement to [`Writers::release`] in the end.
+    pub async fn place(
+        self: &Arc<Writers>,
+        (class, volume): (u32, u64),
+        layout: Layout,
+        runs: Vec<(u64, Rope)>,
+        sync: bool,
+    ) -> Result<Vec<Placed>, Errno> {
+        let total: u64 = runs.iter().map(|(_, rope)| rope.len()).sum();
+        if total == 0 {
+            return Ok(Vec::new());
+        }
+        let (done, outcome) = oneshot::channel();
+        let state = JobState {
+            queued: total,
+            left: total,
+            placed: Vec::new(),
+            no_room_since: None,
+            done: Some(done),
+        };
+        let (session, since) = (self.session.writing(), self.masters.pool.clock().now());
+        let job = Arc::new(Job { session, sync, since, state: Mutex::new(state) });
+        let key = Key { class, volume, layout };
+        self.queue(
+            key,
+            runs.into_iter().map(|(off, rope)| Segment { job: job.clone(), off, rope }),
+        );
+        outcome.await.unwrap_or(Err(Errno::EIO))
+    }
+
+    fn queue(self: &Arc<Writers>, key: Key, segments: impl Iterator<Item = Segment>) {
+        let idle = {
+            let mut groups = self.groups();
+            let group = groups.entry(key).or_default();
+            group.lanes.resize_with(LANES, Lane::default);
+            group.waiting.extend(segments);
+            group.claim_lanes(&self.limits)
+        };
+        for lane in idle {
+            seam::spawn_eager(self.clone().work(key, lane));
+        }
+    }
+
+    /// Runs a lane until the queue is empty.
+    async fn work(self: Arc<Writers>, key: Key, lane: usize) {
+        let codec = Codec::new(key.layout);
+        let (mut pause, mut failures) = (self.limits.retry_pause, 0);
+        while !self.stop_if_idle(key, lane) {
+            let error = match self.chunk(key, lane).await {
+                Err(error) => error,
+                Ok(chunk) => {
+                    let error = match self.append(key, &codec, &chunk).await {
+                        Appended::All => {
+                            (pause, failures) = (self.limits.retry_pause, 0);
+                            continue;
+                        }
+                        Appended::Failed => OpenError::Errno(Errno::EIO),
+                        Appended::Full => OpenError::NoRoom(self.limits.server_suspect * 2),
+                    };
+                    // After the first failure the lane tries another chunk at once. Later it pauses before each further
+                    // one, because every chunk costs the masters two commands.
+                    failures += 1;
+                    if failures == 1 {
+                        continue;
+                    }
+                    crate::mark!("one chunk after another failed under a writer");
+                    error
+                }
+            };
+            self.give_up_waiting(key, &error);
+            tokio::time::sleep(jitter(pause)).await;
+            pause = (pause * 2).min(self.limits.retry_pause_max);
+        }
+    }
+
+    /// Marks the lane as idle if the queue is empty, and returns whether that is so.
+    fn stop_if_idle(&self, key: Key, lane: usize) -> bool {
+        let mut groups = self.groups();
+        let group = groups.entry(key).or_default();
+        group.waiting.retain(|segment| !segment.job.is_over());
+        let idle = group.waiting.is_empty();
+        group.lanes[lane].busy = !idle;
+        idle
+    }
+
+    /// Sends one append with as many of the waiting bytes as it holds.
+    async fn append(self: &Arc<Self>, key: Key, codec: &Codec, chunk: &Arc<OpenChunk>) -> Appended {
+        let (taken, shards, len, sync) = self.take(key, codec, chunk);
+        if taken.is_empty() {
+            return Appended::All;
+        }
+        let deadline = self.limits.chunk_write_deadline;
+        // The append counts as a placement until its parts do. Otherwise another placement of the chunk might end
+        // meanwhile, and the chunk be sealed without these bytes.
+        chunk.begin_placement();
+        let appended = chunk.append(&self.masters.pool, deadline, &shards, len, sync).await;
+        let outcome = match appended {
+            Ok(()) => {
+                self.counts.appends.fetch_add(chunk.homes().len() as u64, Ordering::Relaxed);
+                self.counts.bytes.fetch_add(len, Ordering::Relaxed);
+                self.placed_at.store(seam::now().0, Ordering::Relaxed);
+                self.allow_dirty(chunk, len);
+                taken.into_iter().for_each(|part| self.acknowledged(part, chunk));
+                Appended::All
+            }
+            Err(NotAppended::Full(servers)) => {
+                tracing::debug!(chunk = %chunk.id, ?servers, "disks full; using another chunk");
+                // After this time the leader knows from the servers' heartbeats that they are full.
+                self.avoid(&servers, self.limits.server_heartbeat * 2);
+                self.put_back(key, taken);
+                Appended::Full
+            }
+            Err(NotAppended::Failed(failed)) => {
+                self.lost(chunk, &failed.bad);
+                self.put_back(key, taken);
+                Appended::Failed
+            }
+        };
+        self.end_placement(chunk);
+        outcome
+    }
+
+    /// Takes as many of the waiting bytes as one append holds. Returns them, the payload of each shard, the append's
+    /// length and whether it must also sync the chunk.
+    fn take(
+        &self,
+        key: Key,
+        codec: &Codec,
+        chunk: &OpenChunk,
+    ) -> (Vec<Taken>, Vec<crate::client::chunks::encode::ShardPayload>, u64, bool) {
+        let stripe = key.layout.stripe_bytes();
+        let most = self.limits.append_bytes_max.min(self.piece(chunk)) as u64;
+        let most = (most / stripe * stripe).max(stripe);
+        let limit = most.min(chunk.room() / stripe * stripe);
+        let start = chunk.len();
+        let mut groups = self.groups();
+        let waiting = &mut groups.entry(key).or_default().waiting;
+        let mut taken: Vec<Taken> = Vec::new();
+        let (shards, len);
+        if key.layout.is_copies() {
+            let mut packer = Packer::new(start, limit);
+            while let Some(segment) = waiting.front_mut() {
+                let mut rest = segment.rope.clone();
+                let Some((at, part)) = packer.pack(&mut rest) else { break };
+                take_front(waiting, part, at, &mut taken);
+            }
+            drop(groups);
+            len = packer.len();
+            shards = vec![packer.finish(chunk.id)];
+        } else {
+            let mut all = Rope::default();
+            while let Some(segment) = waiting.front() {
+                let part = segment.rope.len().min(limit - all.len());
+                if part == 0 {
+                    break;
+                }
+                all.append(segment.rope.clone().split_to(part));
+                let at = start + all.len() - part;
+                take_front(waiting, part, at, &mut taken);
+            }
+            drop(groups);
+            len = all.len();
+            shards = stripes(codec, chunk.id, start / stripe, all);
+        }
+        let sync = taken.iter().any(|part| part.job.sync && part.job.state().queued == 0);
+        (taken, shards, len, sync)
+    }
+
+    /// Puts the bytes of a failed append back at the front of the queue.
+    fn put_back(self: &Arc<Writers>, key: Key, taken: Vec<Taken>) {
+        let mut groups = self.groups();
+        let waiting = &mut groups.entry(key).or_default().waiting;
+        for part in taken.into_iter().rev() {
+            part.job.state().queued += part.rope.len();
+            waiting.push_front(Segment { job: part.job, off: part.off, rope: part.rope });
+        }
+    }
+
+    /// A lane got no chunk, or the chunk failed, with this error. Fails the jobs that have waited long enough.
+    ///
+    /// If no server has room, a job waits for the time that the masters' answer gives, counted from the first such
+    /// answer that concerned the job. It does not fail at once, because a new leader may give this answer only because
+    /// it has not heard from all servers yet.
+    fn give_up_waiting(&self, key: Key, error: &OpenError) {
+        let (now, deadline) = (self.masters.pool.clock().now(), self.limits.operation_deadline);
+        // All other errors are between this client and the servers. The application gets EIO for them.
+        let full = matches!(error, OpenError::NoRoom(_));
+        let errno = if full { Errno::ENOSPC } else { Errno::EIO };
+        let patience = |job: &Job| match error {
+            // Bytes that were written in a session are lost when it ends. Jobs of the next session go on waiting; they
+            // may have begun before this answer of the masters came.
+            OpenError::Expired(over) if job.session <= *over => Duration::ZERO,
+            OpenError::Closed => Duration::ZERO,
+            OpenError::NoRoom(patience) => (*patience).min(deadline),
+            _ => deadline,
+        };
+        let mut given_up: Vec<Placed> = Vec::new();
+        {
+            let mut groups = self.groups();
+            groups.entry(key).or_default().waiting.retain(|segment| {
+                let since = segment.job.since;
+                let refused = if full { segment.job.no_room_since(now) } else { since };
+                let keep =
+                    now.since(since) < deadline && now.since(refused) < patience(&segment.job);
+                if !keep {
+                    given_up.extend(segment.job.fail(errno));
+                    if full {
+                        self.refused_at.store(seam::now().0, Ordering::Relaxed);
+                    }
+                }
+                keep
+            });
+        }
+        given_up.iter().for_each(|placed| self.release(placed));
+    }
+
+    /// Whether a job has failed since the time `since` because no server had room, and no append has succeeded after
+    /// that. Then the dirty bytes cannot be written back, and a write that waits for them must fail with ENOSPC.
+    pub fn refused_since(&self, since: Mono) -> bool {
+        let refused = self.refused_at.load(Ordering::Relaxed);
+        refused >= since.0 && refused > self.placed_at.load(Ordering::Relaxed)
+    }
+
+    // ---- chunks ----
+
+    /// The lane's chunk, or a new one if it has none with room.
+    async fn chunk(self: &Arc<Self>, key: Key, lane: usize) -> Result<Arc<OpenChunk>, OpenError> {
+        let current = self.session.current();
+        let known = self.groups().entry(key).or_default().lanes[lane].chunk.clone();
+        if let Some(chunk) = known
+            && chunk.session == current.nth
+            && chunk.room() >= key.layout.stripe_bytes()
+        {
+            return Ok(chunk);
+        }
+        self.retire_idle();
+        let chunk = self.open(key, lane, current).await?;
+        self.groups().entry(key).or_default().lanes[lane].chunk = Some(chunk.clone());
+        Ok(chunk)
+    }
+
+    /// Seals the oldest chunks of idle lanes while half of the open chunks that a session may have are in use. A mount
+    /// that writes into many volumes would otherwise get no more.
+    fn retire_idle(&self) {
+        let mut groups = self.groups();
+        let mut lanes: Vec<&mut Lane> = groups
+            .values_mut()
+            .flat_map(|group| &mut group.lanes)
+            .filter(|lane| lane.chunk.is_some())
+            .collect();
+        let surplus = lanes.len().saturating_sub(crate::posix::OPEN_CHUNKS_MAX / 2);
+        lanes.retain(|lane| !lane.busy);
+        lanes.sort_by_key(|lane| lane.chunk.as_ref().map(|chunk| chunk.id));
+        let retired: Vec<_> =
+            lanes.into_iter().take(surplus).filter_map(|lane| lane.chunk.take()).collect();
+        drop(groups);
+        retired.iter().for_each(|chunk| self.retire(chunk));
+    }
+
+    /// Seals the chunks whose time is over, so that the masters can copy them to other regions (rule R3).
+    pub fn retire_due(&self) {
+        let (now, mut groups) = (seam::now(), self.groups());
+        let is_due = |chunk: &mut Arc<OpenChunk>| chunk.seal_at.is_some_and(|at| at <= now);
+        let lanes = groups.values_mut().flat_map(|group| &mut group.lanes);
+        let due: Vec<_> = lanes.filter_map(|lane| lane.chunk.take_if(is_due)).collect();
+        drop(groups);
+        due.iter().for_each(|chunk| self.retire(chunk));
+    }
+
+    /// The chunk takes no more bytes, and is sealed when those that it has are committed.
+    fn retire(&self, chunk: &OpenChunk) {
+        chunk.begin_placement();
+        chunk.retire();
+        self.end_placement(chunk);
+    }
+
+    /// The number of the lane's request for a chunk. A request whose outcome is unknown is repeated with its number,
+    /// so that the masters open one chunk for all attempts: a session may have only a limited number of open chunks.
+    fn request_number(&self, key: Key, lane: usize) -> u64 {
+        let mut groups = self.groups();
+        let lane = &mut groups.entry(key).or_default().lanes[lane];
+        let next = || self.requests.fetch_add(1, Ordering::Relaxed) + 1;
+        *lane.request.get_or_insert_with(next)
+    }
+
+    async fn open(
+        &self,
+        key: Key,
+        lane: usize,
+        current: Current,
+    ) -> Result<Arc<OpenChunk>, OpenError> {
+        if self.session.is_over(current.nth) {
+            return Err(OpenError::Expired(current.nth));
+        }
+        let request = pb::OpenChunkRequest {
+            session: current.id.get(),
+            request: self.request_number(key, lane),
+            layout: Some(key.layout.into()),
+            class: key.class,
+            volume: key.volume,
+            avoid: self.avoided(),
+            region: self.masters.nearest.region().to_string(),
+        };
+        let until = seam::now() + self.limits.operation_deadline;
+        let reply = match self.masters.call::<calls::OpenChunk>(&request, until).await {
+            Ok(reply) => reply,
+            Err(MasterError::Closed | MasterError::Denied(_)) => return Err(OpenError::Closed),
+            Err(error) => {
+                tracing::warn!(%error, "the masters opened no chunk; written data waits in memory");
+                return Err(OpenError::Errno(Errno::EIO));
+            }
+        };
+        if reply.errno == Errno::ESTALE.get() {
+            self.session.expire(current.nth);
+            return Err(OpenError::Expired(current.nth));
+        }
+        if [Errno::EROFS.get(), Errno::EACCES.get()].contains(&reply.errno) {
+            // The export has changed since the file was opened. Waiting does not help.
+            return Err(OpenError::Closed);
+        }
+        if reply.errno == Errno::ENOSPC.get() {
+            return Err(OpenError::NoRoom(self.patience(key.layout, &reply)));
+        }
+        // The masters have carried the request out. Its chunk may be deleted since (ENOENT), or the request forgotten
+        // (EPROTO); the next attempt needs a new number.
+        if [0, Errno::ENOENT.get(), Errno::EPROTO.get()].contains(&reply.errno) {
+            self.groups().entry(key).or_default().lanes[lane].request = None;
+        }
+        Errno::check(reply.errno).map_err(OpenError::Errno)?;
+        let info = reply.chunk.as_ref().inspect(|info| self.masters.learn_servers(info));
+        let opened = info.and_then(|info| OpenChunk::new(info, current.nth, &self.limits));
+        let mut opened = opened.ok_or(OpenError::Errno(Errno::EIO))?;
+        let time = Duration::from_millis(reply.seal_after_ms.into());
+        opened.seal_at = (!time.is_zero()).then(|| seam::now() + time);
+        Ok(Arc::new(opened))
+    }
+
+    /// How long the client should ask again for a chunk of this layout after the masters refused one with ENOSPC.
+    fn patience(&self, layout: Layout, reply: &pb::OpenChunkReply) -> Duration {
+        match u64::from(reply.patience_ms) {
+            // Older masters send no time. They answer ENOSPC both for full disks and for missing servers. A k+m chunk
+            // needs all of its servers, so the client waits longer for them.
+            0 if layout.is_copies() => self.limits.server_suspect * 2,
+            0 => self.limits.operation_deadline,
+            known => Duration::from_millis(known),
+        }
+    }
+
+    /// For this time, requests for new chunks ask the masters to use other servers than these, if there are others.
+    fn avoid<'a>(&self, servers: impl IntoIterator<Item = &'a ServerId>, time: Duration) {
+        let until = seam::now() + time;
+        let mut avoid = self.avoid.lock();
+        for server in servers {
+            let known = avoid.entry(*server).or_insert(until);
+            *known = until.max(*known);
+        }
+    }
+
+    fn avoided(&self) -> Vec<u64> {
+        let now = seam::now();
+        let mut avoid = self.avoid.lock();
+        avoid.retain(|_, until| now < *until);
+        avoid.keys().map(|server| server.get()).collect()
+    }
+
+    /// Gives a chunk up, because the servers `bad` have failed or because the masters have sealed it. Reports that to
+    /// the masters, which seal the chunk if it is still open, so that repair can begin. The servers that have failed
+    /// get no new chunks of this client for a while.
+    pub fn lost(self: &Arc<Writers>, chunk: &Arc<OpenChunk>, bad: &[(ServerId, String)]) {
+        let first = chunk.fail();
+        for (server, why) in bad {
+            tracing::warn!(chunk = %chunk.id, %server, %why, "write failed; using another chunk");
+        }
+        self.avoid(bad.iter().map(|(server, _)| server), self.limits.server_suspect * 3);
+        if !first {
+            return;
+        }
+        crate::mark!("chunk given up by its writer");
+        self.counts.chunks_lost.fetch_add(1, Ordering::Relaxed);
+        let is_bad = |server| bad.iter().any(|(other, _)| *other == server);
+        let request = pb::ReportChunkRequest {
+            session: self.session.current().id.get(),
+            chunk: chunk.id.get(),
+            bad: chunk.homes().iter().filter(|home| is_bad(home.server)).map(named).collect(),
+            writing: true,
+        };
+        seam::spawn(self.clone().report(request, chunk.session));
+    }
+
+    /// Reports a failed chunk, again and again until the masters answer or the session that opened it is over. Until
+    /// then the chunk stays open, and cannot be repaired.
+    async fn report(self: Arc<Writers>, request: pb::ReportChunkRequest, session: NthSession) {
+        while !self.session.is_over(session) {
+            let until = seam::now() + self.limits.operation_deadline;
+            match self.masters.call::<calls::ReportChunk>(&request, until).await {
+                Err(error @ MasterError::TimedOut(_)) => {
+                    let chunk = request.chunk;
+                    tracing::debug!(chunk, %error, "failed chunk not reported yet; trying again");
+                }
+                _ => return,
+            }
+        }
+    }
+
+    /// Makes a chunk durable up to `up_to` on every server. Returns `false` if the chunk is lost. Its uncommitted bytes
+    /// must then be placed in another one.
+    pub async fn sync(self: &Arc<Writers>, chunk: &Arc<OpenChunk>, up_to: u64) -> bool {
+        let deadline = self.limits.chunk_write_deadline;
+        match chunk.sync(&self.masters.pool, deadline, up_to).await {
+            Ok(()) => {
+                self.counts.syncs.fetch_add(chunk.homes().len() as u64, Ordering::Relaxed);
+                true
+            }
+            Err(failed) => {
+                self.lost(chunk, &failed.bad);
+                false
+            }
+        }
+    }
+
+    /// Ends a placement: its bytes are committed, or will not be.
+    pub fn release(&self, placed: &Placed) {
+        self.end_placement(&placed.chunk);
+    }
+
+    /// Ends a placement of the chunk. Then seals the chunk if it is full and no further commit will refer to it. Its
+    /// servers free the space of bytes that were not committed.
+    fn end_placement(&self, chunk: &OpenChunk) {
+        chunk.end_placement();
+        if chunk.begin_seal() {
+            crate::mark!("full chunk sealed by its writer");
+            let op = pb::op::Op::SealOwn(pb::SealOwnOp { chunk: chunk.id.get() });
+            self.session.submit_lazy(Operation::of(chunk.session, op));
+        }
+    }
+
+    /// All servers of the chunk have acknowledged a part of a job. Ends the job if it was the last one.
+    fn acknowledged(&self, part: Taken, chunk: &Arc<OpenChunk>) {
+        let len = part.rope.len();
+        let mut state = part.job.state();
+        if state.done.is_none() {
+            return;
+        }
+        // On a slow link a job needs many appends. Those that follow each other make one extent.
+        let is_before = |placed: &&mut Placed| {
+            let end = (placed.off + placed.len, placed.at + placed.len);
+            placed.chunk.id == chunk.id && end == (part.off, part.at)
+        };
+        if let Some(before) = state.placed.last_mut().filter(is_before) {
+            before.len += len;
+        } else {
+            chunk.begin_placement();
+            state.placed.push(Placed { off: part.off, len, chunk: chunk.clone(), at: part.at });
+        }
+        state.left -= len;
+        state.no_room_since = None;
+        if state.left > 0 {
+            return;
+        }
+        let placed = std::mem::take(&mut state.placed);
+        let done = state.done.take();
+        drop(state);
+        if let Some(Err(Ok(placed))) = done.map(|done| done.send(Ok(placed))) {
+            placed.iter().for_each(|placed| self.release(placed));
+        }
+    }
+}
+
+/// Why a lane has no chunk to write to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum OpenError {
+    Errno(Errno),
+    /// No server has room for a chunk. The client should ask again for this time before it fails a job.
+    NoRoom(Duration),
+    /// The session with this [`Current::nth`] is over.
+    Expired(NthSession),
+    Closed,
+}
+
+impl Group {
+    /// Marks idle lanes as busy, and returns their numbers, so that one lane works in all. If more bytes wait than one
+    /// append holds, all lanes work.
+    fn claim_lanes(&mut self, limits: &Limits) -> Vec<usize> {
+        let bytes: u64 = self.waiting.iter().map(|segment| segment.rope.len()).sum();
+        let busy = self.lanes.iter().filter(|lane| lane.busy).count();
+        let wanted = if bytes > limits.append_bytes_max as u64 { LANES } else { 1 };
+        let mut claimed = Vec::new();
+        for (i, lane) in self.lanes.iter_mut().enumerate() {
+            if !lane.busy && busy + claimed.len() < wanted {
+                lane.busy = true;
+                claimed.push(i);
+            }
+        }
+        claimed
+    }
+}
+
+/// Moves `len` bytes of the first segment to `taken`; they go to offset `at` of the chunk.
+fn take_front(waiting: &mut VecDeque<Segment>, len: u64, at: u64, taken: &mut Vec<Taken>) {
+    let segment = waiting.front_mut().expect("the caller has checked that a segment waits");
+    let rope = segment.rope.split_to(len);
+    segment.job.state().queued -= len;
+    taken.push(Taken { job: segment.job.clone(), off: segment.off, rope, at });
+    segment.off += len;
+    if segment.rope.is_empty() {
+        waiting.pop_front();
+    }
+}
+
+#[cfg(all(test, not(feature = "sim")))]
+mod tests {
+    use super::*;
+    use crate::client::tests::cluster::Cluster;
+    use bytes::Bytes;
+
+    /// The job of an append has failed meanwhile, because another lane got no chunk for the rest of its bytes. So no
+    /// caller will release what the append has placed.
+    #[test]
+    fn a_chunk_that_is_filled_for_a_failed_job_is_sealed() {
+        const LEN: usize = 64 << 10;
+        let limits = Limits { chunk_bytes: LEN, ..Limits::tiny() };
+        let cluster = Cluster::with("unsealed", 1, 2, (1, 1), limits);
+        let client = cluster.mount();
+        cluster.block_on(async {
+            let layout = Layout::new(1, 1).unwrap();
+            let (key, len) = (Key { class: 0, volume: 0, layout }, LEN as u64);
+            let state = JobState {
+                queued: len,
+                left: len,
+                placed: Vec::new(),
+                no_room_since: None,
+                done: None,
+            };
+            let (session, since) = (client.session.writing(), seam::now());
+            let job = Arc::new(Job { session, sync: false, since, state: Mutex::new(state) });
+            let rope: Rope = [Bytes::from(vec![7; LEN])].into_iter().collect();
+            let writers = &client.writers;
+            {
+                let mut groups = writers.groups();
+                let group = groups.entry(key).or_default();
+                group.lanes.resize_with(LANES, Lane::default);
+                group.waiting.push_back(Segment { job, off: 0, rope });
+            }
+            let chunk = writers.chunk(key, 0).await.unwrap();
+            let appended = writers.append(key, &Codec::new(layout), &chunk).await;
+            assert!(matches!(appended, Appended::All));
+            assert_eq!((chunk.len(), chunk.room()), (len, 0));
+            assert!(!chunk.begin_seal(), "the seal has begun already");
+        });
+    }
+}

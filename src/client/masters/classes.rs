@@ -1,0 +1,42 @@
+//! Storage classes: which layout the data of a class gets.
+
+use super::query::Queries;
+use crate::erasure::Layout;
+use crate::errno::Errno;
+use crate::pb;
+use crate::pb::query::Query;
+use crate::pb::query_result::Result as Found;
+use crate::seam::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The classes of the cluster by number; 0 is the default.
+#[derive(Debug, Default)]
+pub struct Classes {
+    layouts: Mutex<BTreeMap<u32, Layout>>,
+}
+
+impl Classes {
+    /// The layout of a class. If the client does not know the class yet, this is the layout of the default class.
+    pub fn layout(&self, class: u32) -> Layout {
+        let layouts = self.layouts.lock();
+        let known = layouts.get(&class).or_else(|| layouts.get(&0)).copied();
+        known.unwrap_or_else(|| Layout::copies(2).expect("two copies are a layout"))
+    }
+
+    pub fn knows(&self, class: u32) -> bool {
+        self.layouts.lock().contains_key(&class)
+    }
+
+    /// Fetches all classes from the masters.
+    pub async fn refresh(&self, queries: &Arc<Queries>) -> Result<(), Errno> {
+        let answer = queries.ask(Query::Classes(pb::ClassesQuery {})).await?;
+        let Some(Found::Classes(found)) = answer.result.result else { return Err(Errno::EIO) };
+        let known = found.classes.iter().filter_map(|class| {
+            let layout = Layout::try_from(class.layout.as_ref()?).ok()?;
+            Some((class.id, layout))
+        });
+        *self.layouts.lock() = known.collect();
+        Ok(())
+    }
+}

@@ -1,0 +1,288 @@
+//! Queries of the namespace. They are linearizable, and are sent again if the leader fails. A few calls are under way
+//! at once; queries that come meanwhile wait, and share the next call. Those for the nearest master have a
+//! queue of their own, so that they do not wait for a far leader.
+//!
+//! Queries do not travel in the session's stream. So [`Client::ask`] first waits for the operations on the inode that
+//! were answered early: their effects must be in the answer.
+
+use super::{MasterError, Masters};
+use crate::client::Client;
+use crate::errno::Errno;
+use crate::pb;
+use crate::pb::query::Query as Kind;
+use crate::posix::rights::subject;
+use crate::seam::{self, Mono, Mutex, MutexGuard};
+use crate::wire::{Way, calls};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+/// Most calls under way at once. Further queries wait, and share the next call.
+const CALLS_MAX: usize = 4;
+/// Most queries in one call.
+const QUERIES_MAX: usize = 64;
+/// A guess at the length of one result, bytes.
+const RESULT_BYTES: usize = 2 << 10;
+/// Most queries that are under way or queued. Further callers wait for a place and get no error, because a blocking
+/// system call must not fail with EAGAIN. The kernel limits how many callers there are.
+const WAITING_MAX: usize = 4096;
+
+type Done = oneshot::Sender<Result<Answer, Errno>>;
+
+/// An answer of the masters.
+#[derive(Clone, Debug)]
+pub struct Answer {
+    /// The result; its errno is 0 unless it comes from [`Queries::ask_raw`].
+    pub result: pb::QueryResult,
+    /// When the query was about to be sent, less the age. The time to live of everything cached from the answer begins
+    /// then.
+    pub asked: Mono,
+    /// How much older the state may have been; zero if the answer is linearizable.
+    pub age: Duration,
+}
+
+impl Answer {
+    /// The answer, or its errno.
+    pub fn checked(self) -> Result<Answer, Errno> {
+        Errno::check(self.result.errno).map(|()| self)
+    }
+}
+
+/// The two queues.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum To {
+    Leader,
+    Nearest,
+}
+
+struct Waiting {
+    query: pb::Query,
+    /// How old the state may be that answers.
+    age: Duration,
+    done: Done,
+    /// One of `WAITING_MAX` places, held until the query is answered.
+    _place: OwnedSemaphorePermit,
+}
+
+#[derive(Default)]
+struct State {
+    waiting: VecDeque<Waiting>,
+    /// Calls under way.
+    calls: usize,
+}
+
+/// The queue of queries to the masters.
+pub struct Queries {
+    masters: Arc<Masters>,
+    states: [Mutex<State>; 2],
+    places: Arc<Semaphore>,
+    sent: AtomicU64,
+}
+
+impl Queries {
+    /// An empty queue.
+    pub fn new(masters: Arc<Masters>) -> Arc<Queries> {
+        Arc::new(Queries {
+            masters,
+            states: Default::default(),
+            places: Arc::new(Semaphore::new(WAITING_MAX)),
+            sent: AtomicU64::new(0),
+        })
+    }
+
+    fn state(&self, to: To) -> MutexGuard<'_, State> {
+        self.states[to as usize].lock()
+    }
+
+    /// Requests sent.
+    pub fn sent(&self) -> u64 {
+        self.sent.load(Ordering::Relaxed)
+    }
+
+    /// Sends a query and waits for the answer. An errno in it is returned as the error.
+    pub async fn ask(self: &Arc<Queries>, query: Kind) -> Result<Answer, Errno> {
+        self.ask_raw(query).await?.checked()
+    }
+
+    /// The answer of the nearest master, from a state that is at most `age` old. `None` if only the leader can answer.
+    pub async fn ask_near(self: &Arc<Queries>, query: &Kind, age: Duration) -> Option<Answer> {
+        self.masters.near().filter(|_| !age.is_zero())?;
+        let asked = self.queue(To::Nearest, query.clone(), age);
+        tokio::time::timeout(self.masters.limits.connect_deadline, asked).await.ok()?.ok()
+    }
+
+    /// As [`Queries::ask`], but an answer that holds an errno is returned too: it may hold attributes as well.
+    pub async fn ask_raw(self: &Arc<Queries>, query: Kind) -> Result<Answer, Errno> {
+        // The deadline includes the wait in the queue: while no master answers, each call before this one takes its
+        // full time.
+        let deadline = self.masters.limits.operation_deadline;
+        match self.masters.pool.clock().timeout(deadline, self.ask_holders(query)).await {
+            Some(answer) => answer,
+            None => {
+                crate::mark!("query gave up at its deadline");
+                Err(Errno::EIO)
+            }
+        }
+    }
+
+    /// Asks again while other mounts hold an inode that the answer needs.
+    async fn ask_holders(self: &Arc<Queries>, query: Kind) -> Result<Answer, Errno> {
+        loop {
+            let answer = self.queue(To::Leader, query.clone(), Duration::ZERO).await?;
+            if answer.result.held == 0 {
+                return Ok(answer);
+            }
+            crate::mark!("question repeated after a recall");
+            let mut held = answer.result.also_held;
+            held.insert(0, answer.result.held);
+            self.masters.recall(held).await;
+        }
+    }
+
+    /// Waits for a place among the queries, and then for the answer.
+    async fn queue(
+        self: &Arc<Queries>,
+        to: To,
+        query: Kind,
+        age: Duration,
+    ) -> Result<Answer, Errno> {
+        crate::maybe!(self.places.available_permits() == 0, "query waited for a place");
+        let place = self.places.clone().acquire_owned().await.map_err(|_| Errno::EIO)?;
+        let (done, answer) = oneshot::channel();
+        let query = pb::Query { query: Some(query), by_root: self.masters.is_squashed_root() };
+        let begin = {
+            let mut state = self.state(to);
+            state.waiting.push_back(Waiting { query, age, done, _place: place });
+            let begin = state.calls < CALLS_MAX;
+            state.calls += usize::from(begin);
+            begin
+        };
+        if begin {
+            seam::spawn_eager(self.clone().work(to));
+        }
+        answer.await.unwrap_or(Err(Errno::EIO))
+    }
+
+    /// Sends queued queries until none is left.
+    async fn work(self: Arc<Queries>, to: To) {
+        loop {
+            let batch: Vec<Waiting> = {
+                let mut state = self.state(to);
+                // Drop the queries of callers that have given up.
+                state.waiting.retain(|waiting| !waiting.done.is_closed());
+                let mut count = state.waiting.len().min(QUERIES_MAX);
+                // The answer to the client's Watch waits behind a long reply.
+                while !self.masters.carries(Way::In, count * RESULT_BYTES) {
+                    count /= 2;
+                }
+                if count == 0 {
+                    state.calls -= 1;
+                    return;
+                }
+                state.waiting.drain(..count).collect()
+            };
+            self.send(to, batch).await;
+        }
+    }
+
+    async fn call(&self, to: To, request: &pb::QueryRequest) -> Result<pb::QueryReply, Errno> {
+        if to == To::Nearest {
+            let master = self.masters.near().ok_or(Errno::EAGAIN)?;
+            return self.masters.ask_near(&master, request).await.ok_or(Errno::EAGAIN);
+        }
+        let until = seam::now() + self.masters.limits.operation_deadline;
+        self.masters.call::<calls::Query>(request, until).await.map_err(|error| {
+            if !matches!(error, MasterError::Denied(_)) {
+                tracing::warn!(%error, "queries got no answer and fail with EIO");
+            }
+            error.into()
+        })
+    }
+
+    async fn send(&self, to: To, batch: Vec<Waiting>) {
+        let queries = batch.iter().map(|w| w.query.clone()).collect::<Vec<_>>();
+        crate::maybe!(queries.len() > 1, "queries shared a call");
+        let count = queries.len();
+        let age_max = batch.iter().map(|waiting| waiting.age).min().filter(|_| to == To::Nearest);
+        let (request, sent) = (self.masters.query_request(queries, age_max), seam::now());
+        self.sent.fetch_add(1, Ordering::Relaxed);
+        match self.call(to, &request).await {
+            // If all results together are too long, the leader answers only the first queries. The others go back to
+            // the front of the queue.
+            Ok(reply) if (1..=count).contains(&reply.results.len()) => {
+                self.masters.clock.heard(reply.time_ns, sent);
+                self.masters.nearest.heard(request.session, reply.term, reply.index);
+                let age = Duration::from_millis(reply.age_ms.into());
+                let asked = if crate::guard!(YOUTH, true) { sent - age } else { sent };
+                let mut batch = batch.into_iter();
+                for (result, waiting) in reply.results.into_iter().zip(batch.by_ref()) {
+                    let _ = waiting.done.send(Ok(Answer { result, asked, age }));
+                }
+                let mut state = self.state(to);
+                batch.rev().for_each(|waiting| state.waiting.push_front(waiting));
+            }
+            Ok(_) => fail(batch, Errno::EPROTO),
+            Err(errno) => fail(batch, errno),
+        }
+    }
+}
+
+impl Client {
+    /// Like [`Queries::ask`], but only after the masters have applied what was answered early about the inode.
+    pub(in crate::client) async fn ask(&self, query: Kind) -> Result<Answer, Errno> {
+        self.ask_within(query, Duration::ZERO).await
+    }
+
+    /// Waits until the masters have applied what was answered early about the inode of the query.
+    pub(in crate::client) async fn catch_up(&self, query: &Kind) -> Result<(), Errno> {
+        let ahead = subject(query).and_then(|id| self.meta.table.get(id));
+        let ahead = ahead.map(|inode| inode.lock().ahead).unwrap_or_default();
+        if crate::guard!(OVERTAKE, ahead.early > 0) {
+            self.session.passed(ahead.place).await?;
+        }
+        Ok(())
+    }
+}
+
+fn fail(batch: Vec<Waiting>, errno: Errno) {
+    for waiting in batch {
+        let _ = waiting.done.send(Err(errno));
+    }
+}
+
+#[cfg(all(test, not(feature = "sim")))]
+mod tests {
+    use super::*;
+    use crate::limits::Limits;
+    use crate::wire::{Identity, Pool, Role};
+    use std::time::Duration;
+
+    /// There are more callers than places, and no master answers: each caller waits until its deadline.
+    #[tokio::test]
+    async fn a_query_is_never_told_to_come_back_later() {
+        let deadline = Duration::from_millis(1500);
+        let limits = Arc::new(Limits { operation_deadline: deadline, ..Limits::production() });
+        let identity = Identity { cluster: None, role: Role::Client, node: 0, incarnation: 1 };
+        let pool = Pool::new(identity, limits.clone());
+        // This listener takes connections and answers nothing.
+        let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = silent.local_addr().unwrap().to_string();
+        let masters = Arc::new(Masters::new(pool, limits, vec![address]));
+        let queries = Queries::new(masters);
+        let asked = seam::now();
+        let callers = (0..WAITING_MAX as u64 + 500).map(|inode| {
+            let queries = queries.clone();
+            tokio::spawn(async move {
+                let query = Kind::Getattr(pb::GetattrQuery { inode });
+                (queries.ask(query).await.err(), seam::now().since(asked))
+            })
+        });
+        for caller in callers.collect::<Vec<_>>() {
+            let (errno, waited) = caller.await.unwrap();
+            assert_eq!(errno, Some(Errno::EIO));
+            assert!(waited >= deadline, "failed after {waited:?}");
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Attributes of single inodes, and the space of the whole cluster.
+
+use crate::client::Client;
+use crate::client::cache::inode::Inode;
+use crate::client::types::{SetAttr, SetTime};
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::limits::FILE_BYTES_MAX;
+use crate::pb::op::Op;
+use crate::pb::query::Query;
+use crate::pb::query_result::Result as Found;
+use crate::pb::{self, Attr};
+use crate::seam;
+use bytes::Bytes;
+
+impl Client {
+    /// The inode's attributes, including this mount's uncommitted writes.
+    pub async fn getattr(&self, ino: InodeId) -> Result<Attr, Errno> {
+        match self.getattr_cached(ino) {
+            Some(attr) => Ok(attr),
+            None => self.getattr_nearest(ino).await,
+        }
+    }
+
+    /// [`Client::getattr`] from the cache; `None` if the cached attributes are missing or have expired.
+    pub fn getattr_cached(&self, ino: InodeId) -> Option<Attr> {
+        self.meta.table.get(ino)?.lock().fresh(seam::now())
+    }
+
+    /// The cached attributes of the inode, however old they are, including this mount's uncommitted writes.
+    pub fn known_attr(&self, ino: InodeId) -> Option<Attr> {
+        self.meta.table.get(ino)?.lock().view()
+    }
+
+    /// Whether this mount made every change of the file since its change counter was `change`; `false` if that is not
+    /// known.
+    pub(in crate::client) fn is_own_since(&self, ino: InodeId, change: u64) -> bool {
+        let inode = self.meta.table.get(ino);
+        let is_own = |inode: &Inode| {
+            inode.lock().file.as_ref().is_some_and(|file| file.extents.is_own_since(change))
+        };
+        inode.is_some_and(|inode| is_own(&inode))
+    }
+
+    /// How long the cached attributes of `ino` stay valid, and with `parent` also the cached names of that directory.
+    /// The kernel must not get a longer time to live.
+    pub fn usable_for(&self, parent: Option<InodeId>, ino: InodeId) -> std::time::Duration {
+        if parent.is_some_and(|dir| self.judges_each_lookup(dir)) {
+            return std::time::Duration::ZERO;
+        }
+        self.meta.usable_for(parent, ino)
+    }
+
+    /// The target of a symbolic link.
+    pub async fn readlink(&self, ino: InodeId) -> Result<Bytes, Errno> {
+        let query = Query::Readlink(pb::ReadlinkQuery { inode: ino.get() });
+        data(self.ask_nearest(query).await?)
+    }
+
+    /// Space and inode counts of the cluster.
+    pub async fn statfs(&self) -> Result<pb::StatfsResult, Errno> {
+        match self.queries.ask(Query::Statfs(pb::StatfsQuery {})).await?.result.result {
+            Some(Found::Statfs(found)) => Ok(found),
+            _ => Err(Errno::EIO),
+        }
+    }
+
+    /// Changes attributes. A change of size is ordered with the writes around it.
+    pub async fn setattr(&self, ino: InodeId, set: SetAttr) -> Result<Attr, Errno> {
+        self.setattr_by(ino, set, 0).await
+    }
+
+    /// [`Client::setattr`] on behalf of `thread`, which waits in the kernel for the answer (0 if the thread is not
+    /// known). Once this thread reads again, the kernel has applied the new size (see [`Client::read_pages`]).
+    pub async fn setattr_by(&self, ino: InodeId, set: SetAttr, thread: u32) -> Result<Attr, Errno> {
+        if set.is_empty() {
+            return self.getattr(ino).await;
+        }
+        if set.size.is_some_and(|size| size > FILE_BYTES_MAX) {
+            return Err(Errno::EFBIG);
+        }
+        self.permit_setattr(setattr_op(ino, &set)).await?;
+        let inode = self.meta.table.get_or_new(ino);
+        if let Some(size) = set.size {
+            return self.resize(&inode, set, size, thread).await;
+        }
+        if set.mtime.is_some() {
+            self.commit_early(&inode);
+        }
+        if let Some(attr) = self.setattr_early(&inode, &set) {
+            return Ok(attr);
+        }
+        // A commit sets mtime, so data written before must be committed before the requested mtime is set.
+        if set.mtime.is_some() {
+            self.commit_all(&inode).await?;
+        }
+        // Commits of earlier writes must not clear the setuid and setgid bits that are set here. So these writes are
+        // committed now, and a flag that is left for the next commit is removed.
+        let sets = set.mode.is_some_and(|mode| mode & (libc::S_ISUID | libc::S_ISGID) != 0);
+        if sets && inode.lock().file.as_ref().is_some_and(|file| file.kills_priv()) {
+            // The error is ignored here, because the descriptors that are open for writing report it.
+            let _ = self.commit_all(&inode).await;
+        }
+        let flag_removed = sets
+            && inode.lock().file.as_mut().is_some_and(|file| std::mem::take(&mut file.kill_priv));
+        let done = self.session.run(setattr_op(ino, &set)).await;
+        if flag_removed && done.is_err() {
+            inode.lock().file().kill_priv = true;
+        }
+        done?;
+        let view = inode.lock().view();
+        view.ok_or(Errno::EIO)
+    }
+}
+
+/// The bytes that a query has returned: the target of a symbolic link or the value of an extended attribute.
+pub(in crate::client) fn data(
+    answer: crate::client::masters::query::Answer,
+) -> Result<Bytes, Errno> {
+    match answer.result.result {
+        Some(Found::Data(data)) => Ok(data),
+        // An empty value may arrive as an answer without a result.
+        None => Ok(Bytes::new()),
+        _ => Err(Errno::EIO),
+    }
+}
+
+pub(in crate::client) fn setattr_op(ino: InodeId, set: &SetAttr) -> Op {
+    let at = |time: Option<SetTime>| match time {
+        Some(SetTime::At(ns)) => Some(ns),
+        _ => None,
+    };
+    Op::Setattr(pb::SetattrOp {
+        inode: ino.get(),
+        mode: set.mode,
+        uid: set.uid,
+        gid: set.gid,
+        size: set.size,
+        atime_ns: at(set.atime),
+        mtime_ns: at(set.mtime),
+        atime_now: set.atime == Some(SetTime::Now),
+        mtime_now: set.mtime == Some(SetTime::Now),
+        kill_priv: set.kill_priv,
+        class: None,
+    })
+}

@@ -1,0 +1,66 @@
+//! What `mooseng file` and `mooseng class` ask about a path. They go through the mount, so a user needs no credential
+//! and has the rights of the mount.
+
+use crate::client::Client;
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::pb;
+use crate::pb::admin_call::Call;
+use crate::posix::RULES_ACCESS;
+use crate::posix::rights::{READ, WRITE};
+use crate::seam;
+use crate::wire::calls;
+use prost::Message;
+
+impl Client {
+    async fn command(&self, call: Call) -> Result<pb::AdminAnswer, Errno> {
+        // Older masters would take the inode for the root.
+        if self.session.rules() < RULES_ACCESS {
+            return Err(Errno::EOPNOTSUPP);
+        }
+        self.session.early_applied().await?;
+        let (call, until) = (
+            pb::AdminCall { call: Some(call), caller: None },
+            seam::now() + self.limits.operation_deadline,
+        );
+        Ok(self.masters.call::<calls::Admin>(&call, until).await?)
+    }
+
+    /// The storage classes of the cluster. EOPNOTSUPP, as for the other commands, while older masters are in the group.
+    pub async fn list_classes(&self) -> Result<pb::AdminAnswer, Errno> {
+        self.command(Call::ListClasses(pb::ListClassesRequest {})).await
+    }
+
+    /// Where a file's bytes from the offset `from` on are stored, as far as that fits into `bytes_max` encoded bytes.
+    pub async fn file_info(
+        &self,
+        ino: InodeId,
+        from: u64,
+        bytes_max: usize,
+    ) -> Result<pb::AdminAnswer, Errno> {
+        self.permit(ino, READ).await?;
+        let mut request =
+            pb::FileInfoRequest { base: ino.get(), from, limit: 1024, ..Default::default() };
+        loop {
+            let answer = self.command(Call::FileInfo(request.clone())).await?;
+            if answer.encoded_len() <= bytes_max || request.limit == 1 {
+                return Ok(answer);
+            }
+            request.limit /= 4;
+        }
+    }
+
+    /// Gives an inode the storage class of this name. EINVAL if there is none, ERANGE if it needs more chunkservers
+    /// than the cluster has.
+    pub async fn set_class(&self, ino: InodeId, class: &str) -> Result<(), Errno> {
+        self.permit(ino, WRITE).await?;
+        let request =
+            pb::SetClassRequest { base: ino.get(), class: class.to_owned(), ..Default::default() };
+        match tonic::Code::from_i32(self.command(Call::SetClass(request)).await?.code) {
+            tonic::Code::Ok => self.getattr_fresh(ino).await.map(drop),
+            tonic::Code::NotFound => Err(Errno::EINVAL),
+            tonic::Code::FailedPrecondition => Err(Errno::ERANGE),
+            _ => Err(Errno::EIO),
+        }
+    }
+}

@@ -1,0 +1,401 @@
+//! Locks on files. The masters keep them, so that programs on different machines lock a file as on one machine.
+//!
+//! - The client commits a file's dirty bytes before it releases a lock, and fetches fresh attributes after a lock is
+//!   granted. So the next owner of the lock reads the previous owner's writes.
+//! - The locks of a session end with it. From then on each open file description that had a lock fails with EIO. The
+//!   client repeats requests that were still waiting in the next session, and their programs do not notice.
+//! - A program that waits is always told that it has got its lock, also if the leader that gave the lock has died
+//!   ([`granted`]).
+
+use crate::client::Client;
+use crate::client::cache::held_locks::unlock_of;
+use crate::client::cache::inode::Inode;
+use crate::client::handles::OpenFile;
+use crate::client::masters::query::Queries;
+use crate::client::session::{Lost, Operation, Session};
+use crate::client::types::Handle;
+use crate::errno::Errno;
+use crate::ids::{InodeId, NthSession};
+use crate::pb::op::Op;
+use crate::pb::query::Query;
+use crate::pb::query_result::Result as Found;
+use crate::pb::{self, Lock, LockFamily, LockKind, LockOp, OpResult, UnlockOp};
+use futures_util::future::{FusedFuture, FutureExt};
+use std::collections::BTreeSet;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The first version of the rules in which the masters support locks.
+pub(in crate::client) const RULES: u32 = 1;
+/// If the masters do not say whether a request has got its lock, the client asks again after this time.
+const ASK_AGAIN: Duration = Duration::from_millis(500);
+
+/// A program's request to take, release or test a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockRequest {
+    /// The file.
+    pub inode: InodeId,
+    /// The open file description that the program uses.
+    pub handle: Handle,
+    /// The kernel's number for the process or open file description that owns the lock.
+    pub owner: u64,
+    /// The system call. A lock without a family excludes those of both.
+    pub family: LockFamily,
+    /// The process; 0 if it is not known.
+    pub pid: u32,
+    /// The wanted lock; `None` unlocks.
+    pub kind: Option<LockKind>,
+    /// The first byte.
+    pub start: u64,
+    /// The last byte; 2^64 - 1 means up to the end of the file, however it grows.
+    pub last: u64,
+}
+
+/// A lock that conflicts with a requested one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockFound {
+    /// Shared or exclusive.
+    pub kind: LockKind,
+    /// The first byte.
+    pub start: u64,
+    /// The last byte; 2^64 - 1 means up to the end of the file, however it grows.
+    pub last: u64,
+    /// The process that has the lock; 0 if it is not known, or not on this mount.
+    pub pid: u32,
+}
+
+impl LockRequest {
+    fn lock(&self) -> Lock {
+        Lock {
+            inode: self.inode.get(),
+            // The kernel names the same owner for flock(2) and F_OFD_SETLK, but neither changes the other's lock.
+            owner: if self.family == LockFamily::Flock { !self.owner } else { self.owner },
+            handle: self.handle.0,
+            pid: self.pid,
+            kind: self.kind.unwrap_or_default().into(),
+            start: self.start,
+            last: self.last,
+            family: self.family.into(),
+        }
+    }
+}
+
+/// Ends when a signal interrupts the program.
+type Signal<'a> = Pin<&'a mut (dyn FusedFuture<Output = ()> + Send)>;
+
+/// Why an operation on a lock has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Refused {
+    /// The masters have refused it, or the client is closed.
+    With(Errno),
+    /// The session has ended.
+    SessionOver,
+    /// There was no answer before the deadline. The operation may still be executed.
+    Unknown,
+}
+
+impl From<Lost> for Refused {
+    fn from(lost: Lost) -> Refused {
+        match lost {
+            Lost::Expired => Refused::SessionOver,
+            Lost::TimedOut => Refused::Unknown,
+            Lost::GivenUp | Lost::Denied | Lost::Closed => Refused::With(Errno::EIO),
+        }
+    }
+}
+
+impl Client {
+    /// Locks or unlocks a range of a file. If another owner has a conflicting lock, this fails with EAGAIN, unless
+    /// `waits` is set. The wait has no deadline, but fails with EINTR when `signal` has ended.
+    pub(in crate::client) async fn set_lock(
+        &self,
+        request: LockRequest,
+        waits: bool,
+        signal: impl Future<Output = ()> + Send,
+    ) -> Result<(), Errno> {
+        let mut signal = pin!(signal.fuse());
+        let held = UnlockOp { handle: 0, ..unlock_of(&request.lock()) };
+        let is_exclusive = request.kind == Some(LockKind::Exclusive);
+        if request.family == LockFamily::Flock && is_exclusive && self.meta.locks.has(&held) {
+            // As on Linux, flock(2) gives up a shared lock that it cannot make exclusive at once. Otherwise two
+            // programs that both try it would wait for each other.
+            match self.change_lock(request, false, signal.as_mut()).await {
+                Err(Errno::EAGAIN) => {}
+                outcome => return outcome,
+            }
+            self.change_lock(LockRequest { kind: None, ..request }, false, signal.as_mut()).await?;
+        }
+        self.change_lock(request, waits, signal).await
+    }
+
+    /// [`Client::set_lock`] that leaves the owner's locks as they are if it fails.
+    async fn change_lock(
+        &self,
+        request: LockRequest,
+        waits: bool,
+        mut signal: Signal<'_>,
+    ) -> Result<(), Errno> {
+        let open = self.handles.get(request.handle)?;
+        open.check_lock(|| self.session.writing())?;
+        let lock = request.lock();
+        if request.kind.is_none() {
+            // An unlock applies to the owner's locks, whichever descriptor of the file they were taken through.
+            let op = UnlockOp { handle: 0, ..unlock_of(&lock) };
+            self.end_locks(&open.inode, op).await?;
+            // The session may have ended before the unlock, and the lock with it.
+            return open.check_lock(|| self.session.writing());
+        }
+        if lock.kind() == LockKind::Shared && self.meta.locks.has_exclusive(&lock) {
+            // Other programs may read the file from now on.
+            self.commit_locked(&open.inode).await?;
+        }
+        loop {
+            if !waits {
+                self.meta.locks.closed(&lock).await;
+            }
+            let (session, number) = self.session.grants.draw();
+            open.check_lock(|| session)?;
+            let op = LockOp { lock: Some(lock), request: if waits { number } else { 0 } };
+            let replaced = self.meta.locks.handles(&UnlockOp { handle: 0, ..unlock_of(&lock) });
+            match self.take_lock(session, op, signal.as_mut()).await {
+                // The session has just ended, and the new lock with it. The program has no answer yet, so retry.
+                Ok(_) if self.session.writing() != session => {}
+                Err(Refused::SessionOver) => {}
+                // close(2) does not wait for the answer to RELEASE. So a program that has closed a file may lock it
+                // again while the masters still have its old lock.
+                Err(Refused::With(Errno::EAGAIN)) if self.meta.locks.is_closing(&lock) => {}
+                Err(Refused::With(errno)) => return Err(errno),
+                Err(Refused::Unknown) => {
+                    self.forsake(&open, session, &op);
+                    return Err(Errno::EIO);
+                }
+                Ok(result) => {
+                    open.locked(session);
+                    self.note_unlocked(&open.inode, replaced);
+                    let ino = open.inode.id;
+                    if result.attr.is_none() && self.getattr_fresh(ino).await.is_err() {
+                        // The next read asks the masters again.
+                        self.meta.forget(ino);
+                    }
+                    return Ok(());
+                }
+            }
+            crate::mark!("lock asked for again");
+        }
+    }
+
+    /// Whether a lock that was taken through this open file description has ended with its session.
+    pub(in crate::client) fn has_lost_lock(&self, handle: Handle) -> bool {
+        let open = self.handles.get(handle);
+        open.is_ok_and(|open| open.check_lock(|| self.session.writing()).is_err())
+    }
+
+    /// Requests a lock once, and waits for it if `op` has a number for the request. Returns the masters' answer, which
+    /// is empty after a wait.
+    async fn take_lock(
+        &self,
+        session: NthSession,
+        op: LockOp,
+        signal: Signal<'_>,
+    ) -> Result<OpResult, Refused> {
+        match self.operate(session, Op::Lock(op)).await {
+            Err(Refused::With(Errno::EINPROGRESS)) => {}
+            outcome => return outcome,
+        }
+        let lock = op.lock.unwrap_or_default();
+        let is_interrupted = signal.is_terminated()
+            || tokio::select! {
+                biased;
+                outcome = granted(&self.session, &self.queries, op) => outcome.map(|()| false)?,
+                () = signal => true,
+            };
+        if is_interrupted {
+            match self.operate(session, Op::Unlock(take_back(&op))).await {
+                Err(Refused::With(Errno::EALREADY)) => {
+                    crate::mark!("lock granted before the request was taken back");
+                }
+                Ok(_) | Err(Refused::SessionOver) => return Err(Refused::With(Errno::EINTR)),
+                refused => return refused,
+            }
+        }
+        self.meta.locks.granted(lock);
+        Ok(OpResult::default())
+    }
+
+    /// Executes an operation in this session or not at all.
+    async fn operate(&self, session: NthSession, op: Op) -> Result<OpResult, Refused> {
+        let result = self.session.execute(Operation::of(session, op)).await?;
+        Errno::check(result.errno).map_err(Refused::With)?;
+        Ok(result)
+    }
+
+    /// Cancels a lock request whose outcome is unknown. The masters may have granted the lock, or may still do so. If
+    /// the program had a lock in this range before, it may lose that too.
+    fn forsake(&self, open: &OpenFile, session: NthSession, op: &LockOp) {
+        let unlock = unlock_of(&op.lock.unwrap_or_default());
+        if self.meta.locks.has(&unlock) {
+            open.lose_lock();
+        }
+        if op.request != 0 {
+            self.session.submit_lazy(Operation::of(session, Op::Unlock(take_back(op))));
+        }
+        self.session.submit_lazy(Operation::of(session, Op::Unlock(unlock)));
+    }
+
+    /// The first lock that the masters find to conflict with the requested one.
+    pub(in crate::client) async fn find_lock(
+        &self,
+        request: LockRequest,
+    ) -> Result<Option<LockFound>, Errno> {
+        if request.kind.is_none() {
+            return Err(Errno::EINVAL);
+        }
+        let lock = request.lock();
+        self.meta.locks.closed(&lock).await;
+        let session = self.session.current().id.get();
+        let query = Query::Lock(pb::LockQuery { lock: Some(lock), session, request: 0 });
+        let Some(Found::Lock(found)) = self.ask(query).await?.result.result else {
+            return Err(Errno::EIO);
+        };
+        let is_here = self.meta.locks.has(&unlock_of(&found));
+        Ok((found.kind() != LockKind::Unspecified).then(|| LockFound {
+            kind: found.kind(),
+            start: found.start,
+            last: found.last,
+            pid: if is_here { found.pid } else { 0 },
+        }))
+    }
+
+    // ---- the end of locks ----
+
+    /// close(2) of a descriptor: calls [`Client::flush`], then releases the locks of `owner` on the file. The owner may
+    /// lock the file again as soon as this function returns, so the function waits for the masters' answer.
+    pub(in crate::client) async fn flush_of(
+        &self,
+        handle: Handle,
+        owner: u64,
+    ) -> Result<(), Errno> {
+        let flushed = self.flush(handle).await;
+        let inode = self.handles.get(handle)?.inode.clone();
+        if flushed.is_err() && is_dirty(&inode) {
+            // The locks stay until the file is released, which commits or drops the written bytes.
+            return flushed;
+        }
+        let all = UnlockOp { owner, ..unlock_all(&inode) };
+        flushed.and(self.end_locks(&inode, all).await)
+    }
+
+    /// Ends the locks that were taken through an open file description which is closed now.
+    pub(in crate::client) async fn unlock_closed(&self, inode: &Arc<Inode>, handle: Handle) {
+        let all = UnlockOp { handle: handle.0, ..unlock_all(inode) };
+        if !self.meta.locks.has(&all) {
+            return;
+        }
+        if let Err(errno) = self.commit_locked(inode).await {
+            // A later commit would replace what the next owner of the lock writes.
+            self.give_up(inode, errno);
+        }
+        // Unlock even if other programs have made the file dirty again since the commit.
+        let _ = self.unlock(inode, all).await;
+        self.meta.locks.end(&all);
+    }
+
+    /// If this mount has locks that `op` names, commits the file's dirty bytes and then releases these locks.
+    async fn end_locks(&self, inode: &Arc<Inode>, op: UnlockOp) -> Result<(), Errno> {
+        if !self.meta.locks.has(&op) {
+            return Ok(());
+        }
+        self.commit_locked(inode).await?;
+        self.unlock(inode, op).await
+    }
+
+    /// Ends the locks that `op` names.
+    async fn unlock(&self, inode: &Inode, op: UnlockOp) -> Result<(), Errno> {
+        let handles = self.meta.locks.handles(&op);
+        let session = self.session.writing();
+        match self.operate(session, Op::Unlock(op)).await {
+            Ok(_) | Err(Refused::SessionOver) => {}
+            // The file has been deleted.
+            Err(Refused::With(Errno::ESTALE)) => self.meta.locks.end(&op),
+            Err(Refused::With(errno)) => return Err(errno),
+            Err(Refused::Unknown) => {
+                // The stream drops an operation whose caller has given up. But the locks must end.
+                self.session.submit_lazy(Operation::of(session, Op::Unlock(op)));
+                return Err(Errno::EIO);
+            }
+        }
+        self.note_unlocked(inode, handles);
+        Ok(())
+    }
+
+    /// Records which of these open file descriptions have no locks any more.
+    fn note_unlocked(&self, inode: &Inode, handles: BTreeSet<Handle>) {
+        for handle in handles {
+            if let Ok(open) = self.handles.get(handle) {
+                let unlocked = || open.unlocked(self.session.writing());
+                self.meta.locks.if_none(inode.id, handle, unlocked);
+            }
+        }
+    }
+
+    /// Commits the dirty bytes of a file before its lock ends. If the commit fails and the bytes were dropped, this
+    /// function still succeeds: fsync and close report the loss.
+    async fn commit_locked(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
+        if !crate::guard!(EARLYFREE, is_dirty(inode)) {
+            return Ok(());
+        }
+        let committed = self.commit_all(inode).await;
+        if is_dirty(inode) { committed } else { Ok(()) }
+    }
+}
+
+/// Waits until a request that the masters have queued has got its lock.
+///
+/// The leader reports the grant in an answer to Watch. But a new leader reports only grants made since this client
+/// began to watch it. So this function also queries each new leader about the request (rule F5).
+pub(in crate::client) async fn granted(
+    session: &Session,
+    queries: &Arc<Queries>,
+    op: LockOp,
+) -> Result<(), Lost> {
+    // If the session of the request is over already, `named` ends at once, and the masters are not asked.
+    let id = session.current().id.get();
+    let named = session.grants.expect(op.request);
+    let asked = async {
+        let mut known = op.request;
+        loop {
+            let anew = session.grants.anew_after(known).await;
+            let query = pb::LockQuery { lock: op.lock, session: id, request: op.request };
+            match queries.ask(Query::Lock(query)).await {
+                Ok(_) => return,
+                Err(Errno::EINPROGRESS) => known = anew,
+                // The program keeps waiting, however long the masters take to answer.
+                Err(_) => tokio::time::sleep(ASK_AGAIN).await,
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        outcome = named => outcome,
+        () = asked => {
+            crate::mark!("lock granted by a leader that did not tell the client");
+            Ok(())
+        }
+    }
+}
+
+fn is_dirty(inode: &Inode) -> bool {
+    inode.lock().file.as_ref().is_some_and(|file| file.is_dirty())
+}
+
+/// The operation that ends all locks on a file.
+fn unlock_all(inode: &Inode) -> UnlockOp {
+    UnlockOp { inode: inode.id.get(), last: u64::MAX, ..UnlockOp::default() }
+}
+
+/// The operation that cancels a waiting lock request.
+fn take_back(op: &LockOp) -> UnlockOp {
+    let inode = op.lock.unwrap_or_default().inode;
+    UnlockOp { inode, request: op.request, ..UnlockOp::default() }
+}

@@ -1,0 +1,19 @@
+//! The calls of a mount: the methods of [`Client`](super::Client), by subject.
+
+pub mod attributes;
+pub mod closing;
+pub mod commands;
+pub mod creating;
+pub mod listing;
+pub mod locks;
+pub mod names;
+pub mod opening;
+pub mod parent;
+pub mod predecessor;
+pub mod reach;
+pub mod read;
+pub mod resize;
+pub mod return_leases;
+pub mod rights;
+pub mod syncing;
+pub mod write;

@@ -1,0 +1,367 @@
+//! Operations on names: lookup, create, link, remove, rename.
+
+use super::opening::is_open;
+use crate::client::Client;
+use crate::client::handles::removals::Removal;
+use crate::client::session::Operation;
+use crate::client::types::{Handle, NewFile, NewNode};
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::pb::op::Op;
+use crate::pb::query::Query;
+use crate::pb::query_result::Result as Found;
+use crate::pb::{self, Attr, FileKind};
+use crate::seam;
+use bytes::Bytes;
+use std::time::Duration;
+
+impl Client {
+    /// Finds a name in a directory. If that directory was removed and another one has taken its place under the same
+    /// path, searches the new one.
+    pub async fn lookup(&self, parent: InodeId, name: &[u8]) -> Result<Attr, Errno> {
+        self.permit(parent, crate::posix::rights::SEARCH).await?;
+        if let Some(known) = self.lookup_cached(parent, name) {
+            return known;
+        }
+        if let Some(known) = self.lookup_in_prefetch(parent, name).await {
+            return known;
+        }
+        match self.lookup_within(parent, name, self.limits.follower_age()).await {
+            Err(errno) if crate::guard!(NOHEIR, self.is_gone(parent, errno)) => {
+                self.lookup_in_successor(parent, name).await.map_err(|_| errno)
+            }
+            found => found,
+        }
+    }
+
+    /// Asks the leader for a name in exactly this directory.
+    pub async fn lookup_now(&self, parent: InodeId, name: &[u8]) -> Result<Attr, Errno> {
+        self.lookup_within(parent, name, Duration::ZERO).await
+    }
+
+    async fn lookup_within(
+        &self,
+        parent: InodeId,
+        name: &[u8],
+        age: Duration,
+    ) -> Result<Attr, Errno> {
+        let query = Query::Lookup(pb::LookupQuery {
+            parent: parent.get(),
+            name: Bytes::copy_from_slice(name),
+        });
+        let answer = self.ask_raw_within(query, age).await?;
+        let found = match &answer.result.result {
+            Some(Found::Attr(attr)) if answer.result.errno == 0 => Some(*attr),
+            _ => None,
+        };
+        let errno = answer.result.errno;
+        let dir = answer.result.dir.as_ref();
+        if found.is_some() || errno == Errno::ENOENT.get() {
+            self.meta.looked_up(parent, name, dir, found.as_ref(), answer.asked);
+            dir.filter(|_| answer.age.is_zero()).inspect(|dir| self.meta.exact(dir, answer.asked));
+            self.maybe_prefetch(parent, name);
+        }
+        Errno::check(errno)?;
+        let attr = found.ok_or(Errno::EIO)?;
+        self.found_dir(parent, name, &attr);
+        let Some(inode) = self.meta.table.get(InodeId(attr.inode)) else { return Ok(attr) };
+        let (view, ahead) = {
+            let state = inode.lock();
+            (state.view(), state.ahead.early > 0 && state.fresh(seam::now()).is_none())
+        };
+        if ahead {
+            // This mount has removed another name of the file, and the masters did not know that yet.
+            return self.getattr_fresh(inode.id).await;
+        }
+        // The masters do not know yet how uncommitted writes of this mount change the attributes.
+        Ok(view.unwrap_or(attr))
+    }
+
+    /// Finds a name in the caches. `None` means that only the masters can tell.
+    pub fn lookup_cached(&self, parent: InodeId, name: &[u8]) -> Option<Result<Attr, Errno>> {
+        let found = self.meta.find(parent, name)?;
+        if found.as_ref().is_err_and(|errno| self.is_gone(parent, *errno)) {
+            // The path may lead to another directory by now.
+            return None;
+        }
+        if let Ok(attr) = &found {
+            // The cached name is out of date: its inode has no names left.
+            if attr.nlink == 0 {
+                return None;
+            }
+            self.found_dir(parent, name, attr);
+        }
+        Some(found)
+    }
+
+    /// Asks the leader for an inode's attributes. If the masters have deleted an inode that this mount may still use,
+    /// returns the last known attributes, with a link count of 0.
+    pub async fn getattr_now(&self, ino: InodeId) -> Result<Attr, Errno> {
+        self.getattr_fresh(ino).await
+    }
+
+    /// Creates a regular file and opens it. If the file exists, fails with `O_EXCL`; otherwise opens the existing file,
+    /// and truncates it if `O_TRUNC` is set.
+    pub async fn create(
+        &self,
+        parent: InodeId,
+        name: &[u8],
+        new: NewFile,
+    ) -> Result<(Attr, Handle), Errno> {
+        let node = NewNode {
+            kind: FileKind::Regular,
+            mode: new.mode,
+            uid: new.uid,
+            gid: new.gid,
+            rdev: 0,
+        };
+        self.permit_name(parent, None, false).await?;
+        let node = self.owned(node);
+        if let Some((inode, attr)) = self.create_early(parent, name, node, &[]) {
+            return Ok((attr, self.handles.open(inode, new.flags, seam::now())));
+        }
+        let op = Op::Create(create_op(parent, name, node, &[], true));
+        let result = self.session.execute(op).await?;
+        let attr = match (result.errno, result.attr) {
+            (0, Some(attr)) => attr,
+            (errno, _) if errno != Errno::EEXIST.get() || new.flags & libc::O_EXCL != 0 => {
+                Errno::check(errno)?;
+                return Err(Errno::EIO);
+            }
+            (_, known) => {
+                crate::mark!("create found the file there");
+                let attr = match known {
+                    Some(attr) => attr,
+                    None => self.lookup(parent, name).await?,
+                };
+                let ino = InodeId(attr.inode);
+                let handle = self.open(ino, new.flags & !libc::O_CREAT).await?;
+                return Ok((self.getattr(ino).await?, handle));
+            }
+        };
+        let inode = self.meta.table.get_or_new(InodeId(attr.inode));
+        if !self.classes.knows(attr.class) {
+            // The new file inherits the storage class of its directory. This class was created after the mount read the
+            // list of classes, so the client must read the list again to know how to store the file's data.
+            crate::mark!("created in a class not known yet");
+            if let Err(errno) = self.classes.refresh(&self.queries).await {
+                self.unpin(&inode, false);
+                return Err(errno);
+            }
+        }
+        let handle = self.handles.open(inode.clone(), new.flags, seam::now());
+        let view = inode.lock().view();
+        Ok((view.unwrap_or(attr), handle))
+    }
+
+    /// Creates a directory.
+    pub async fn mkdir(&self, parent: InodeId, name: &[u8], new: NewNode) -> Result<Attr, Errno> {
+        let new = NewNode { kind: FileKind::Directory, ..new };
+        let attr = self.make(parent, name, new, &[]).await?;
+        self.found_dir(parent, name, &attr);
+        Ok(attr)
+    }
+
+    /// Creates a FIFO, socket, device or regular file.
+    pub async fn mknod(&self, parent: InodeId, name: &[u8], new: NewNode) -> Result<Attr, Errno> {
+        match new.kind {
+            FileKind::Directory | FileKind::Symlink | FileKind::Unspecified => Err(Errno::EINVAL),
+            _ => self.make(parent, name, new, &[]).await,
+        }
+    }
+
+    /// Creates a symbolic link.
+    pub async fn symlink(
+        &self,
+        parent: InodeId,
+        name: &[u8],
+        target: &[u8],
+        uid: u32,
+        gid: u32,
+    ) -> Result<Attr, Errno> {
+        let new = NewNode { kind: FileKind::Symlink, mode: 0o777, uid, gid, rdev: 0 };
+        self.make(parent, name, new, target).await
+    }
+
+    async fn make(
+        &self,
+        parent: InodeId,
+        name: &[u8],
+        new: NewNode,
+        target: &[u8],
+    ) -> Result<Attr, Errno> {
+        self.permit_name(parent, None, false).await?;
+        let new = self.owned(new);
+        if let Some((_, attr)) = self.create_early(parent, name, new, target) {
+            return Ok(attr);
+        }
+        let op = Op::Create(create_op(parent, name, new, target, false));
+        self.session.run(op).await?.attr.ok_or(Errno::EIO)
+    }
+
+    /// Gives an inode another name. Data that was written to it is committed first (rule B5).
+    pub async fn link(&self, ino: InodeId, parent: InodeId, name: &[u8]) -> Result<Attr, Errno> {
+        self.permit_link(ino, parent).await?;
+        if let Some(inode) = self.meta.table.get(ino) {
+            self.commit_early(&inode);
+        }
+        let session = self.session.unapplied();
+        if let Some(inode) = self.meta.table.get(ino) {
+            self.commit_to_name(&inode).await?;
+        }
+        let name = Bytes::copy_from_slice(name);
+        let op = Op::Link(pb::LinkOp { inode: ino.get(), parent: parent.get(), name });
+        self.session.run(Operation { session, ..op.into() }).await?.attr.ok_or(Errno::EIO)
+    }
+
+    /// Removes a name, but not that of a directory. A file that is open on this mount stays readable and writable.
+    pub async fn unlink(&self, parent: InodeId, name: &[u8]) -> Result<(), Errno> {
+        self.permit_name(parent, Some(name), false).await?;
+        if self.unlink_early(parent, name).is_some() {
+            return Ok(());
+        }
+        let (pin, removal) = self.prepare_removal(parent, name);
+        let name = Bytes::copy_from_slice(name);
+        let op = Op::Unlink(pb::UnlinkOp { parent: parent.get(), name, pin });
+        let result = self.session.run(op).await?;
+        drop(removal);
+        let victim = result.victim.or(result.attr);
+        self.settle_pin(victim, pin);
+        Ok(())
+    }
+
+    /// Removes an empty directory.
+    pub async fn rmdir(&self, parent: InodeId, name: &[u8]) -> Result<(), Errno> {
+        self.permit_name(parent, Some(name), false).await?;
+        if self.rmdir_early(parent, name).is_some() {
+            return Ok(());
+        }
+        let name = Bytes::copy_from_slice(name);
+        let op = Op::Rmdir(pb::RmdirOp { parent: parent.get(), name });
+        self.session.run(op).await.map(|_| ())
+    }
+
+    /// Renames a file or directory. `flags` may contain Linux's `RENAME_NOREPLACE` or `RENAME_EXCHANGE`. Data that was
+    /// written to the file is committed first (rule B5), so that after a crash the new name never leads to old data.
+    pub async fn rename(
+        &self,
+        parent: InodeId,
+        name: &[u8],
+        new_parent: InodeId,
+        new_name: &[u8],
+        flags: u32,
+    ) -> Result<(), Errno> {
+        self.permit_name(parent, Some(name), parent != new_parent).await?;
+        self.permit_name(new_parent, Some(new_name), parent != new_parent).await?;
+        let early = || {
+            let replaces = match flags {
+                0 => true,
+                libc::RENAME_NOREPLACE => false,
+                _ => return None,
+            };
+            self.rename_early((parent, name), (new_parent, new_name), replaces)
+        };
+        if let Some(inode) = self.meta.hint(parent, name) {
+            self.commit_early(&inode);
+        }
+        if early().is_some() {
+            return Ok(());
+        }
+        // If content that was committed early is lost from now on, the rename must not be carried out.
+        let session = self.session.unapplied();
+        self.commit_named(parent, name).await?;
+        if flags & libc::RENAME_EXCHANGE != 0 {
+            self.commit_named(new_parent, new_name).await?;
+        }
+        // The file may have had uncommitted data before.
+        if early().is_some() {
+            return Ok(());
+        }
+        let (pin_victim, removal) = self.prepare_removal(new_parent, new_name);
+        let op = Op::Rename(pb::RenameOp {
+            parent: parent.get(),
+            name: Bytes::copy_from_slice(name),
+            new_parent: new_parent.get(),
+            new_name: Bytes::copy_from_slice(new_name),
+            flags,
+            pin_victim,
+        });
+        let result = self.session.run(Operation { session, ..op.into() }).await?;
+        drop(removal);
+        if flags & libc::RENAME_EXCHANGE == 0 {
+            self.settle_pin(result.victim, pin_victim);
+        }
+        Ok(())
+    }
+
+    /// Commits what was written to the file with this name. If the client cannot tell which file that is, it commits
+    /// all dirty files.
+    async fn commit_named(&self, parent: InodeId, name: &[u8]) -> Result<(), Errno> {
+        // No file has data to commit or a loss of data to report.
+        if self.meta.dirty.bytes() == 0 && self.meta.dirty.losses() == 0 {
+            return Ok(());
+        }
+        let known = match self.meta.hint(parent, name) {
+            Some(inode) => Some(inode),
+            None => match self.lookup(parent, name).await {
+                Ok(attr) => self.meta.table.get(InodeId(attr.inode)),
+                Err(Errno::ENOENT) => return Ok(()),
+                Err(_) => None,
+            },
+        };
+        match known {
+            Some(inode) => {
+                crate::maybe!(
+                    inode.lock().file.as_ref().is_some_and(|f| f.is_dirty()),
+                    "dirty file renamed"
+                );
+                self.commit_to_name(&inode).await
+            }
+            None => self.commit_everything().await,
+        }
+    }
+
+    /// Must be called before a name is removed. Returns whether the masters must pin the inode, because it may be open
+    /// on this mount. The returned [`Removal`] must live until the masters have answered: through it, an opening of the
+    /// same inode that is under way learns that the name is being removed.
+    fn prepare_removal(&self, parent: InodeId, name: &[u8]) -> (bool, Option<Removal<'_>>) {
+        // The client does not know which inode has this name, so the masters pin it in any case. `settle_pin` drops
+        // the pin again if the inode is not open here.
+        let Some(inode) = self.meta.hint(parent, name) else { return (true, None) };
+        let removal = self.removals.begin(inode.id);
+        // The hint may be out of date, and then the name belongs to an unknown inode that may be open.
+        let is_certain = || matches!(self.meta.find(parent, name), Some(Ok(_)));
+        (is_open(&inode) || !is_certain(), Some(removal))
+    }
+
+    /// Must be called after a removal. `victim` is the inode that lost its name, and `pinned` tells whether the masters
+    /// were asked to pin it. Drops the pin unless the inode is open on this mount.
+    fn settle_pin(&self, victim: Option<Attr>, pinned: bool) {
+        let Some(victim) = victim.filter(|_| pinned) else { return };
+        let inode = self.meta.table.get_or_new(InodeId(victim.inode));
+        // An opening of this inode that is under way learns through the removal that the pin may be dropped.
+        let _removal = self.removals.begin(inode.id);
+        self.unpin(&inode, victim.nlink == 0);
+    }
+}
+
+pub(in crate::client) fn create_op(
+    parent: InodeId,
+    name: &[u8],
+    new: NewNode,
+    target: &[u8],
+    pin: bool,
+) -> pb::CreateOp {
+    pb::CreateOp {
+        parent: parent.get(),
+        name: Bytes::copy_from_slice(name),
+        kind: new.kind.into(),
+        mode: new.mode,
+        uid: new.uid,
+        gid: new.gid,
+        rdev: new.rdev,
+        target: Bytes::copy_from_slice(target),
+        pin,
+        ..pb::CreateOp::default()
+    }
+}

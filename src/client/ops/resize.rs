@@ -1,0 +1,175 @@
+//! Changes of a file's size, which are ordered with the writes to it.
+
+use super::attributes::setattr_op;
+use crate::client::Client;
+use crate::client::cache::inode::Inode;
+use crate::client::cache::truncated_tail::APPLIED_AFTER;
+use crate::client::session::{Lost, Operation};
+use crate::client::types::{Handle, SetAttr};
+use crate::errno::Errno;
+use crate::limits::FILE_BYTES_MAX;
+use crate::pb::op::Op;
+use crate::pb::{Attr, CommitOp, OpResult};
+use std::future::Future;
+use std::sync::Arc;
+
+impl Client {
+    /// Truncates or extends a file for `thread` (0 if that is not known), after the flights that are under way and
+    /// before all later ones. Dirty bytes behind the new end are dropped once the masters have changed the size.
+    pub(in crate::client) async fn resize(
+        &self,
+        inode: &Arc<Inode>,
+        set: SetAttr,
+        size: u64,
+        thread: u32,
+    ) -> Result<Attr, Errno> {
+        self.session.for_writing().await?;
+        if set.mtime.is_some() {
+            self.commit_all(inode).await?;
+        }
+        self.freeze(inode).await?;
+        let resizing = Resizing::begin(self, inode, thread);
+        // The change belongs to the current session: in a later one it could cut off bytes that other mounts have
+        // written meanwhile.
+        let op = Operation::of(self.session.writing(), setattr_op(inode.id, &set));
+        let mut answer = Box::pin(self.session.clone().carry_out(op));
+        let deadline = self.limits.operation_deadline;
+        let Ok(result) = tokio::time::timeout(deadline, &mut answer).await else {
+            crate::mark!("change of size given up");
+            self.hold_until_resized(inode, size, answer);
+            return Err(Errno::EIO);
+        };
+        Errno::check(result?.errno)?;
+        {
+            let mut state = inode.lock();
+            let file = state.file();
+            let dropped = file.dirty.truncate(size);
+            if !file.is_dirty() {
+                file.committed = file.written;
+                file.dirty_since = None;
+            }
+            self.meta.dirty.changed(dropped, 0);
+        }
+        self.meta.dirty.remove(inode);
+        drop(resizing);
+        let view = inode.lock().view();
+        view.ok_or(Errno::EIO)
+    }
+
+    /// fallocate(2): makes the file at least `off + len` bytes long, or leaves its size alone with `keep_size`
+    /// (`FALLOC_FL_KEEP_SIZE`). Reserves no space, but fails with ENOSPC if the cluster has not that much free space
+    /// now.
+    pub async fn allocate(
+        &self,
+        handle: Handle,
+        off: u64,
+        len: u64,
+        keep_size: bool,
+    ) -> Result<(), Errno> {
+        let open = self.handles.get(handle)?;
+        if !open.writable() {
+            return Err(Errno::EBADF);
+        }
+        let session = self.session.for_writing().await?;
+        open.check_lock(|| session)?;
+        let end = off.checked_add(len).filter(|end| *end <= FILE_BYTES_MAX).ok_or(Errno::EFBIG)?;
+        let inode = &open.inode;
+        self.refresh_size(inode).await?;
+        let missing = end.saturating_sub(inode.lock().size().max(off));
+        if missing == 0 {
+            return Ok(());
+        }
+        if self.statfs().await?.free_bytes < missing {
+            return Err(Errno::ENOSPC);
+        }
+        if keep_size { Ok(()) } else { self.grow(inode, end).await }
+    }
+
+    /// Makes a file longer by a commit without extents: setting the size would truncate a file that another mount has
+    /// made longer meanwhile.
+    async fn grow(&self, inode: &Arc<Inode>, size: u64) -> Result<(), Errno> {
+        // If earlier writes were committed later, they would set the modification time back.
+        self.commit_all(inode).await?;
+        let mut commit =
+            CommitOp { inode: inode.id.get(), size_at_least: size, ..Default::default() };
+        let kills = {
+            let mut state = inode.lock();
+            state.end_own_cut();
+            state.modified(self.masters.clock.now_ns());
+            let file = state.file();
+            let kills = file.complete_commit(&mut commit);
+            (commit.mtime_ns, commit.keep_mtime) = (Some(file.written_at), false);
+            kills
+        };
+        let op = Operation::of(self.session.writing(), Op::Commit(commit));
+        let outcome = self.session.run(op).await;
+        if kills {
+            inode.lock().file().kill_priv_answered(outcome.is_ok());
+        }
+        outcome.map(drop)
+    }
+
+    /// Must be called when a change of the size to `size` has timed out. The masters may still carry it out. If dirty
+    /// bytes behind `size` were committed after that, they would reappear in the file. So all dirty bytes are held back
+    /// until the masters' `answer` has come, and are then committed without those that the change has cut off.
+    fn hold_until_resized(
+        &self,
+        inode: &Arc<Inode>,
+        size: u64,
+        mut answer: impl Future<Output = Result<OpResult, Lost>> + Unpin + Send + 'static,
+    ) {
+        let reaches_behind = crate::guard!(AFTERMATH, inode.lock().file().dirty.end() > size);
+        if !reaches_behind {
+            return;
+        }
+        let Some(held) = self.hold_flight(inode) else { return };
+        let (me, inode) = (self.me.clone(), inode.clone());
+        let deadline = self.limits.operation_deadline;
+        self.runtime.spawn(async move {
+            loop {
+                let answered = tokio::time::timeout(deadline, &mut answer).await;
+                let Some(me) = me.upgrade() else { return };
+                if let Ok(outcome) = answered {
+                    let truncated = outcome.is_ok_and(|result| result.errno == 0);
+                    let end = if truncated { size } else { u64::MAX };
+                    return me.send_held(inode, held, end).await;
+                }
+                // Callers that wait for the held bytes get an error, as after a failed write-back.
+                me.meta.failed(inode.lock().file(), Errno::EIO);
+                inode.changed.notify_waiters();
+            }
+        });
+    }
+}
+
+/// A change of size that is under way. When this is dropped, flights may begin again. So they also begin again if the
+/// caller's future is dropped.
+struct Resizing<'a> {
+    client: &'a Client,
+    inode: &'a Arc<Inode>,
+    thread: u32,
+}
+
+impl Resizing<'_> {
+    fn begin<'a>(client: &'a Client, inode: &'a Arc<Inode>, thread: u32) -> Resizing<'a> {
+        let mut state = inode.lock();
+        state.end_own_cut();
+        state.file().resizing += 1;
+        drop(state);
+        Resizing { client, inode, thread }
+    }
+}
+
+impl Drop for Resizing<'_> {
+    fn drop(&mut self) {
+        let old_bytes_kept = self.inode.lock().resize_ended(self.thread);
+        self.client.thaw(self.inode);
+        if old_bytes_kept {
+            let inode = self.inode.clone();
+            self.client.runtime.spawn(async move {
+                tokio::time::sleep(APPLIED_AFTER).await;
+                inode.lock().forget_cut();
+            });
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Ends this mount's leases: those that other mounts want (rule G2), and those that are not used any more.
+//!
+//! The operation that gives an inode back follows all operations on that inode in the stream. The client first commits
+//! a file's dirty bytes, so that the next mount reads them. When the client gives back a directory, it also gives back
+//! the closed files that it created there, so that a listing with attributes on another mount needs only one recall.
+
+use super::closing::GIVEN_UP_AFTER;
+use crate::client::Client;
+use crate::client::cache::inode::{Inode, State};
+use crate::client::session::Operation;
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::pb::op::Op;
+use crate::pb::{self, FileKind};
+use crate::seam::{self, Mono};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// Most inodes that one operation gives back.
+const INODES_MAX: usize = 1000;
+/// Maximum number of unused inodes that one call of `release_idle` gives back. It is high enough to keep up with
+/// programs that create files, so that the limit on held inodes does not slow them down.
+const IDLE_MAX: usize = 8 * INODES_MAX;
+/// The client gives back an inode that it has not changed for this long. While it holds the inode, it opens it without
+/// asking the masters. But another mount that needs the inode must wait for a recall, or 10 s if this mount is dead.
+const IDLE_KEPT: Duration = Duration::from_secs(60);
+/// Replaces `IDLE_KEPT` for closed files while the client holds more than half of the leases that it may hold. This
+/// makes room for new leases.
+const CROWDED_CLOSED_KEPT: Duration = Duration::from_secs(1);
+/// Like `CROWDED_CLOSED_KEPT`, but for open files and for directories.
+const CROWDED_KEPT: Duration = Duration::from_secs(5);
+
+/// Gives back recalled inodes until the client is closed.
+pub(in crate::client) async fn run(client: Weak<Client>) {
+    loop {
+        let Some(session) = client.upgrade().map(|client| client.session.clone()) else { return };
+        let wanted = session.leases.next_recalled().await;
+        drop(session);
+        let Some(client) = client.upgrade() else { return };
+        client.give_back(wanted);
+    }
+}
+
+impl State {
+    /// Whether this mount has not used its lease for a while, and nothing is left to commit. `crowded`: the client
+    /// holds more than half of the leases that it may hold.
+    fn is_idle(&self, now: Mono, crowded: bool) -> bool {
+        let Some(hold) = self.hold.as_ref().filter(|hold| !hold.leaving) else { return false };
+        // Check the kind, because `self.file` is also set for a directory that was open for a while.
+        let is_file = self.attr.is_some_and(|attr| attr.kind() == FileKind::Regular);
+        let closed = is_file && self.file.as_ref().is_none_or(|file| file.opens == 0);
+        let kept = match (crowded, closed) {
+            (false, _) => IDLE_KEPT,
+            (true, true) => CROWDED_CLOSED_KEPT,
+            (true, false) => CROWDED_KEPT,
+        };
+        let busy = self.ahead.early > 0 || self.ahead.unknown > 0 || self.is_dirty();
+        !busy && now.since(hold.used) >= kept
+    }
+}
+
+impl Client {
+    /// Begins to give back these inodes.
+    fn give_back(self: &Arc<Client>, wanted: Vec<InodeId>) {
+        let now = seam::now();
+        let (mut clean, mut dirty) = (Vec::new(), Vec::new());
+        let mut dirs = BTreeSet::new();
+        for id in wanted {
+            // The masters may record this mount as the holder of an inode that the client has not cached.
+            let Some(inode) = self.meta.table.get(id) else {
+                clean.push(id.get());
+                continue;
+            };
+            if self.leave_if_clean(&inode, now) {
+                clean.push(id.get());
+                dirs.extend(is_dir(&inode).then_some(id));
+            } else {
+                dirty.push(inode);
+            }
+        }
+        dirs.iter().for_each(|dir| self.session.leases.yields(*dir, now));
+        let mut inner = BTreeSet::new();
+        self.leave_homes(&dirs, |inode| {
+            if self.leave_if_clean(inode, now) {
+                clean.push(inode.id.get());
+                inner.extend(is_dir(inode).then_some(inode.id));
+            } else {
+                dirty.push(inode.clone());
+            }
+        });
+        self.leave_homes(&inner, |_| {});
+        self.submit_release(clean);
+        for inode in dirty {
+            self.runtime.spawn(self.clone().give_back_file(inode));
+        }
+    }
+
+    /// If the inode has no uncommitted bytes, makes it ready to be given back, and returns true.
+    fn leave_if_clean(&self, inode: &Inode, now: Mono) -> bool {
+        let mut state = inode.lock();
+        if crate::guard!(LOOSE, state.is_dirty()) {
+            return false;
+        }
+        state.leave(now, self.meta.until(now));
+        true
+    }
+
+    /// Must be called before directories are given back. From then on other mounts can rename and remove the files in
+    /// them. Calls `closed` for each of these files that is held and not open.
+    fn leave_homes(&self, dirs: &BTreeSet<InodeId>, closed: impl FnMut(&Arc<Inode>)) {
+        if dirs.is_empty() {
+            return;
+        }
+        let mut found = Vec::new();
+        self.session.leases.sweep(|inode| {
+            let mut state = inode.lock();
+            let is_open = state.file.as_ref().is_some_and(|file| file.opens > 0);
+            let Some(hold) = &mut state.hold else { return false };
+            let is_there = hold.home.take_if(|home| dirs.contains(home)).is_some();
+            if is_there && !hold.leaving && !is_open {
+                found.push(inode.clone());
+            }
+            true
+        });
+        found.iter().for_each(closed);
+    }
+
+    /// Commits the dirty bytes of a file, and gives the file back.
+    async fn give_back_file(self: Arc<Client>, inode: Arc<Inode>) {
+        // From now on close(2) waits for the commit, because the next mount must see all bytes written before a close.
+        if let Some(hold) = &mut inode.lock().hold {
+            hold.born = false;
+        }
+        let mut errno = Errno::EIO;
+        let committed = async {
+            while let Err(failed) = self.commit_all(&inode).await {
+                errno = failed;
+                tokio::time::sleep(self.limits.retry_pause_max).await;
+            }
+        };
+        // Limit the wait: the masters end the whole session if a recalled inode is not given back within 90 s, and a
+        // single write-back may take longer than that to fail.
+        if tokio::time::timeout(GIVEN_UP_AFTER, committed).await.is_err() {
+            tracing::error!(inode = %inode.id, %errno, "write-back of a recalled file failed");
+            self.give_up(&inode, errno);
+        }
+        // The client commits later writes without a lease.
+        let now = seam::now();
+        inode.lock().leave(now, self.meta.until(now));
+        self.submit_release(vec![inode.id.get()]);
+    }
+
+    /// Queues the operations that give back these inodes. The client must have stopped relying on their leases.
+    fn submit_release(&self, inodes: Vec<u64>) {
+        let session = self.session.writing();
+        for inodes in inodes.chunks(INODES_MAX) {
+            let release = Op::Release(pb::ReleaseOp { inodes: inodes.to_vec() });
+            self.session.submit_lazy(Operation::of(session, release));
+        }
+        if !inodes.is_empty() {
+            self.session.kick();
+        }
+    }
+
+    /// Gives back inodes that this mount has not used for a while.
+    pub(in crate::client) fn release_idle(&self) {
+        let leases = &self.session.leases;
+        if !leases.any() || leases.current().is_full() {
+            return;
+        }
+        let (now, crowded) = (seam::now(), leases.is_crowded());
+        let (mut idle, mut dirs) = (Vec::new(), BTreeSet::new());
+        self.session.leases.sweep(|inode| {
+            let mut state = inode.lock();
+            if idle.len() < IDLE_MAX && state.is_idle(now, crowded) {
+                state.leave(now, self.meta.until(now));
+                idle.push(inode.id.get());
+                let is_dir = state.attr.is_some_and(|attr| attr.kind() == FileKind::Directory);
+                dirs.extend(is_dir.then_some(inode.id));
+            }
+            state.hold.is_some()
+        });
+        self.leave_homes(&dirs, |_| {});
+        self.submit_release(idle);
+    }
+}
+
+fn is_dir(inode: &Inode) -> bool {
+    inode.lock().attr.is_some_and(|attr| attr.kind() == FileKind::Directory)
+}

@@ -1,0 +1,247 @@
+//! Writing: bytes go into the file's dirty map, and are written back in the background. The dirty bytes of all files
+//! together are bounded.
+
+use super::read::is_fresh;
+use crate::client::Client;
+use crate::client::cache::inode::{Inode, without_privileges};
+use crate::client::handles::OpenFile;
+use crate::client::handles::reported_errors::Reporter;
+use crate::client::types::{Handle, Manner};
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::limits::FILE_BYTES_MAX;
+use crate::seam;
+use bytes::Bytes;
+use std::sync::Arc;
+
+/// Bytes to write. Borrowed ones must be copied; long owned ones are kept without a copy.
+enum Data<'a> {
+    Borrowed(&'a [u8]),
+    Owned(Bytes),
+}
+
+impl Data<'_> {
+    fn len(&self) -> usize {
+        match self {
+            Data::Borrowed(data) => data.len(),
+            Data::Owned(data) => data.len(),
+        }
+    }
+}
+
+impl Client {
+    /// Writes into the dirty map, after waiting for room there. `O_APPEND` handles ignore `off`. Returns the length of
+    /// `data`.
+    pub async fn write(&self, handle: Handle, off: u64, data: Bytes) -> Result<usize, Errno> {
+        let manner = self.handles.get(handle)?.manner();
+        self.write_so(handle, off, data, manner).await
+    }
+
+    /// [`Client::write`], but done as `manner` says, whatever flags the handle was opened with.
+    pub async fn write_so(
+        &self,
+        handle: Handle,
+        off: u64,
+        data: Bytes,
+        manner: Manner,
+    ) -> Result<usize, Errno> {
+        let open = self.handles.get(handle)?;
+        if self.waits_for_session(&open.inode) {
+            self.session.for_writing().await?;
+        }
+        if manner.appends {
+            self.refresh_size(&open.inode).await?;
+        }
+        self.wait_for_room(&open, data.len()).await?;
+        let len = self.buffer(&open, off, Data::Owned(data), manner)?;
+        if manner.synchronous {
+            // This also marks a write-back error as reported, so that a later fsync does not repeat it.
+            self.store(&open, Reporter::SyncOrWrite).await?;
+        }
+        Ok(len)
+    }
+
+    /// [`Client::write_so`] if it can be done without waiting. Otherwise writes nothing and returns `None`.
+    pub fn write_buffered(
+        &self,
+        handle: Handle,
+        off: u64,
+        data: &[u8],
+        manner: Manner,
+    ) -> Option<Result<usize, Errno>> {
+        let open = match self.handles.get(handle) {
+            Ok(open) => open,
+            Err(errno) => return Some(Err(errno)),
+        };
+        let must_wait = manner.synchronous
+            || self.waits_for_session(&open.inode)
+            || !self.has_room(data.len())
+            || (manner.appends && !knows_size(&open.inode));
+        if must_wait { None } else { Some(self.buffer(&open, off, Data::Borrowed(data), manner)) }
+    }
+
+    /// Whether a write must first learn if the session lives. A file with uncommitted bytes is bound to its session
+    /// already: if that is over, its descriptors report the loss in any case.
+    fn waits_for_session(&self, inode: &Inode) -> bool {
+        self.session.is_in_doubt() && !inode.lock().is_dirty()
+    }
+
+    /// Asks the masters for the file's size unless the cached one is still valid. An append needs the size, because it
+    /// goes to the end of the file.
+    pub(in crate::client) async fn refresh_size(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
+        if crate::guard!(M46, !knows_size(inode)) {
+            self.getattr_fresh(inode.id).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether `len` bytes more may be dirty. If nothing is dirty, a write may exceed the limit, because it would
+    /// otherwise wait for ever.
+    fn has_room(&self, len: usize) -> bool {
+        let bytes = self.meta.dirty.bytes();
+        bytes == 0 || bytes + len <= self.writers.dirty_bytes_max()
+    }
+
+    /// Waits until `len` bytes more may be dirty. If a write-back of the file fails, this fails with the same error,
+    /// once for each open file description: the bytes stay dirty after the failure, so waiting may not help.
+    async fn wait_for_room(&self, open: &OpenFile, len: usize) -> Result<(), Errno> {
+        if self.has_room(len) {
+            return Ok(());
+        }
+        crate::mark!("writer waited for room");
+        let began = seam::now();
+        let waiting = async {
+            loop {
+                let room = self.meta.dirty.room.notified();
+                let mut room = std::pin::pin!(room);
+                room.as_mut().enable();
+                if self.has_room(len) {
+                    return Ok(());
+                }
+                open.failure(&open.inode.lock(), Reporter::SyncOrWrite)?;
+                // Dirty bytes of other files take all the room, and the cluster has no space for them.
+                if self.writers.refused_since(began) {
+                    return Err(Errno::ENOSPC);
+                }
+                self.advance_all();
+                room.await;
+            }
+        };
+        let deadline = self.limits.operation_deadline;
+        self.masters.pool.clock().timeout(deadline, waiting).await.unwrap_or(Err(Errno::EIO))
+    }
+
+    /// Puts data into the inode's dirty map, and starts a flight if there are enough dirty bytes.
+    fn buffer(
+        &self,
+        open: &OpenFile,
+        off: u64,
+        data: Data,
+        manner: Manner,
+    ) -> Result<usize, Errno> {
+        if !open.writable() {
+            return Err(Errno::EBADF);
+        }
+        let len = data.len();
+        if len == 0 {
+            return Ok(0);
+        }
+        let enough = {
+            let mut state = open.inode.lock();
+            let off = if manner.appends { state.size() } else { off };
+            if off.saturating_add(len as u64) > FILE_BYTES_MAX {
+                return Err(Errno::EFBIG);
+            }
+            let now = seam::now();
+            state.end_own_cut();
+            state.modified(self.masters.clock.now_ns());
+            let file = state.file();
+            let (before, was_dirty) = (file.dirty.bytes(), file.is_dirty());
+            if !was_dirty {
+                file.session = self.session.writing();
+            }
+            open.check_lock(|| file.session)?;
+            match data {
+                Data::Borrowed(data) => file.dirty.write(off, data),
+                Data::Owned(data) => file.dirty.insert(off, data),
+            }
+            file.written += 1;
+            file.dirty_since.get_or_insert(now);
+            let after = file.dirty.bytes();
+            self.meta.dirty.changed(before, after);
+            if !was_dirty {
+                drop(state);
+                self.meta.dirty.add(&open.inode);
+            }
+            after >= self.limits.flush_bytes
+        };
+        if enough || self.meta.dirty.bytes() > self.writers.dirty_bytes_max() / 2 {
+            self.advance(&open.inode);
+        }
+        Ok(len)
+    }
+
+    /// Makes the next commit of the inode clear setuid and setgid. Must be called before a process without CAP_FSETID
+    /// writes through this handle. Does not wait. Returns the inode if the write will change the mode that stat shows.
+    pub fn kill_priv(&self, handle: Handle) -> Option<InodeId> {
+        let open = self.handles.get(handle).ok()?;
+        let mut state = open.inode.lock();
+        // Before the flag is set: if the file has uncommitted bytes, the flag already changes the mode that is shown.
+        let shown = state.view();
+        state.file().kill_priv = true;
+        let mode = shown?.mode;
+        (without_privileges(mode) != mode).then_some(open.inode.id)
+    }
+
+    /// fsync(2): the data is durable on its chunkservers, and its extents and the file's size are committed by Raft.
+    /// `datasync` makes no difference, because one commit carries both. So is everything that was answered early.
+    pub async fn fsync(&self, handle: Handle, _datasync: bool) -> Result<(), Errno> {
+        let open = self.handles.get(handle)?;
+        open.check_lock(|| self.session.writing())?;
+        self.store(&open, Reporter::SyncOrWrite).await
+    }
+
+    /// Commits everything written to the inode, and waits until the masters have applied all that was answered early.
+    /// If both has failed, the error of the first is returned, and the other loss counts as reported too.
+    pub(in crate::client) async fn store(
+        &self,
+        open: &OpenFile,
+        by: Reporter,
+    ) -> Result<(), Errno> {
+        let committed = self.commit_through(open, by).await;
+        let applied = self.session.early_applied().await;
+        // The loss is taken under this lock, so that an fsync beside a close finds it in one of the two places.
+        let mut reports = open.reports.lock();
+        let kept = reports.changes(self.meta.losses.take(open.inode.id), by);
+        committed.and(kept).and(applied)
+    }
+
+    /// Commits everything written to the inode. If a write-back has failed and this open file description has not
+    /// reported that yet, returns its error. Otherwise returns the outcome of the commit, which may be a timeout
+    /// before any write-back has failed.
+    pub(in crate::client) async fn commit_through(
+        &self,
+        open: &OpenFile,
+        by: Reporter,
+    ) -> Result<(), Errno> {
+        let committed = self.commit_all(&open.inode).await;
+        let mut state = open.inode.lock();
+        open.failure(&state, by)?;
+        // This sync has succeeded and has no failure to report. So the application has dealt with an earlier loss, and
+        // a later rename need not fail, unless only the close of another copy of the descriptor has reported the loss.
+        if committed.is_ok()
+            && let Some(file) = &mut state.file
+            && !open.reports.lock().owes_write_back(file)
+        {
+            file.lost = None;
+        }
+        committed
+    }
+}
+
+/// Whether the cached size is valid: it has not expired, or this mount has dirty bytes in the file. In the second case
+/// another mount may have made the file longer, but appends of two mounts are not coordinated anyway.
+fn knows_size(inode: &Inode) -> bool {
+    let dirty = inode.lock().file.as_ref().is_some_and(|file| file.is_dirty());
+    dirty || is_fresh(inode)
+}

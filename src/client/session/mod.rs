@@ -1,0 +1,725 @@
+//! The session and its stream: the masters apply the session's operations once each and in order.
+//!
+//! The operations of all callers wait in one queue. One batch is under way at a time, and the operations that come
+//! meanwhile form the next one. A batch without an answer is sent again, with the same sequence numbers, until a
+//! leader answers (rule B1): callers give up at the operation deadline, but the stream cannot go on before it knows
+//! the outcome. When the masters end the session, the outcome of the batch under way stays unknown, and its
+//! operations never move to another session. The client opens a new session for the rest.
+//!
+//! **Lock order:** inodes before the state of the session, because an operation that is answered early is queued while
+//! its inodes are locked.
+
+pub mod batching;
+pub mod doubt;
+pub mod queue;
+pub mod renewal;
+pub mod waiting_renames;
+pub mod watch;
+
+use crate::client::cache::leases::{Lease, Leases};
+use crate::client::cache::pending::Changes;
+use crate::client::cache::{Meta, kept_by};
+use crate::client::masters::{MasterError, Masters};
+use crate::errno::Errno;
+use crate::ids::{InodeId, NthSession, SessionId};
+use crate::limits::Limits;
+use crate::pb::{self, op};
+use crate::seam::{self, Mono, Mutex, MutexGuard};
+use crate::wire::{Way, calls};
+use queue::{Queued, State, WaitingRename, finish, op_len};
+use std::sync::Arc;
+use tokio::sync::{Notify, Semaphore, oneshot};
+use watch::Grants;
+
+/// Limit on the number of waiting operations, in full batches.
+const WAITING_BATCHES: usize = 16;
+
+/// Why an operation has no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lost {
+    /// The session ended; the operation may have been executed.
+    Expired,
+    /// No answer before the operation deadline; it may yet be executed.
+    TimedOut,
+    /// The operation was not sent, because one before it was given up.
+    GivenUp,
+    /// The operation was not sent, because the masters give the client no session any more.
+    Denied,
+    /// The client is closed.
+    Closed,
+}
+
+impl From<Lost> for Errno {
+    fn from(lost: Lost) -> Errno {
+        if lost == Lost::Denied { Errno::EACCES } else { Errno::EIO }
+    }
+}
+
+/// An operation, and the session that it belongs to if it must not be executed in a later one.
+#[derive(Clone, Debug)]
+pub struct Operation {
+    pub op: op::Op,
+    pub session: Option<NthSession>,
+    /// The rename that waits for the data which this operation commits.
+    pub rename: Option<WaitingRename>,
+    /// No program waits for it, so it may be gathered with others.
+    pub patient: bool,
+}
+
+impl Operation {
+    /// An operation that is executed in the session with this number or not at all.
+    pub fn of(session: NthSession, op: op::Op) -> Operation {
+        Operation { op, session: Some(session), rename: None, patient: false }
+    }
+}
+
+impl From<op::Op> for Operation {
+    fn from(op: op::Op) -> Operation {
+        Operation { op, session: None, rename: None, patient: false }
+    }
+}
+
+/// The current session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Current {
+    /// Its number.
+    pub id: SessionId,
+    /// Counts the sessions of this client, from 1. Work that belongs to a session carries this number.
+    pub nth: NthSession,
+}
+
+/// A client's session and its stream.
+pub struct Session {
+    masters: Arc<Masters>,
+    meta: Arc<Meta>,
+    limits: Arc<Limits>,
+    host: String,
+    /// The stream runs on this runtime, even if a thread that reads kernel requests starts it.
+    runtime: tokio::runtime::Handle,
+    state: Mutex<State>,
+    confirmed: doubt::Confirmed,
+    /// Notified when operations have ended.
+    progress: Notify,
+    /// Notified when a program waits for an operation, or when a batch is full.
+    hurried: Notify,
+    /// Notified when the masters have opened another session.
+    opened: Notify,
+    /// Bounds the number of operations that callers wait for.
+    room: Semaphore,
+    /// While this many operations wait, none is answered early.
+    waiting_max: usize,
+    /// Requests that wait for a lock.
+    pub grants: Grants,
+    /// The inodes that this mount holds.
+    pub leases: Leases,
+}
+
+struct Batch {
+    request: pb::Batch,
+    nth: NthSession,
+    entries: Vec<Queued>,
+}
+
+/// What the stream does next.
+enum Next {
+    Batch(Batch),
+    /// Open another session, because this one is over.
+    Reopen,
+    /// Stop, because no caller waits for an operation in the queue. The next caller starts the stream again.
+    Rest,
+    /// The client is closed.
+    End,
+}
+
+impl Session {
+    /// Opens a session. Gives up at `until`.
+    pub async fn open(
+        masters: Arc<Masters>,
+        meta: Arc<Meta>,
+        host: String,
+        until: Mono,
+    ) -> Result<Arc<Session>, MasterError> {
+        let limits = masters.limits.clone();
+        let (opened, nonce, asked) = renewal::open_session(&masters, &host, until).await?;
+        let mut state = State::new();
+        state.begin(&opened, nonce);
+        masters.opened(&opened);
+        let leases = Leases::new(limits.inodes_held_max);
+        leases.begin_session(state.current.nth, asked);
+        let session = Arc::new(Session {
+            room: Semaphore::new(limits.batch_ops_max * WAITING_BATCHES),
+            waiting_max: limits.batch_ops_max * WAITING_BATCHES,
+            masters,
+            meta,
+            limits,
+            host,
+            runtime: tokio::runtime::Handle::current(),
+            state: Mutex::new(state),
+            confirmed: doubt::Confirmed::default(),
+            progress: Notify::new(),
+            hurried: Notify::new(),
+            opened: Notify::new(),
+            grants: Grants::default(),
+            leases,
+        });
+        session.was_alive(asked);
+        Ok(session)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// The current session, which may be over.
+    pub fn current(&self) -> Current {
+        self.state().current
+    }
+
+    /// The nonce by which the masters recognise the request that opened the session.
+    pub fn nonce(&self) -> u64 {
+        self.state().nonce
+    }
+
+    /// Waits until the session's nonce differs from `known`, and returns the new nonce.
+    pub async fn next_nonce(&self, known: u64) -> u64 {
+        loop {
+            let opened = self.opened.notified();
+            let nonce = self.nonce();
+            if nonce != known {
+                return nonce;
+            }
+            opened.await;
+        }
+    }
+
+    /// Whether `nth` is over.
+    pub fn is_over(&self, nth: NthSession) -> bool {
+        let state = self.state();
+        state.ended || state.current.nth != nth
+    }
+
+    /// The session, as [`Current::nth`], that bytes written now belong to: the next one if the current one is
+    /// over.
+    pub fn writing(&self) -> NthSession {
+        self.state().writing()
+    }
+
+    /// How many operations have ended, how many batches were sent, and how many sessions were opened.
+    pub fn counts(&self) -> (u64, u64, u64) {
+        let state = self.state();
+        (state.done, state.batches, state.current.nth.get())
+    }
+
+    /// How many operations were answered early.
+    pub fn early(&self) -> u64 {
+        self.state().early
+    }
+
+    /// Number of the apply rules that the masters used when they opened the session.
+    pub fn rules(&self) -> u32 {
+        self.state().rules
+    }
+
+    /// Sessions that the masters ended before the client closed them.
+    pub fn lost(&self) -> u64 {
+        self.writing().get() - 1
+    }
+
+    /// Executes one operation after all that were submitted before. An errno in its result is returned as the error.
+    pub async fn run(self: &Arc<Session>, op: impl Into<Operation>) -> Result<pb::OpResult, Errno> {
+        let result = self.execute(op).await?;
+        Errno::check(result.errno)?;
+        Ok(result)
+    }
+
+    /// Like [`Session::run`], but returns the whole result also if it contains an errno.
+    pub async fn execute(
+        self: &Arc<Session>,
+        op: impl Into<Operation>,
+    ) -> Result<pb::OpResult, Lost> {
+        let deadline = self.limits.operation_deadline;
+        match self.masters.pool.clock().timeout(deadline, self.clone().carry_out(op)).await {
+            Some(outcome) => outcome,
+            None => {
+                crate::mark!("operation gave up at its deadline");
+                Err(Lost::TimedOut)
+            }
+        }
+    }
+
+    /// Like [`Session::execute`], but without a deadline: the operation stays in the stream for as long as the caller
+    /// waits, and its outcome becomes known unless the session ends.
+    pub async fn carry_out(
+        self: Arc<Session>,
+        op: impl Into<Operation>,
+    ) -> Result<pb::OpResult, Lost> {
+        let mut op: Operation = op.into();
+        op.session = op.session.or_else(|| self.unapplied());
+        loop {
+            let result = self.attempt(op.clone()).await?;
+            if result.held == 0 {
+                return Ok(result);
+            }
+            // Another mount holds an inode, so the operation has changed nothing. The client waits for the recall
+            // outside the stream, so as not to block other operations.
+            crate::mark!("operation repeated after a recall");
+            self.leases.yields(InodeId(result.held), seam::now());
+            self.masters.recall(vec![result.held]).await;
+        }
+    }
+
+    async fn attempt(self: &Arc<Session>, op: Operation) -> Result<pb::OpResult, Lost> {
+        let _permit = match op.rename {
+            None => Some(self.room.acquire().await.map_err(|_| Lost::Closed)?),
+            // A commit that a rename needs takes no permit: operations queued behind the rename may hold all permits.
+            Some(_) => None,
+        };
+        self.submit(op)?.await.unwrap_or(Err(Lost::Closed))
+    }
+
+    fn submit(
+        self: &Arc<Session>,
+        mut op: Operation,
+    ) -> Result<oneshot::Receiver<Result<pb::OpResult, Lost>>, Lost> {
+        let (done, outcome) = oneshot::channel();
+        let wanted = self.lease_with(&mut op.op);
+        let (changes, follows) = (self.meta.begun(&op.op), self.meta.follows_only(&op.op));
+        let (at_ns, rename, patient) = (self.masters.clock.now_ns(), op.rename, op.patient);
+        // A commit may hold the writes of other users.
+        let by_root = !matches!(op.op, op::Op::Commit(_)) && self.masters.is_squashed_root();
+        let entry = Queued { changes, by_root, ..Queued::new(op, Some(done), at_ns) };
+        let mut state = self.state();
+        if let Some(lost) = state.refuses(entry.session) {
+            drop(state);
+            self.meta.ended(&entry.changes);
+            return Err(lost);
+        }
+        match (rename, follows) {
+            (Some(rename), _) => state.push_data(rename, entry),
+            (None, Some(place)) => state.push_behind(place, entry),
+            (None, None) => _ = state.push(entry),
+        }
+        for inode in wanted.into_iter().flatten() {
+            let hold = op::Op::Hold(pb::HoldOp { inode: inode.get() });
+            let hold = Operation::of(state.writing(), hold);
+            state.push(Queued::new(hold, None, at_ns));
+        }
+        state.urgent = true;
+        if !patient || self.fills_batch(&state) {
+            self.hurry(&mut state);
+        }
+        drop(state);
+        self.start_stream();
+        Ok(outcome)
+    }
+
+    /// If `op` is a create, makes it request the lease of the new inode. Returns the directories whose leases the
+    /// client should request, because this mount keeps changing their entries.
+    fn lease_with(&self, op: &mut op::Op) -> [Option<InodeId>; 2] {
+        let dirs = match op {
+            op::Op::Create(op) => [op.parent, 0],
+            op::Op::Link(op) => [op.parent, 0],
+            op::Op::Unlink(op) => [op.parent, 0],
+            op::Op::Rmdir(op) => [op.parent, 0],
+            op::Op::Rename(op) if op.parent == op.new_parent => [op.parent, 0],
+            op::Op::Rename(op) => [op.parent, op.new_parent],
+            op::Op::Setattr(_)
+            | op::Op::Commit(_)
+            | op::Op::Setxattr(_)
+            | op::Op::Removexattr(_)
+            | op::Op::Pin(_)
+            | op::Op::Unpin(_)
+            | op::Op::AllocInodes(_)
+            | op::Op::SealOwn(_)
+            | op::Op::Refused(_)
+            | op::Op::Lock(_)
+            | op::Op::Unlock(_)
+            | op::Op::Hold(_)
+            | op::Op::Release(_)
+            | op::Op::MakeVolume(_) => return [None; 2],
+        };
+        if !self.leases.may_grow() {
+            return [None; 2];
+        }
+        if let op::Op::Create(create) = op {
+            create.hold = true;
+        }
+        let now = seam::now();
+        let is_wanted = |dir: &InodeId| {
+            let (is_held, listed) = self.meta.table.get(*dir).map_or((false, false), |inode| {
+                let state = inode.lock();
+                let listed = state.dir.as_ref().is_some_and(|names| names.is_listed(now));
+                (state.hold.is_some(), listed)
+            });
+            !is_held && self.leases.wants(*dir, listed, now)
+        };
+        dirs.map(|dir| Some(InodeId(dir)).filter(|dir| dir.get() > 0 && is_wanted(dir)))
+    }
+
+    /// Queues an operation that no caller waits for. It is sent with the next one that a caller waits for, or at the
+    /// next [`Session::kick`].
+    pub fn submit_lazy(self: &Arc<Session>, op: Operation) {
+        let follows = self.meta.follows_only(&op.op);
+        let entry = Queued::new(op, None, self.masters.clock.now_ns());
+        let mut state = self.state();
+        // An operation of a session that is over is dropped: the masters have released all that the session held.
+        if state.refuses(entry.session).is_none() {
+            match follows {
+                Some(place) => state.push_behind(place, entry),
+                None => _ = state.push(entry),
+            }
+        }
+        let many = state.queue.len() >= self.limits.batch_ops_max;
+        drop(state);
+        if many {
+            self.kick();
+        }
+    }
+
+    /// An inode id for a create that is answered early in this session; `None` if there is none.
+    pub fn take_id(&self, session: NthSession) -> Option<u64> {
+        let mut state = self.state();
+        let most = state.most_before_create(self.waiting_max);
+        if state.takes_early(session, most) { state.take_id() } else { None }
+    }
+
+    /// Whether the queue is too long to take an early commit of inline content.
+    pub fn is_busy(&self) -> bool {
+        self.state().queue.len() >= self.waiting_max / 4
+    }
+
+    /// Queues an operation that the caller answers early. The caller must have locked the inodes in `changes`. Returns
+    /// the operation's place in the stream; `None` if the operation must wait for the masters instead.
+    pub fn submit_early(
+        self: &Arc<Session>,
+        lease: &Lease,
+        op: op::Op,
+        at_ns: i64,
+        changes: Changes,
+    ) -> Option<u64> {
+        if !self.masters.is_certain(&op) {
+            return None;
+        }
+        let op = Operation::of(lease.session, op);
+        let waits = changes.unwritten.is_some();
+        let entry = Queued { changes, early: true, waits, ..Queued::new(op, None, at_ns) };
+        let mut state = self.state();
+        if !state.takes_early(lease.session, self.waiting_max) {
+            return None;
+        }
+        let place = state.push(entry);
+        state.last_early = place;
+        state.early += 1;
+        state.urgent = true;
+        if self.fills_batch(&state) {
+            self.hurry(&mut state);
+        }
+        let idle = !state.is_stuck() && !std::mem::replace(&mut state.streaming, true);
+        drop(state);
+        if idle {
+            // Send from another thread, because the program is waiting for this thread's answer.
+            self.runtime.spawn(self.clone().stream());
+        }
+        Some(place)
+    }
+
+    /// See [`State::unapplied`].
+    pub fn unapplied(&self) -> Option<NthSession> {
+        self.state().unapplied()
+    }
+
+    /// Waits until the masters have applied everything that was answered early. Fails with EIO if some of it was lost
+    /// meanwhile.
+    pub async fn early_applied(&self) -> Result<(), Errno> {
+        let (place, broken) = {
+            let state = self.state();
+            if state.has_ended(state.last_early) {
+                return Ok(());
+            }
+            (state.last_early, state.broken)
+        };
+        self.passed(place).await?;
+        if self.state().broken == broken { Ok(()) } else { Err(Errno::EIO) }
+    }
+
+    /// Waits until all operations that were submitted before have ended. Fails with EIO if some that were answered
+    /// early were lost meanwhile.
+    pub async fn barrier(self: &Arc<Session>) -> Result<(), Errno> {
+        let (upto, broken) = {
+            let state = self.state();
+            (state.last, state.broken)
+        };
+        self.kick();
+        self.passed(upto).await?;
+        if self.state().broken == broken { Ok(()) } else { Err(Errno::EIO) }
+    }
+
+    /// Waits until the operation at this place in the stream has ended, and all before it.
+    pub async fn passed(&self, place: u64) -> Result<(), Errno> {
+        self.hurry_on();
+        let waiting = async {
+            loop {
+                let progress = self.progress.notified();
+                let mut progress = std::pin::pin!(progress);
+                progress.as_mut().enable();
+                if self.state().has_ended(place) {
+                    return;
+                }
+                progress.await;
+            }
+        };
+        let deadline = self.limits.operation_deadline;
+        self.masters.pool.clock().timeout(deadline, waiting).await.ok_or(Errno::EIO)
+    }
+
+    /// Takes no more operations. If the stream is running, it still sends the queued ones; otherwise these fail.
+    pub fn close(&self) {
+        let rest: Vec<Queued> = {
+            let mut state = self.state();
+            state.closed = true;
+            if state.streaming { Vec::new() } else { state.shut() }
+        };
+        self.grants.close();
+        self.fail_unsent(rest);
+    }
+
+    fn fail_unsent(&self, entries: Vec<Queued>) {
+        entries.into_iter().for_each(|entry| _ = finish(entry.done, Err(Lost::Closed)));
+        self.progress.notify_waiters();
+    }
+
+    /// Tells the masters that the session is over.
+    pub async fn end(&self, until: Mono) -> Result<(), MasterError> {
+        let request = pb::CloseSessionRequest { session: self.current().id.get() };
+        self.masters.call::<calls::CloseSession>(&request, until).await.map(|_| ())
+    }
+
+    // ---- the stream ----
+
+    /// Starts the stream unless it is running. The stream begins on the caller's thread, so that a new operation is
+    /// sent without waiting for another thread to wake.
+    fn start_stream(self: &Arc<Session>) {
+        if !std::mem::replace(&mut self.state().streaming, true) {
+            let _runtime = self.runtime.enter();
+            seam::spawn_eager(self.clone().stream());
+        }
+    }
+
+    /// Sends batches until no caller waits for an operation in the queue.
+    async fn stream(self: Arc<Session>) {
+        loop {
+            self.gather().await;
+            if !self.state().queue.is_empty() {
+                self.end_doubt().await;
+            }
+            match self.next() {
+                Next::Batch(batch) => self.send(batch).await,
+                Next::Reopen if self.reopen().await => {}
+                Next::Reopen | Next::End => break,
+                Next::Rest => return,
+            }
+        }
+        let rest = self.state().shut();
+        self.fail_unsent(rest);
+    }
+
+    fn next(&self) -> Next {
+        let mut abandoned = Vec::new();
+        let next = self.next_batch(&mut abandoned);
+        if !abandoned.is_empty() {
+            crate::mark!("abandoned operation was never sent");
+            abandoned.iter().for_each(|entry| self.settled(entry));
+            self.progress.notify_waiters();
+        }
+        next
+    }
+
+    /// Forms the next batch. Operations whose callers gave up before they were sent go to `abandoned`.
+    fn next_batch(&self, abandoned: &mut Vec<Queued>) -> Next {
+        let mut state = self.state();
+        if state.ended {
+            return Next::Reopen;
+        }
+        if !(state.urgent || state.closed) {
+            state.streaming = false;
+            return Next::Rest;
+        }
+        let mut entries: Vec<Queued> = Vec::new();
+        let mut bytes = 0;
+        if !state.closed {
+            state.want_ids(&mut entries);
+        }
+        while entries.len() < self.limits.batch_ops_max {
+            if !entries.is_empty() && crate::fault!("client: batch cut short") {
+                break;
+            }
+            let Some(entry) = state.queue.front() else { break };
+            if entry.done.as_ref().is_some_and(oneshot::Sender::is_closed) {
+                abandoned.extend(state.queue.pop_front());
+                state.done += 1;
+                continue;
+            }
+            if !state.has_id_for(&entry.op) {
+                crate::mark!("out of inode ids");
+                break;
+            }
+            if entry.lacks_data(entries.last()) {
+                crate::mark!("rename waits for data");
+                break;
+            }
+            let len = op_len(&entry.op);
+            let fits = self.masters.carries(Way::Out, bytes + len);
+            if (bytes + len > self.limits.entry_bytes_max / 4 || !fits) && !entries.is_empty() {
+                break;
+            }
+            bytes += len;
+            let mut entry = state.queue.pop_front().expect("the queue has a first entry");
+            state.give_id(&mut entry.op);
+            entries.push(entry);
+        }
+        state.urgent = !state.queue.is_empty();
+        state.hurried &= state.urgent;
+        if entries.is_empty() {
+            state.streaming = state.closed;
+            return if state.closed { Next::End } else { Next::Rest };
+        }
+        debug_assert!(
+            !entries.iter().any(|entry| state.is_late(entry.session)),
+            "an operation of another session is sent"
+        );
+        state.batches += 1;
+        state.sending = entries.iter().map(|entry| entry.place).find(|place| *place > 0);
+        let op = |entry: &Queued| {
+            let (op, at_ns) = (Some(entry.op.clone()), entry.at_ns);
+            pb::Op { op, at_ns, early: entry.early, needed: entry.needed, by_root: entry.by_root }
+        };
+        let ops = entries.iter().map(op).collect();
+        let first_seq = state.next_seq;
+        state.next_seq += entries.len() as u64;
+        let session = state.current.id.get();
+        let request = pb::Batch { session, first_seq, acked_seq: first_seq - 1, ops };
+        Next::Batch(Batch { request, nth: state.current.nth, entries })
+    }
+
+    async fn send(self: &Arc<Session>, batch: Batch) {
+        let asked = seam::now();
+        let sent = self.masters.call::<calls::SubmitBatch>(&batch.request, Mono(u64::MAX)).await;
+        if let Ok(reply) = &sent {
+            self.masters.clock.heard(reply.time_ns, asked);
+            self.masters.nearest.heard(batch.request.session, reply.term, reply.index);
+        }
+        match sent {
+            Ok(reply) if reply.errno == 0 && reply.results.len() == batch.entries.len() => {
+                self.was_alive(asked);
+                let lease = self.leases.current();
+                if lease.session == batch.nth {
+                    lease.renewed(asked);
+                }
+                self.answer(batch, reply);
+            }
+            Ok(reply) => {
+                let errno = Errno::new(reply.errno);
+                let session = batch.request.session;
+                tracing::warn!(session, %errno, "the masters ended the session; opening another");
+                self.expire(batch.nth);
+                self.lose(batch.entries, Lost::Expired);
+            }
+            Err(MasterError::Closed) => {
+                self.lose(batch.entries, Lost::Closed);
+                let rest = self.state().shut();
+                self.fail_unsent(rest);
+            }
+            Err(error) => {
+                // The masters refuse the batch for good, perhaps after they have executed it at an earlier attempt.
+                // So its sequence numbers cannot be used again, and the session cannot go on.
+                tracing::error!(%error, "the masters refused a batch; opening another session");
+                self.expire(batch.nth);
+                self.lose(batch.entries, Lost::Expired);
+                // End the session now, or its leases and locks would block the next session for a while.
+                let _ = self.end(seam::now() + self.limits.retry_pause_max).await;
+            }
+        }
+        self.state().sending = None;
+        self.progress.notify_waiters();
+    }
+
+    fn answer(self: &Arc<Session>, mut batch: Batch, reply: pb::BatchReply) {
+        self.take_back_refused(&mut batch, &reply.results);
+        let count = batch.entries.len() as u64;
+        for (entry, result) in batch.entries.into_iter().zip(reply.results) {
+            if let op::Op::AllocInodes(_) = entry.op {
+                self.state().granted(&result);
+            }
+            if entry.early {
+                self.meta.confirmed(&entry.changes, &entry.op, &result, entry.asked);
+            } else {
+                self.meta.applied(&entry.op, &result, entry.asked);
+                self.lease_changed(batch.nth, &entry.op, &result, &reply.unseen);
+                self.settled(&entry);
+            }
+            let kept = kept_by(&entry.op, &result);
+            let heard = finish(entry.done, Ok(result));
+            // The caller has given up and will not release the pin that its operation made.
+            if !heard
+                && let Some(inode) = kept
+                && self.meta.let_go(inode)
+            {
+                crate::mark!("reply kept for a caller that gave up");
+                let unpin = op::Op::Unpin(pb::UnpinOp { inode: inode.get() });
+                self.submit_lazy(Operation::of(batch.nth, unpin));
+            }
+        }
+        // If the session ended before this answer came, the masters have dropped the pins and leases that the answer
+        // brought.
+        if self.is_over(batch.nth) {
+            self.meta.keep_nothing();
+        }
+        self.state().done += count;
+    }
+
+    /// Records the end of an operation that was not answered early.
+    fn settled(&self, entry: &Queued) {
+        if entry.changes.blind {
+            self.state().blind -= 1;
+        }
+        self.meta.ended(&entry.changes);
+    }
+
+    /// Records what an operation has changed about the inodes that this mount holds. `unseen` are directories whose
+    /// names no other mount can have cached.
+    fn lease_changed(&self, nth: NthSession, op: &op::Op, result: &pb::OpResult, unseen: &[u64]) {
+        match op {
+            op::Op::Release(op) => {
+                self.meta.released(&op.inodes);
+                self.leases.returned(&op.inodes);
+            }
+            op::Op::Hold(op) if !result.holds => {
+                self.leases.yields(InodeId(op.inode), seam::now());
+            }
+            _ => {}
+        }
+        if result.holds
+            && self.leases.current().session == nth
+            && let Some(attr) = &result.attr
+        {
+            let seen = matches!(op, op::Op::Hold(_)) && !unseen.contains(&attr.inode);
+            self.meta.held(op, attr, seen, &self.leases);
+        }
+    }
+
+    /// Ends operations that get no result.
+    fn lose(&self, entries: Vec<Queued>, why: Lost) {
+        self.state().done += entries.len() as u64;
+        for entry in entries {
+            if entry.early {
+                self.meta.broken(&entry.changes, &entry.op);
+                self.state().broken += 1;
+            } else {
+                self.meta.unknown(&entry.op);
+                self.settled(&entry);
+            }
+            finish(entry.done, Err(why));
+        }
+        self.progress.notify_waiters();
+    }
+}

@@ -1,0 +1,360 @@
+//! The client always has one long poll open at the leader, [`calls::Watch`]. The call keeps the session alive. Its
+//! answer lists the lock requests that were granted, and [`Grants`] wakes the programs that made them. The answer also
+//! lists the inodes that the leader recalls from this mount ([`Leases`]).
+//!
+//! [`Leases`]: crate::client::cache::leases::Leases
+//!
+//! A master of version 0.1.0 does not know the call. The client sends keepalives to it.
+
+use super::{Lost, Session};
+use crate::client::masters::{Masters, jitter};
+use crate::ids::NthSession;
+use crate::limits::{Limits, WATCH_ANSWER_TIME};
+use crate::pb;
+use crate::seam::{self, Mutex};
+use crate::wire::calls;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// A master that knows these apply rules also knows the call.
+const WATCH_RULES: u32 = 1;
+/// How long a call waits at the leader while this mount holds inodes. The answers keep its leases usable, and tell
+/// whether there is room for early answers.
+const WAIT_HOLDING: Duration = Duration::from_millis(250);
+/// A grant can arrive before [`Grants::expect`] is called, because the answer to the request comes by another call. The
+/// client keeps such a grant until it has numbered this many newer requests, far more than can be under way at once.
+const EARLY_KEPT: u64 = 1 << 16;
+
+/// The requests of this client that wait for a lock.
+pub struct Grants(Arc<Mutex<State>>);
+
+struct State {
+    /// The session in which the next request is made.
+    session: NthSession,
+    /// Number of the next request.
+    next: u64,
+    /// The session's first number. Requests with lower numbers ended with their sessions.
+    first: u64,
+    /// Requests that are expected to get their lock.
+    waiting: BTreeMap<u64, oneshot::Sender<()>>,
+    /// Requests that were granted before [`Grants::expect`] was called. Also some that no task waits for any more,
+    /// because the client has learnt of the grant by a query, or has cancelled the request.
+    early: BTreeSet<u64>,
+    /// Number of the latest [`Grants::begin_anew`].
+    anew: tokio::sync::watch::Sender<u64>,
+}
+
+/// A request that waits for its lock. It ends when the request has got the lock, or with an error when the session is
+/// over. The request counts as given up when this future is dropped.
+pub struct Waiting {
+    request: u64,
+    granted: oneshot::Receiver<()>,
+    grants: Arc<Mutex<State>>,
+}
+
+impl Default for Grants {
+    fn default() -> Grants {
+        Grants(Arc::new(Mutex::new(State {
+            session: NthSession(1),
+            next: 1,
+            first: 1,
+            waiting: BTreeMap::new(),
+            early: BTreeSet::new(),
+            anew: tokio::sync::watch::channel(0).0,
+        })))
+    }
+}
+
+impl Grants {
+    /// A number for a request, above 0, and the session in which the request must be made (`Operation::of`). The client
+    /// uses no number twice, not even in another session.
+    pub fn draw(&self) -> (NthSession, u64) {
+        let mut state = self.0.lock();
+        state.next += 1;
+        (state.session, state.next - 1)
+    }
+
+    /// Waits until the leader reports that this request was granted. Call this once for each number, before or after
+    /// the request is sent.
+    pub fn expect(&self, request: u64) -> Waiting {
+        let (grant, granted) = oneshot::channel();
+        let mut state = self.0.lock();
+        if state.early.remove(&request) {
+            crate::mark!("lock granted before it was expected");
+            let _ = grant.send(());
+        } else if request >= state.first {
+            state.waiting.insert(request, grant);
+        }
+        Waiting { request, granted, grants: self.0.clone() }
+    }
+
+    /// Records that these requests were granted. The leader repeats a grant until the client acknowledges it.
+    pub fn heard(&self, granted: &[u64]) {
+        let mut state = self.0.lock();
+        granted.iter().for_each(|request| state.grant(*request));
+    }
+
+    /// Records that the leader reports only grants made from now on, so the client may have missed grants of older
+    /// requests. This event takes the next request number, so older requests have lower numbers.
+    pub fn begin_anew(&self) {
+        let mut state = self.0.lock();
+        state.anew.send_replace(state.next);
+        state.next += 1;
+    }
+
+    /// Waits for a [`Grants::begin_anew`] after this number, and returns its number.
+    pub async fn anew_after(&self, number: u64) -> u64 {
+        let mut anew = self.0.lock().anew.subscribe();
+        anew.wait_for(|latest| *latest > number).await.map_or(u64::MAX, |latest| *latest)
+    }
+
+    /// The current session is over, and with it all its requests.
+    pub fn end_session(&self) {
+        let mut state = self.0.lock();
+        state.session = NthSession(state.session.get() + 1);
+        let next = state.next;
+        state.forget_below(next);
+    }
+
+    /// The client is closed. Requests that are expected from now on end at once.
+    pub fn close(&self) {
+        self.0.lock().forget_below(u64::MAX);
+    }
+}
+
+impl State {
+    fn grant(&mut self, request: u64) {
+        if let Some(waiting) = self.waiting.remove(&request) {
+            let _ = waiting.send(());
+            return;
+        }
+        let oldest = self.first.max(self.next.saturating_sub(EARLY_KEPT));
+        if request >= oldest && request < self.next {
+            self.early.insert(request);
+        }
+        while self.early.first().is_some_and(|request| *request < oldest) {
+            self.early.pop_first();
+        }
+    }
+
+    /// Ends all requests that were made so far, and those with numbers below `first`.
+    fn forget_below(&mut self, first: u64) {
+        self.first = self.first.max(first);
+        self.waiting.clear();
+        self.early.clear();
+    }
+}
+
+impl Future for Waiting {
+    type Output = Result<(), Lost>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Lost>> {
+        Pin::new(&mut self.granted).poll(cx).map_err(|_| Lost::Expired)
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.grants.lock().waiting.remove(&self.request);
+    }
+}
+
+/// How a call ended.
+enum Ended {
+    /// The answer had grants or recalls, or the call waited as long as it should.
+    InOrder,
+    /// The call was answered or abandoned too soon, without grants or recalls.
+    Early,
+    /// The master does not know the call.
+    Unknown,
+    /// The master did not answer, or refused.
+    Failed,
+}
+
+/// Makes one call after the other.
+struct Watcher {
+    masters: Arc<Masters>,
+    session: Arc<Session>,
+    /// The granted requests in the last answer. The next call acknowledges them to the leader.
+    heard: Vec<u64>,
+    /// According to its last answer, the leader reports all grants made after this log index.
+    since: u64,
+}
+
+/// Keeps the client's sessions alive and receives grants and recalls from the leader, until the client is closed.
+pub async fn run(masters: Arc<Masters>, session: Arc<Session>) {
+    let limits = masters.limits.clone();
+    let mut watcher = Watcher { masters, session, heard: Vec::new(), since: 0 };
+    let mut pause = limits.retry_pause;
+    loop {
+        if crate::fault!("client: keepalive late") {
+            tokio::time::sleep(limits.keepalive / 2).await;
+        }
+        let master = watcher.masters.target();
+        match watcher.watch(&master, &limits).await {
+            Ended::InOrder => {
+                pause = limits.retry_pause;
+                continue;
+            }
+            Ended::Early => {}
+            // This call also searches for the leader.
+            Ended::Failed => watcher.session.keepalive().await,
+            Ended::Unknown => {
+                crate::mark!("keepalive for a master that does not know Watch");
+                watcher.session.keepalive().await;
+                let _ = tokio::time::timeout(limits.keepalive, watcher.left(&master)).await;
+                continue;
+            }
+        }
+        tokio::time::sleep(jitter(pause)).await;
+        pause = (pause * 2).min(limits.retry_pause_max);
+    }
+}
+
+impl Watcher {
+    /// Makes one call to the master at this address.
+    ///
+    /// Does not use [`Masters::call`], which would mistake the long poll for a hung leader and keep trying the other
+    /// masters.
+    async fn watch(&mut self, master: &str, limits: &Limits) -> Ended {
+        let session = self.session.current();
+        if self.session.is_over(session.nth) {
+            return Ended::Early;
+        }
+        let pool = &self.masters.pool;
+        match pool.identify(master, limits.connect_deadline).await {
+            Ok(peer) if peer.rules < WATCH_RULES => return Ended::Unknown,
+            Ok(_) => {}
+            Err(_) => return Ended::Failed,
+        }
+        let leases = &self.session.leases;
+        let (lease, holding) = (leases.current(), leases.any());
+        let wait = if holding { WAIT_HOLDING.min(limits.keepalive) } else { limits.keepalive };
+        let request = pb::WatchRequest {
+            session: session.id.get(),
+            wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
+            heard: self.heard.clone(),
+            since: self.since,
+        };
+        let (began, deadline) = (seam::now(), wait + WATCH_ANSWER_TIME);
+        let answer = tokio::select! {
+            biased;
+            answer = pool.call::<calls::Watch>(master, &request, Vec::new(), deadline) => answer,
+            () = self.left(master) => return Ended::Early,
+            () = leases.began(), if !holding => return Ended::InOrder,
+        };
+        match answer {
+            Ok((reply, _)) if reply.errno != 0 => {
+                self.session.found_over(session.nth);
+                Ended::Early
+            }
+            Ok((reply, _)) => {
+                self.session.was_alive(seam::now().min(began + wait));
+                if lease.session == session.nth {
+                    lease.renewed(began);
+                    lease.set_roomy(reply.roomy);
+                }
+                if reply.roster_version > 0 {
+                    pool.trust().hint(vec![master.to_owned()]);
+                    pool.trust().heard(reply.roster_version);
+                }
+                leases.recall(&reply.recalled);
+                self.session.grants.heard(&reply.granted);
+                if std::mem::replace(&mut self.since, reply.since) != reply.since {
+                    self.session.grants.begin_anew();
+                }
+                self.heard = reply.granted;
+                let news = !(self.heard.is_empty() && reply.recalled.is_empty());
+                let waited = seam::now().since(began) >= wait / 2;
+                if waited || news { Ended::InOrder } else { Ended::Early }
+            }
+            Err(error) => {
+                tracing::debug!(%master, %error, "the leader does not answer a Watch");
+                Ended::Failed
+            }
+        }
+    }
+
+    /// Returns when the client's other calls go to another master, because that one leads now.
+    async fn left(&self, master: &str) {
+        while self.masters.target() == master {
+            tokio::time::sleep(self.masters.limits.retry_pause_max).await;
+        }
+        crate::mark!("watch moved to another master");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    type Outcome = Option<Result<(), Lost>>;
+    const WAITS: Outcome = None;
+    const GRANTED: Outcome = Some(Ok(()));
+    const OVER: Outcome = Some(Err(Lost::Expired));
+
+    #[test]
+    fn a_grant_reaches_its_request_once_before_or_after_it_is_expected() {
+        let grants = Grants::default();
+        let [early, late, given_up, other] = [(); 4].map(|()| grants.draw().1);
+        let mut waiting = grants.expect(late);
+        let mut others = grants.expect(other);
+        drop(grants.expect(given_up));
+        assert_eq!((&mut waiting).now_or_never(), WAITS);
+        for _ in 0..2 {
+            grants.heard(&[early, late, given_up]);
+        }
+        assert_eq!((&mut waiting).now_or_never(), GRANTED);
+        assert_eq!(grants.expect(early).now_or_never(), GRANTED);
+        assert_eq!((&mut others).now_or_never(), WAITS);
+    }
+
+    #[test]
+    fn requests_end_with_their_session() {
+        let grants = Grants::default();
+        let (session, request) = grants.draw();
+        let (_, not_expected) = grants.draw();
+        let waiting = grants.expect(request);
+        grants.end_session();
+        assert_eq!(waiting.now_or_never(), OVER);
+        grants.heard(&[not_expected]);
+        assert_eq!(grants.expect(not_expected).now_or_never(), OVER);
+
+        let (next_session, next) = grants.draw();
+        assert!(next_session > session && next > not_expected, "no number is used twice");
+        let waiting = grants.expect(next);
+        grants.close();
+        assert_eq!(waiting.now_or_never(), OVER);
+        assert_eq!(grants.expect(grants.draw().1).now_or_never(), OVER);
+    }
+
+    #[test]
+    fn requests_are_older_than_what_begins_after_them() {
+        let grants = Grants::default();
+        grants.begin_anew();
+        let (_, request) = grants.draw();
+        assert_eq!(grants.anew_after(request).now_or_never(), None);
+        grants.begin_anew();
+        let first = grants.anew_after(request).now_or_never().expect("it is later");
+        assert_eq!(grants.anew_after(first).now_or_never(), None);
+        grants.begin_anew();
+        assert!(grants.anew_after(first).now_or_never().is_some(), "no request was made between");
+        assert_eq!(grants.anew_after(grants.draw().1).now_or_never(), None);
+    }
+
+    /// No program waits for these grants any more.
+    #[test]
+    fn old_grants_are_not_kept_for_ever() {
+        let grants = Grants::default();
+        let count = EARLY_KEPT + 100;
+        let all: Vec<u64> = (0..count).map(|_| grants.draw().1).collect();
+        grants.heard(&all);
+        assert_eq!(grants.0.lock().early.len() as u64, EARLY_KEPT);
+        assert_eq!(grants.expect(count).now_or_never(), GRANTED);
+    }
+}
