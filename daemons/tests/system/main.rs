@@ -3,35 +3,25 @@
 #![cfg(not(feature = "sim"))]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod admission;
+mod access;
 mod bad_input;
-mod callers;
 mod command_line;
 mod common;
 mod conformance;
 mod content;
-mod damage;
 mod dev;
-mod durable;
-mod exports;
-mod failover;
-mod full;
-mod greedy;
-mod hostile;
+mod faults;
 mod kernel;
 mod leases;
 mod listings;
 mod locks;
-mod main_job;
 mod mounting;
-mod moving_disks;
 mod order;
 mod pages;
 mod programs;
 mod races;
 mod regions;
 mod released;
-mod rot;
 mod settings;
 mod stored;
 mod unmounting;

@@ -1,0 +1,9 @@
+//! Daemons are killed, and their disks are damaged, full or moved.
+
+mod damage;
+mod durable;
+mod failover;
+mod full;
+mod main_job;
+mod moving_disks;
+mod rot;
