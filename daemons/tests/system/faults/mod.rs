@@ -6,4 +6,5 @@ mod failover;
 mod full;
 mod main_job;
 mod moving_disks;
+mod no_masters;
 mod rot;
