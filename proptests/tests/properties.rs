@@ -6,4 +6,4 @@ mod client_model;
 mod house;
 mod local_directory;
 mod namespace;
-mod semantics;
+mod promises;

@@ -159,10 +159,10 @@ async fn a_new_identity_is_told_on_new_connections() {
     assert_eq!(slow.await.unwrap(), Ok(1200), "a call under way is not disturbed");
 }
 
-/// docs/PROTOCOL.md lists every call and every refusal with its number on the wire.
+/// docs/internals/protocol.md lists every call and every refusal with its number on the wire.
 #[test]
 fn the_protocol_is_documented() {
-    let page = include_str!("../../../docs/PROTOCOL.md");
+    let page = include_str!("../../../docs/internals/protocol.md");
     for (method, name) in calls::all() {
         assert!(page.contains(&format!("| {method} | {name} |")), "{name}");
     }

@@ -1,5 +1,5 @@
-//! Damage to a master's files has the effects that docs/DISK_FORMAT.md states. A single master either refuses to
-//! start, with one line that names the file and the remedy, or it has all its data. In a group the others go on, and
+//! Damage to a master's files has the effects that docs/internals/disk-format.md states. A single master either refuses
+//! to start, with one line that names the file and the remedy, or it has all its data. In a group the others go on, and
 //! the damaged master rejoins or is replaced.
 
 use crate::common::cluster::{Cluster, Options};
@@ -98,7 +98,7 @@ fn case(what: &'static str, file: &Path, damage: Damage, effect: Effect) -> Case
     Case { what, file: file.to_owned(), damage, effect }
 }
 
-/// The rows of the table in docs/DISK_FORMAT.md, for one master's directory.
+/// The rows of the table in docs/internals/disk-format.md, for one master's directory.
 fn cases(dir: &Path) -> Vec<Case> {
     use Effect::{Harmless, Refused};
     let (superblock, tables) = (dir.join("superblock"), dir.join("tables.redb"));

@@ -1,5 +1,5 @@
-//! Damage to a chunkserver's files has the effects that docs/DISK_FORMAT.md states. If there is another copy, readers
-//! get the right bytes and the replica is rebuilt. If there is none, they get an error, never wrong bytes.
+//! Damage to a chunkserver's files has the effects that docs/internals/disk-format.md states. If there is another copy,
+//! readers get the right bytes and the replica is rebuilt. If there is none, they get an error, never wrong bytes.
 
 use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::damage::Damage;

@@ -1,7 +1,9 @@
-//! docs/SEMANTICS.md names a test for each promise. All of these tests must exist.
+//! docs/internals/promises.md names tests and scenarios for each promise. All of these must exist.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+
+const PAGE: &str = "docs/internals/promises.md";
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -23,17 +25,21 @@ fn sources(dir: &Path, found: &mut Vec<String>) {
 #[test]
 fn every_promise_names_a_test_that_exists() {
     #[expect(clippy::disallowed_methods, reason = "the test reads the repository")]
-    let page = std::fs::read_to_string(root().join("docs/SEMANTICS.md")).expect("the page");
-    let quoted = page.split('`').skip(1).step_by(2);
-    let named: BTreeSet<&str> =
-        quoted.filter(|q| q.contains("::")).filter_map(|q| q.rsplit("::").next()).collect();
+    let page = std::fs::read_to_string(root().join(PAGE)).expect("the page");
+    let cells = page.lines().filter_map(|line| line.strip_suffix(" |")?.rsplit('|').next());
+    let named: BTreeSet<&str> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
     assert!(named.len() > 30, "{} tests named", named.len());
     let mut found = Vec::new();
     for dir in ["src", "sim", "fuse", "daemons", "proptests"] {
         sources(&root().join(dir), &mut found);
     }
-    let exists = |name: &&str| found.iter().any(|text| text.contains(&format!("fn {name}(")));
-    // The page explains its references with the example `a::b::c`.
-    let missing: Vec<_> = named.iter().filter(|name| !exists(name) && **name != "c").collect();
-    assert!(missing.is_empty(), "named in docs/SEMANTICS.md, not found: {missing:?}");
+    let exists = |name: &str| {
+        let declared = match name.rsplit_once("::") {
+            Some((_, test)) => format!("fn {test}("),
+            None => format!("name: \"{name}\""),
+        };
+        found.iter().any(|text| text.contains(&declared))
+    };
+    let missing: Vec<_> = named.into_iter().filter(|name| !exists(name)).collect();
+    assert!(missing.is_empty(), "named in {PAGE}, not found: {missing:?}");
 }
