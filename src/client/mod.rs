@@ -2,6 +2,10 @@
 //!
 //! Methods named `*_cached` and `*_buffered` never wait, so a kernel thread may call them directly. The others are
 //! asynchronous, each with a deadline. No lock is held across an await.
+//!
+//! **Floors:** each part imports only from parts before it: `types`, `attempts`, `operations`, `masters`, `cache`,
+//! `session`, `chunks`, `handles`, `loader`, `writeback`, `early`, `ops`, `kernel`. Only `ops` and this file have methods
+//! of [`Client`].
 
 mod attempts;
 mod cache;
@@ -9,7 +13,9 @@ mod chunks;
 mod early;
 mod handles;
 pub mod kernel;
+mod loader;
 mod masters;
+mod operations;
 mod ops;
 mod session;
 #[cfg(all(test, not(feature = "sim")))]
@@ -18,15 +24,15 @@ mod types;
 mod writeback;
 
 pub use attempts::{Attempt, Way};
+pub use masters::caller::as_user;
 pub use ops::listing::{ListedEntry, OpenDir};
 pub use ops::locks::{LockFound, LockRequest};
-pub use ops::rights::as_user;
 pub use ops::syncing::NotDurable;
 pub use types::*;
 
 use crate::admission::{Admission, Keeper, Keeping, NotAdmitted, Process};
 use crate::errno::Errno;
-use crate::ids::{InodeId, Uuid};
+use crate::ids::Uuid;
 use crate::limits::Limits;
 use crate::seam;
 use crate::seam::Mutex;
@@ -34,16 +40,19 @@ use crate::wire::{Identity, Pool, Role};
 use cache::Meta;
 use chunks::fetch::Fetcher;
 use chunks::writers::Writers;
+use early::Early;
 use handles::Handles;
 use handles::found_dirs::FoundDirs;
 use handles::removals::Removals;
+use loader::Loader;
 use masters::classes::Classes;
 use masters::query::Queries;
 use masters::{MasterError, Masters};
 use session::Session;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
+use writeback::{Mount, WriteBack};
 
 /// How often the client looks for inodes that it holds and does not use.
 const RELEASED_EVERY: Duration = Duration::from_millis(500);
@@ -53,6 +62,9 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(30);
 /// The client side of one mount.
 pub struct Client {
     me: Weak<Client>,
+    early: Early,
+    writeback: Arc<WriteBack>,
+    loader: Arc<Loader>,
     limits: Arc<Limits>,
     runtime: tokio::runtime::Handle,
     pool: Arc<Pool>,
@@ -63,16 +75,11 @@ pub struct Client {
     writers: Arc<Writers>,
     fetcher: Arc<Fetcher>,
     handles: Handles,
-    removals: Removals,
+    removals: Arc<Removals>,
     found_dirs: FoundDirs,
-    classes: Classes,
-    naming: early::Naming,
-    /// Length of the longest extent that the masters have kept inline so far. Their limit is not known here.
-    inline_accepted: AtomicU64,
+    classes: Arc<Classes>,
     /// Whether close(2) waits for the commit in any case.
     sync_close: AtomicBool,
-    /// Files that were closed or renamed a moment ago, and whose write-back begins soon.
-    gathered: Mutex<Vec<Arc<cache::inode::Inode>>>,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
     keeping: Mutex<Option<Keeping>>,
     cluster: Uuid,
@@ -118,28 +125,9 @@ impl Client {
         let queries = Queries::new(masters.clone());
         let peer = pool.identify(&masters.target(), limits.connect_deadline).await;
         let cluster = peer.ok().and_then(|peer| peer.identity.cluster).or(config.cluster);
-        let client = Arc::new_cyclic(|me| Client {
-            me: me.clone(),
-            runtime: tokio::runtime::Handle::current(),
-            writers: Writers::new(masters.clone(), session.clone()),
-            fetcher: Fetcher::new(masters.clone(), queries.clone()),
-            limits,
-            pool,
-            masters,
-            meta,
-            session,
-            queries,
-            handles: Handles::default(),
-            removals: Removals::default(),
-            found_dirs: FoundDirs::default(),
-            classes: Classes::default(),
-            naming: early::Naming::default(),
-            inline_accepted: AtomicU64::new(0),
-            sync_close: AtomicBool::new(false),
-            gathered: Mutex::default(),
-            tasks: Mutex::default(),
-            keeping: Mutex::new(keeping),
-            cluster: cluster.unwrap_or(Uuid([0; 16])),
+        let cluster = cluster.unwrap_or(Uuid([0; 16]));
+        let client = Arc::new_cyclic(|me| {
+            Client::new(me, masters, meta, session, queries, keeping, cluster)
         });
         client.start();
         let ready = client.classes.refresh(&client.queries).await;
@@ -148,6 +136,63 @@ impl Client {
         })?;
         masters::nearest::locate(&client.masters).await;
         Ok(client)
+    }
+
+    /// Builds the owners of the client's state, each from those that it uses.
+    fn new(
+        me: &Weak<Client>,
+        masters: Arc<Masters>,
+        meta: Arc<Meta>,
+        session: Arc<Session>,
+        queries: Arc<Queries>,
+        keeping: Option<Keeping>,
+        cluster: Uuid,
+    ) -> Client {
+        let writers = Writers::new(masters.clone(), session.clone());
+        let fetcher = Fetcher::new(masters.clone(), queries.clone());
+        let (classes, removals) = (Arc::<Classes>::default(), Arc::<Removals>::default());
+        let loader =
+            Arc::new(Loader::new(meta.clone(), session.clone(), queries.clone(), fetcher.clone()));
+        let writeback = Arc::new(WriteBack::new(
+            me.clone(),
+            masters.clone(),
+            meta.clone(),
+            session.clone(),
+            writers.clone(),
+            classes.clone(),
+            loader.clone(),
+        ));
+        let early = Early::new(
+            masters.clone(),
+            meta.clone(),
+            session.clone(),
+            classes.clone(),
+            removals.clone(),
+            writeback.clone(),
+        );
+        Client {
+            me: me.clone(),
+            early,
+            writeback,
+            loader,
+            limits: masters.limits.clone(),
+            runtime: tokio::runtime::Handle::current(),
+            pool: masters.pool.clone(),
+            masters,
+            meta,
+            session,
+            queries,
+            writers,
+            fetcher,
+            handles: Handles::default(),
+            removals,
+            found_dirs: FoundDirs::default(),
+            classes,
+            sync_close: AtomicBool::new(false),
+            tasks: Mutex::default(),
+            keeping: Mutex::new(keeping),
+            cluster,
+        }
     }
 
     fn start(self: &Arc<Client>) {
@@ -161,7 +206,7 @@ impl Client {
     /// Writes everything back, closes the session and stops. Returns the first error of a write-back, or EIO if the
     /// masters did not answer all operations in time.
     pub async fn shutdown(&self) -> Result<(), Errno> {
-        let written = self.commit_at_end().await;
+        let written = self.writeback.commit_at_end().await;
         let answered = self.session.barrier().await;
         self.session.close();
         let until = seam::now() + self.limits.operation_deadline.min(Duration::from_secs(10));
@@ -179,12 +224,6 @@ impl Client {
         tasks.iter().for_each(tokio::task::JoinHandle::abort);
         self.keeping.lock().take();
         self.pool.close();
-    }
-
-    /// fsync(2) of a directory: returns when every earlier operation of this mount is committed.
-    pub async fn fsync_dir(&self, ino: InodeId) -> Result<(), Errno> {
-        let answered = self.session.barrier().await;
-        self.settle(ino).await.and(answered)
     }
 
     /// The cluster that this client is connected to; all zeros if neither a master nor the configuration has named it.
@@ -241,6 +280,11 @@ impl Client {
             inodes_cached: self.meta.table.len() as u64,
         }
     }
+
+    /// How often housekeeping runs: a quarter of the age at which dirty data is written back, within bounds.
+    fn tick_interval(&self) -> Duration {
+        (self.limits.dirty_age_max / 4).clamp(Duration::from_millis(50), Duration::from_millis(250))
+    }
 }
 
 /// Gets the client's credential, and adds the masters that it names to the configuration.
@@ -285,6 +329,12 @@ fn keep(mut keeper: Keeper, session: Arc<OnceLock<Weak<Session>>>) -> Keeping {
     keeper.spawn()
 }
 
+impl Mount for Client {
+    fn write_back(&self) -> &WriteBack {
+        &self.writeback
+    }
+}
+
 impl Drop for Client {
     fn drop(&mut self) {
         self.stop();
@@ -298,7 +348,7 @@ async fn housekeeping(client: Weak<Client>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
         let Some(client) = client.upgrade() else { return };
-        client.advance_all();
+        client.writeback.advance_all();
         client.pin_open_files();
         client.writers.retire_due();
         if seam::now().since(released) >= RELEASED_EVERY {

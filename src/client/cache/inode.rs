@@ -4,13 +4,13 @@ use super::dirs::Dir;
 use super::dirty_map::PieceMap;
 use super::extents::ExtentMap;
 use super::leases::Hold;
-use super::pending::Ahead;
+use super::pending::{Ahead, WaitingRename};
 use super::truncated_tail::Cut;
 use super::xattrs::Xattrs;
 use crate::errno::Errno;
 use crate::ids::{InodeId, NthSession};
 use crate::pb::{Attr, CommitOp};
-pub(in crate::client) use crate::posix::effects::without_privileges;
+use crate::posix::effects::without_privileges;
 use crate::seam::{Mono, Mutex, MutexGuard};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -241,6 +241,34 @@ impl FileData {
     /// Number of uncommitted bytes.
     pub fn dirty_bytes(&self) -> usize {
         self.dirty.bytes() + self.flights.iter().map(|flight| flight.bytes).sum::<usize>()
+    }
+
+    /// Whether a rename waits for data of the file.
+    pub fn is_awaited(&self) -> bool {
+        self.renamed.is_some_and(|renamed| renamed.lost || self.committed < renamed.upto)
+    }
+
+    /// Prevents new flights, unless a rename waits for them.
+    pub fn freeze(&mut self) -> Option<()> {
+        (!self.is_awaited()).then(|| self.frozen += 1)
+    }
+
+    /// The rename that waits for this flight, if there is one. `is_all` tells whether the commit covers all remaining
+    /// bytes of the flight.
+    pub fn waiting_rename(&self, flight: &Flight, is_all: bool) -> Option<WaitingRename> {
+        let Renamed { place, upto, .. } = self.renamed.filter(|_| self.is_awaited())?;
+        let is_last = is_all && flight.number > self.tainted && flight.upto >= upto;
+        Some(WaitingRename { place, is_last })
+    }
+
+    /// What has become of the data that the rename at this place waits for; `None` while it is not known.
+    pub fn fate_of_data(&self, place: u64) -> Option<Fate> {
+        match self.renamed.filter(|renamed| renamed.place == place) {
+            Some(renamed) if renamed.lost => Some(Fate::Lost),
+            Some(renamed) if self.committed < renamed.upto => None,
+            // This includes a file that was renamed again, which happens only after the data is committed.
+            _ => Some(Fate::Committed),
+        }
     }
 }
 
@@ -506,6 +534,15 @@ impl Inodes {
         }
         crate::maybe!(forgotten > 0, "inode forgotten by the client");
     }
+}
+
+/// What has become of the data that a rename waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// The data is committed.
+    Committed,
+    /// The client has discarded the data.
+    Lost,
 }
 
 #[cfg(test)]

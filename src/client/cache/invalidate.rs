@@ -47,7 +47,7 @@ impl Meta {
     }
 
     /// Invalidates the names and attributes of a directory.
-    pub(in crate::client) fn forget_dir(&self, id: InodeId) {
+    pub fn forget_dir(&self, id: InodeId) {
         if let Some(inode) = self.table.get(id) {
             let mut state = inode.lock();
             if let Some(dir) = &mut state.dir {

@@ -12,6 +12,7 @@ pub mod held_locks;
 pub mod inode;
 pub mod invalidate;
 pub mod leases;
+pub mod parts;
 pub mod pending;
 pub mod prefetch;
 pub mod truncated_tail;

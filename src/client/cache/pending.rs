@@ -287,6 +287,15 @@ impl Losses {
     }
 }
 
+/// The rename that waits for the data which an operation commits (rule B5).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WaitingRename {
+    /// Its place in the stream.
+    pub place: u64,
+    /// This is the last commit that the rename waits for.
+    pub is_last: bool,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

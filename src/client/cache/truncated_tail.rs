@@ -8,24 +8,17 @@
 //! chunks. Reads that bypass the page cache, and those of all other callers of this library, never get old bytes.
 
 use super::inode::{State, WRITES_APART_NS};
-use crate::client::Client;
-use crate::client::handles::OpenFile;
-use crate::client::ops::read::{Part, plan, plan_at};
-use crate::client::types::{Handle, OldPages, Pages};
-use crate::errno::Errno;
+use super::parts::{Part, plan, plan_at};
+use crate::client::types::OldPages;
 use crate::ids::InodeId;
 use crate::limits::BLOCK_BYTES;
 use crate::pb::Attr;
 use crate::seam::{self, Mono};
-use bytes::Bytes;
 use std::time::Duration;
 
 /// The kernel has applied an answer at the latest this long after it got it. It does so when the thread that waits for the
 /// answer runs.
-pub(in crate::client) const APPLIED_AFTER: Duration = Duration::from_millis(200);
-/// If the old bytes for a page read cannot be read any more, the read checks this often whether the kernel must have
-/// the new size by now.
-const CHECK_AGAIN: Duration = Duration::from_millis(5);
+pub const APPLIED_AFTER: Duration = Duration::from_millis(200);
 /// Value of [`Cut::until`] while the cut is under way.
 const UNDER_WAY: Mono = Mono(u64::MAX);
 
@@ -67,15 +60,17 @@ impl Cut {
 
 /// A read for the kernel's page cache, on behalf of a thread (0 if that is not known).
 #[derive(Clone, Copy, Debug)]
-struct PageRead {
-    from: u64,
-    to: u64,
+pub struct PageRead {
+    /// Offset of the first byte.
+    pub from: u64,
+    /// Offset of the first byte after the read.
+    pub to: u64,
     thread: u32,
     began: Mono,
 }
 
 impl PageRead {
-    fn begin(from: u64, len: usize, thread: u32) -> PageRead {
+    pub fn begin(from: u64, len: usize, thread: u32) -> PageRead {
         PageRead { from, to: from.saturating_add(len as u64), thread, began: seam::now() }
     }
 }
@@ -83,7 +78,7 @@ impl PageRead {
 impl State {
     /// Must be called before the cached size falls to `size`. Keeps the bytes behind that offset for page reads: until
     /// `until` if another mount has cut the file, or until [`State::forget_cut`] if this mount has.
-    pub(in crate::client) fn keep_cut(&mut self, size: u64, until: Mono) {
+    pub fn keep_cut(&mut self, size: u64, until: Mono) {
         let old = self.size();
         let Some(file) = &self.file else { return };
         let own = file.resizing > 0;
@@ -130,7 +125,7 @@ impl State {
     /// A change of size for `thread` has ended, and the kernel gets the answer next. Returns whether old bytes are kept
     /// until the kernel has applied the new size. If so, the caller must call [`State::forget_cut`] after
     /// [`APPLIED_AFTER`].
-    pub(in crate::client) fn resize_ended(&mut self, thread: u32) -> bool {
+    pub fn resize_ended(&mut self, thread: u32) -> bool {
         let file = self.file();
         file.resizing -= 1;
         let cut = file.cut.as_mut().filter(|cut| cut.until == UNDER_WAY);
@@ -142,7 +137,7 @@ impl State {
 
     /// Forgets the old bytes if the kernel must have the new size by now. Old bytes that another mount cut off are also
     /// forgotten if the file is not open here.
-    pub(in crate::client) fn forget_cut(&mut self) {
+    pub fn forget_cut(&mut self) {
         if let Some(file) = &mut self.file {
             let open = file.opens > 0;
             file.cut.take_if(|cut| cut.until <= seam::now() || (cut.foreign && !open));
@@ -151,7 +146,7 @@ impl State {
 
     /// Must be called when the kernel has sent another change of the file. The kernel sends one change at a time, so it
     /// has applied all earlier cuts by this mount, and the old bytes are forgotten.
-    pub(in crate::client) fn end_own_cut(&mut self) {
+    pub fn end_own_cut(&mut self) {
         if let Some(file) = &mut self.file
             && file.resizing == 0
             && file.cut.as_ref().is_some_and(|cut| !cut.foreign)
@@ -162,7 +157,7 @@ impl State {
 
     /// Where the bytes of a page read come from if it needs old ones, and whether another mount cut these off. `None`
     /// if it needs no old bytes.
-    fn plan_old(&mut self, read: PageRead) -> Option<(Vec<Part>, bool)> {
+    pub fn plan_old(&mut self, read: PageRead) -> Option<(Vec<Part>, bool)> {
         self.file.as_ref()?.cut.as_ref()?;
         let size = self.size();
         let slot = &mut self.file().cut;
@@ -187,7 +182,7 @@ impl State {
     /// Must be called when old bytes are about to go to the kernel. If the kernel may have the new size already, this
     /// returns the pages that it must drop later, once for each cut. If the kernel kept these pages, a memory mapping
     /// would show old bytes behind the end of the file, where it must show zeros.
-    fn old_pages(&mut self) -> Option<OldPages> {
+    pub fn old_pages(&mut self) -> Option<OldPages> {
         let (inode, size) = (InodeId(self.attr?.inode), self.size());
         let cut = self.file.as_mut()?.cut.as_mut()?;
         if cut.until == UNDER_WAY || std::mem::replace(&mut cut.shown_late, true) {
@@ -198,91 +193,11 @@ impl State {
     }
 }
 
-impl Client {
-    /// [`Client::read`] for the kernel's page cache, on behalf of `thread` (0 if that is not known). While the kernel
-    /// may not know yet that the file was truncated, it gets the bytes from before the truncation.
-    pub async fn read_pages(
-        &self,
-        handle: Handle,
-        off: u64,
-        len: usize,
-        thread: u32,
-    ) -> Result<Pages, Errno> {
-        let open = self.handles.get(handle)?;
-        let read = PageRead::begin(off, len, thread);
-        loop {
-            match plan_old(&open, read) {
-                None => {
-                    let pieces = self.read(handle, off, len).await?;
-                    if is_whole(&open, read, &pieces) {
-                        return Ok(Pages { pieces, old: None });
-                    }
-                }
-                Some((parts, foreign)) => match self.old_bytes(parts).await {
-                    Some(pieces) => {
-                        return Ok(Pages { pieces, old: open.inode.lock().old_pages() });
-                    }
-                    None if foreign => {
-                        // An ordinary read also fetches the file's current extents. They may be needed for the bytes of
-                        // the page that are still part of the file.
-                        let pieces = self.read(handle, off, len).await?;
-                        let old = match plan_old(&open, read) {
-                            Some((parts, _)) => self.old_bytes(parts).await,
-                            None => None,
-                        };
-                        let Some(pieces) = old else { return Ok(Pages { pieces, old: None }) };
-                        return Ok(Pages { pieces, old: open.inode.lock().old_pages() });
-                    }
-                    // The kernel would fill a short answer with zeros: wait until it has the new size.
-                    None => tokio::time::sleep(CHECK_AGAIN).await,
-                },
-            }
-        }
-    }
-
-    /// [`Client::read_pages`] from the caches, if they hold all of it.
-    pub fn read_pages_cached(
-        &self,
-        handle: Handle,
-        off: u64,
-        len: usize,
-        thread: u32,
-    ) -> Option<Pages> {
-        let open = self.handles.get(handle).ok()?;
-        let read = PageRead::begin(off, len, thread);
-        if let Some((parts, _)) = plan_old(&open, read) {
-            let pieces = self.cached(parts)?;
-            return Some(Pages { pieces, old: open.inode.lock().old_pages() });
-        }
-        let pieces = self.read_cached(handle, off, len)?;
-        is_whole(&open, read, &pieces).then_some(Pages { pieces, old: None })
-    }
-
-    /// Reads old bytes; `None` if their extents are not known, or if they cannot be read any more.
-    async fn old_bytes(&self, parts: Vec<Part>) -> Option<Vec<Bytes>> {
-        let known = parts.iter().all(|part| !matches!(part, Part::Unknown(_)));
-        if known { self.gather(parts).await.ok() } else { None }
-    }
-}
-
-/// [`State::plan_old`] for an open file. A file opened with `O_APPEND` or `O_DIRECT` bypasses the page cache, so the
-/// kernel fills no short answer with zeros, and no old bytes are needed.
-fn plan_old(open: &OpenFile, read: PageRead) -> Option<(Vec<Part>, bool)> {
-    let direct = open.bypasses_pages();
-    if direct || !open.readable() { None } else { open.inode.lock().plan_old(read) }
-}
-
-/// Whether the answer can go to the kernel: it has all bytes that were asked for, or the file ends there. If the file
-/// was cut during the read, the answer lacks old bytes, and this returns `false`.
-fn is_whole(open: &OpenFile, read: PageRead, pieces: &[Bytes]) -> bool {
-    let found: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
-    read.from + found >= read.to || plan_old(open, read).is_none()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::pb::{Extent, extent::Source};
+    use bytes::Bytes;
 
     const FOR_EVER: Mono = Mono(u64::MAX - 1);
 

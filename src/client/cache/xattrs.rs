@@ -1,22 +1,13 @@
 //! Extended attributes and their cache, which is valid until another client changes the inode. Absent names are cached
 //! too, because the kernel asks for file capabilities before each write, and `ls -l` for the label of each file.
 
-use super::inode::{Inode, State};
+use super::inode::State;
 use super::leases::Hold;
-use crate::client::Client;
-use crate::client::ops::attributes::data;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::limits::XATTR_NAME_BYTES_MAX;
-use crate::pb;
-use crate::pb::op::Op;
-use crate::pb::query::Query;
-use crate::pb::query_result::Result as Found;
 use crate::seam;
 use bytes::Bytes;
 
 /// File capabilities. Every change of the content removes them.
-const CAPABILITY: &[u8] = b"security.capability";
+pub const CAPABILITY: &[u8] = b"security.capability";
 /// Most names that are cached for one inode.
 const NAMES_MAX: usize = 8;
 /// Longer values are not cached.
@@ -42,7 +33,7 @@ impl State {
     }
 
     /// The cached extended attributes, if they are still valid. They stay valid when this mount changes the inode,
-    /// because [`Client::change_xattr`] drops them when it sets or removes one.
+    /// because `Client::change_xattr` drops them when it sets or removes one.
     fn xattrs(&mut self) -> Option<&mut Xattrs> {
         let change = self.fresh(seam::now())?.change;
         let at = self.xattrs.as_ref()?.change;
@@ -55,7 +46,7 @@ impl State {
     }
 
     /// The value of an extended attribute: `Some(None)` if it is absent, `None` if the cache does not know.
-    fn xattr(&mut self, name: &[u8]) -> Option<Option<Bytes>> {
+    pub fn xattr(&mut self, name: &[u8]) -> Option<Option<Bytes>> {
         if name == CAPABILITY && crate::guard!(CAPABLE, self.loses_capabilities()) {
             return Some(None);
         }
@@ -65,13 +56,13 @@ impl State {
     }
 
     /// Whether an uncommitted write removes the file's capabilities.
-    fn loses_capabilities(&self) -> bool {
+    pub fn loses_capabilities(&self) -> bool {
         self.file.as_ref().is_some_and(|file| file.is_dirty())
     }
 
     /// Caches the masters' answer about one extended attribute. `change` is the inode's change counter when the query
     /// was sent. If it has risen since, the answer is not cached.
-    fn learn_xattr(&mut self, change: Option<u64>, name: Bytes, value: Option<Bytes>) {
+    pub fn learn_xattr(&mut self, change: Option<u64>, name: Bytes, value: Option<Bytes>) {
         let now = self.attr.map(|attr| attr.change);
         let long = value.as_ref().is_some_and(|value| value.len() > VALUE_BYTES_MAX);
         // Capabilities are not cached, because writes remove them without an operation on extended attributes.
@@ -87,107 +78,10 @@ impl State {
             xattrs.known.insert(0, (name, value));
         }
     }
-}
 
-impl Client {
-    /// The value of an extended attribute; `ENODATA` if there is none.
-    pub async fn getxattr(&self, ino: InodeId, name: &[u8]) -> Result<Bytes, Errno> {
-        if !name.starts_with(b"security.") {
-            self.permit(ino, crate::posix::rights::READ).await?;
-        }
-        if let Some(known) = self.getxattr_cached(ino, name) {
-            return known;
-        }
-        let change = self.known_attr(ino).map(|attr| attr.change);
-        let name = Bytes::copy_from_slice(name);
-        let query = Query::Getxattr(pb::GetxattrQuery { inode: ino.get(), name: name.clone() });
-        let found = self.ask_nearest(query).await.and_then(data);
-        let value = match &found {
-            Ok(value) => Some(value.clone()),
-            Err(Errno::ENODATA) => None,
-            Err(errno) => return Err(*errno),
-        };
-        if let Some(inode) = self.meta.table.get(ino) {
-            inode.lock().learn_xattr(change, name, value);
-        }
-        found
-    }
-
-    /// [`Client::getxattr`] from the cache, if that may still be used.
-    pub fn getxattr_cached(&self, ino: InodeId, name: &[u8]) -> Option<Result<Bytes, Errno>> {
-        if !(1..=XATTR_NAME_BYTES_MAX).contains(&name.len()) {
-            return Some(Err(Errno::ERANGE));
-        }
-        let known = self.meta.table.get(ino)?.lock().xattr(name)?;
-        Some(known.ok_or(Errno::ENODATA))
-    }
-
-    /// Names of the extended attributes.
-    pub async fn listxattr(&self, ino: InodeId) -> Result<Vec<Bytes>, Errno> {
-        let none = |inode: &Inode| inode.lock().xattrs().is_some_and(|known| known.none);
-        if self.meta.table.get(ino).is_some_and(|inode| none(&inode)) {
-            return Ok(Vec::new());
-        }
-        let change = self.known_attr(ino).map(|attr| attr.change);
-        let query = Query::Listxattr(pb::ListxattrQuery { inode: ino.get() });
-        let mut names = match self.ask_nearest(query).await?.result.result {
-            Some(Found::Names(found)) => found.names,
-            None => Vec::new(),
-            _ => return Err(Errno::EIO),
-        };
-        if let Some(inode) = self.meta.table.get(ino) {
-            let mut state = inode.lock();
-            if names.is_empty()
-                && change.is_some_and(|at| state.attr.is_some_and(|a| a.change == at))
-            {
-                state.no_xattrs();
-            }
-            if state.loses_capabilities() {
-                names.retain(|name| name != CAPABILITY);
-            }
-        }
-        Ok(names)
-    }
-
-    /// Sets an extended attribute; `flags` are `XATTR_CREATE` and `XATTR_REPLACE`.
-    pub async fn setxattr(
-        &self,
-        ino: InodeId,
-        name: &[u8],
-        value: &[u8],
-        flags: u32,
-    ) -> Result<(), Errno> {
-        if name == CAPABILITY
-            && let Some(inode) = self.meta.table.get(ino)
-        {
-            // If data that was written before were committed later, it would remove the new capabilities. The error is
-            // ignored here, because the descriptors that are open for writing report it.
-            let _ = self.commit_all(&inode).await;
-        }
-        let op = Op::Setxattr(pb::SetxattrOp {
-            inode: ino.get(),
-            name: Bytes::copy_from_slice(name),
-            value: Bytes::copy_from_slice(value),
-            flags,
-        });
-        self.change_xattr(ino, op).await
-    }
-
-    /// Removes an extended attribute; `ENODATA` if there is none.
-    pub async fn removexattr(&self, ino: InodeId, name: &[u8]) -> Result<(), Errno> {
-        let name = Bytes::copy_from_slice(name);
-        self.change_xattr(ino, Op::Removexattr(pb::RemovexattrOp { inode: ino.get(), name })).await
-    }
-
-    async fn change_xattr(&self, ino: InodeId, op: Op) -> Result<(), Errno> {
-        self.permit(ino, crate::posix::rights::WRITE).await?;
-        // Keeps the inode cached until the answer is there. It tells whether the inode still has a name; otherwise the
-        // kernel must repeat the call (see `was_in_vain`).
-        let inode = self.meta.table.get_or_new(ino);
-        let done = self.session.run(op).await;
-        // The cache is dropped after an error too, because the outcome may be unknown.
-        inode.lock().xattrs = None;
-        done.map(drop)
+    /// Whether the cache knows that the inode has no extended attributes.
+    pub fn has_no_xattrs(&mut self) -> bool {
+        self.xattrs().is_some_and(|known| known.none)
     }
 }
 

@@ -1,16 +1,11 @@
 //! Read-ahead: when the client reads bytes before a program asks for them, and how many. All readers of a mount share
 //! the memory for these bytes.
 
-use crate::client::Client;
-use crate::client::handles::OpenFile;
 use crate::seam::{self, Mono, Mutex};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Sequential readers are counted in periods of this length.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The client reads at most so many pieces ahead (rule N2): on a slow link about five seconds.
-const PIECES_AHEAD_MAX: u64 = 32;
 
 /// Counts the open files that are read sequentially, and divides the memory for read-ahead among them. If they read
 /// ahead more bytes than the cache holds, bytes would be evicted before their reader gets to them.
@@ -101,28 +96,6 @@ impl ReadAhead {
         let from = self.until;
         self.until = end + ahead;
         Some((from, self.until))
-    }
-}
-
-impl Client {
-    /// Starts reading what a sequential reader will need next.
-    pub(in crate::client) fn read_ahead(&self, open: &Arc<OpenFile>, off: u64, len: usize) {
-        let window = self.limits.readahead_bytes.min(self.limits.data_cache_bytes / 4) as u64;
-        let window = window.min(self.fetcher.piece() * PIECES_AHEAD_MAX);
-        let next = {
-            let mut ahead = open.ahead.lock();
-            ahead.read(off, len as u64, window, &self.fetcher.readers)
-        };
-        let Some((from, to)) = next else { return };
-        let to = to.min(open.inode.lock().size());
-        if from >= to {
-            return;
-        }
-        let (Some(me), inode) = (self.me.upgrade(), open.inode.clone()) else { return };
-        self.runtime.spawn(async move {
-            // If this fails, the reader that needs the bytes reads them again and gets the error.
-            let _ = me.read_range(&inode, from, to - from).await;
-        });
     }
 }
 

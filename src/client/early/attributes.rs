@@ -1,9 +1,8 @@
 //! Changing attributes.
 
-use super::changes;
-use crate::client::Client;
+use super::{Early, changes};
 use crate::client::cache::inode::{Inode, State};
-use crate::client::ops::attributes::setattr_op;
+use crate::client::operations::setattr_op;
 use crate::client::types::SetAttr;
 use crate::pb::Attr;
 use crate::pb::op::Op;
@@ -22,13 +21,9 @@ impl State {
     }
 }
 
-impl Client {
+impl Early {
     /// Changes attributes of an inode that this mount holds.
-    pub(in crate::client) fn setattr_early(
-        &self,
-        inode: &Arc<Inode>,
-        set: &SetAttr,
-    ) -> Option<Attr> {
+    pub fn setattr(&self, inode: &Arc<Inode>, set: &SetAttr) -> Option<Attr> {
         let mut state = inode.lock();
         let when = self.when();
         let lease = state.may_answer(when.now)?;

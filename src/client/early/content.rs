@@ -2,8 +2,7 @@
 //! the commit is certain to succeed. Neither close(2), nor a change of times, nor a rename needs to wait for the
 //! commit.
 
-use super::changes;
-use crate::client::Client;
+use super::{Early, changes};
 use crate::client::cache::inode::{Inode, State};
 use crate::client::writeback::commit::{commit_op, inline_extents};
 use crate::pb::CommitOp;
@@ -11,12 +10,11 @@ use crate::pb::op::Op;
 use crate::posix::effects;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-impl Client {
+impl Early {
     /// Commits the dirty bytes of a small new file that this mount holds. Returns false if the caller must write them
     /// back in the usual way.
-    pub(in crate::client) fn commit_early(&self, inode: &Arc<Inode>) -> bool {
+    pub fn commit(&self, inode: &Arc<Inode>) -> bool {
         let committed = self.submit_content(inode, &mut inode.lock());
         let Some(bytes) = committed else { return false };
         self.not_dirty(Some(inode), bytes);
@@ -26,7 +24,7 @@ impl Client {
 
     /// Returns the number of bytes that were committed.
     fn submit_content(&self, inode: &Arc<Inode>, state: &mut State) -> Option<usize> {
-        let most = self.inline_accepted.load(Ordering::Relaxed);
+        let most = self.writeback.inline_accepted();
         let mut attr = state.attr.filter(|attr| attr.allocated == 0)?;
         let file = state.file.as_mut()?;
         let bytes = file.dirty.bytes() as u64;

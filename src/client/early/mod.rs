@@ -16,20 +16,24 @@
 //! a file's size, new links, exchanges of names, and moves of directories into other directories (two such moves could
 //! form a cycle).
 //!
-//! **Lock order:** [`Naming`], then directories, then the inodes in them, then the state of the session. All other code
+//! **Lock order:** [`Early::naming`], then directories, then the inodes in them, then the state of the session. All other code
 //! locks one inode at a time, or a directory and then a file in it.
 
 mod attributes;
 mod content;
-mod data;
+
 mod names;
 mod rename;
 
-use crate::client::Client;
+use crate::client::cache::Meta;
 use crate::client::cache::inode::{Inode, State};
 use crate::client::cache::leases::Lease;
 use crate::client::cache::pending::Changes;
-use crate::errno::Errno;
+use crate::client::handles::removals::Removals;
+use crate::client::masters::Masters;
+use crate::client::masters::classes::Classes;
+use crate::client::session::Session;
+use crate::client::writeback::WriteBack;
 use crate::ids::InodeId;
 use crate::pb::{Attr, FileKind};
 use crate::posix::RULES_LEASES;
@@ -37,8 +41,17 @@ use crate::posix::effects::Moment;
 use crate::seam::{self, Mono, Mutex};
 use std::sync::Arc;
 
-/// Held while an operation on names is answered early, which locks several inodes.
-pub(super) type Naming = Mutex<()>;
+/// Answers operations before the masters have applied them. Each of its methods changes nothing if it cannot do that.
+pub struct Early {
+    /// Held while an operation on names is answered early, which locks several inodes.
+    naming: Mutex<()>,
+    masters: Arc<Masters>,
+    meta: Arc<Meta>,
+    session: Arc<Session>,
+    classes: Arc<Classes>,
+    removals: Arc<Removals>,
+    writeback: Arc<WriteBack>,
+}
 
 /// When an operation is answered.
 #[derive(Clone, Copy, Debug)]
@@ -89,7 +102,19 @@ impl State {
     }
 }
 
-impl Client {
+impl Early {
+    /// Early answers that change `meta`, and whose operations go into the stream of `session`.
+    pub fn new(
+        masters: Arc<Masters>,
+        meta: Arc<Meta>,
+        session: Arc<Session>,
+        classes: Arc<Classes>,
+        removals: Arc<Removals>,
+        writeback: Arc<WriteBack>,
+    ) -> Early {
+        Early { naming: Mutex::default(), masters, meta, session, classes, removals, writeback }
+    }
+
     /// Records that `bytes` dirty bytes of the file no longer need a write-back. Must be called without locks.
     fn not_dirty(&self, inode: Option<&Arc<Inode>>, bytes: usize) {
         if let Some(inode) = inode.filter(|_| bytes > 0) {
@@ -112,13 +137,6 @@ impl Client {
         let rules = self.session.rules().max(RULES_LEASES);
         let moment = Moment::new(at_ns, at_ns, rules);
         When { now, at_ns, moment, until: self.meta.until(now) }
-    }
-
-    /// Waits until the masters have applied all operations that were answered early. Fails with EIO if any of them was
-    /// lost meanwhile, or if this inode has an earlier, unreported loss.
-    pub(super) async fn settle(&self, ino: InodeId) -> Result<(), Errno> {
-        let applied = self.session.early_applied().await;
-        if self.meta.losses.take(ino) { Err(Errno::EIO) } else { applied }
     }
 }
 

@@ -1,12 +1,11 @@
 //! Creating and removing names.
 
-use super::{When, changes};
-use crate::client::Client;
+use super::{Early, When, changes};
 use crate::client::cache::dirs::{CachedName, Target};
 use crate::client::cache::extents::ExtentMap;
 use crate::client::cache::inode::{FileData, Inode, Pin, State};
 use crate::client::cache::leases::Lease;
-use crate::client::ops::names::create_op;
+use crate::client::operations::create_op;
 use crate::client::types::NewNode;
 use crate::ids::InodeId;
 use crate::limits::NAME_BYTES_MAX;
@@ -104,9 +103,9 @@ fn discard(file: &mut FileData) -> usize {
     bytes
 }
 
-impl Client {
+impl Early {
     /// Creates an inode in a directory that this mount holds.
-    pub(in crate::client) fn create_early(
+    pub fn create(
         &self,
         parent: InodeId,
         name: &[u8],
@@ -153,7 +152,7 @@ impl Client {
     }
 
     /// Removes a name of a file from a directory that this mount holds.
-    pub(in crate::client) fn unlink_early(&self, parent: InodeId, name: &[u8]) -> Option<()> {
+    pub fn unlink(&self, parent: InodeId, name: &[u8]) -> Option<()> {
         let _alone = self.naming.lock();
         let dir = self.meta.table.get(parent)?;
         let mut names = dir.lock();
@@ -190,7 +189,7 @@ impl Client {
     }
 
     /// Removes an empty directory. This mount must hold both directories.
-    pub(in crate::client) fn rmdir_early(&self, parent: InodeId, name: &[u8]) -> Option<()> {
+    pub fn rmdir(&self, parent: InodeId, name: &[u8]) -> Option<()> {
         let _alone = self.naming.lock();
         let dir = self.meta.table.get(parent)?;
         let mut names = dir.lock();

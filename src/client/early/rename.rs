@@ -1,10 +1,12 @@
 //! Renaming files and directories.
+//!
+//! If a file's data is not committed yet, the program gets its answer at once. The rename and the operations after it
+//! wait in the session's stream until the client can send them after the commit of the data (rule B5).
 
 use super::names::is_name;
-use super::{When, changes};
-use crate::client::Client;
+use super::{Early, When, changes};
 use crate::client::cache::dirs::{CachedName, Dir, Target};
-use crate::client::cache::inode::{Inode, State};
+use crate::client::cache::inode::{FileData, Inode, Renamed, State};
 use crate::ids::InodeId;
 use crate::pb::op::Op;
 use crate::pb::{self, FileKind};
@@ -62,6 +64,23 @@ impl State {
             hold.home = moved.at_home.then_some(home);
         }
     }
+
+    /// Whether a rename of this dirty file can wait for its data in the session's stream.
+    fn can_be_awaited(&self) -> bool {
+        let session = self.hold.as_ref().map(|hold| hold.lease.session);
+        let can = |file: &FileData| {
+            file.frozen == 0 && !file.is_awaited() && session == Some(file.session)
+        };
+        self.file.as_deref().is_some_and(can)
+    }
+
+    /// Records that the rename at this place waits for everything that was written so far.
+    fn is_awaited_at(&mut self, place: u64) {
+        self.ahead.unknown += 1;
+        let file = self.file();
+        file.closed = file.written;
+        file.renamed = Some(Renamed { place, upto: file.written, lost: false });
+    }
 }
 
 /// A locked inode, if it is cached.
@@ -94,18 +113,13 @@ fn find(
     }
 }
 
-impl Client {
+impl Early {
     /// Renames a file within the directories that this mount holds, or a directory within its parent. `replaces` tells
     /// whether the new name may exist.
-    pub(in crate::client) fn rename_early(
-        &self,
-        old: Entry<'_>,
-        new: Entry<'_>,
-        replaces: bool,
-    ) -> Option<()> {
+    pub fn rename(&self, old: Entry<'_>, new: Entry<'_>, replaces: bool) -> Option<()> {
         let (file, place) = self.move_early(old, new, replaces)?;
         if let Some(file) = file {
-            self.write_back_for(&file, place);
+            self.writeback.write_back_for(&file, place);
         }
         Some(())
     }

@@ -4,9 +4,6 @@
 //! got its name since, the path of the program leads to the new directory. The kernel does not repeat every call after
 //! a failed lookup, so the client itself looks the name up in the new directory.
 
-use crate::client::Client;
-use crate::client::cache::truncated_tail::APPLIED_AFTER;
-use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::{Attr, FileKind};
 use crate::seam::{self, Mono, Mutex};
@@ -16,13 +13,14 @@ use std::time::Duration;
 
 /// Expired entries are removed only if there are more entries than this.
 const PRUNED_ABOVE_MIN: usize = 1024;
-/// For at most so many removed directories of one path the client looks for successors.
-const DEPTH_MAX: usize = 32;
 
+/// Where a directory was found.
 #[derive(Clone, Debug)]
-struct FoundDir {
-    parent: InodeId,
-    name: Bytes,
+pub struct FoundDir {
+    /// The directory that has the name.
+    pub parent: InodeId,
+    /// The name.
+    pub name: Bytes,
     /// Mode, owner and group, which decide what programs may do in the directory.
     rights: (u32, u32, u32),
     until: Mono,
@@ -57,63 +55,22 @@ impl FoundDirs {
         }
     }
 
-    fn get(&self, dir: InodeId) -> Option<FoundDir> {
+    /// Where the directory was found, unless that has expired.
+    pub fn get(&self, dir: InodeId) -> Option<FoundDir> {
         let state = self.0.lock();
         state.dirs.get(&dir).filter(|dir| seam::now() < dir.until).cloned()
     }
 }
 
-fn rights(attr: &Attr) -> (u32, u32, u32) {
-    (attr.mode, attr.uid, attr.gid)
+impl FoundDir {
+    /// Whether the directory had the same mode, owner and group as `other` has.
+    pub fn has_rights_of(&self, other: &Attr) -> bool {
+        self.rights == rights(other)
+    }
 }
 
-impl Client {
-    /// Records that an inode was found under this name, if it is a directory.
-    pub(in crate::client) fn found_dir(&self, parent: InodeId, name: &[u8], attr: &Attr) {
-        // The kernel counts the time to live from when it applies the answer.
-        self.found_dirs.record(parent, name, attr, self.limits.attr_ttl + APPLIED_AFTER);
-    }
-
-    /// Looks `name` up in the directory that now has the name of the removed directory `gone`. The kernel has checked
-    /// permissions for the old directory only, so the new one must have the same mode, owner and group; otherwise the
-    /// answer is ENOENT.
-    pub(in crate::client) async fn lookup_in_successor(
-        &self,
-        gone: InodeId,
-        name: &[u8],
-    ) -> Result<Attr, Errno> {
-        // Goes up from the removed directory to the first parent that still exists, and then down again by the same
-        // names.
-        let mut path: Vec<FoundDir> = Vec::new();
-        let mut at = gone;
-        let mut dir = loop {
-            let known =
-                self.found_dirs.get(at).filter(|_| path.len() < DEPTH_MAX).ok_or(Errno::ENOENT)?;
-            at = known.parent;
-            let found = self.lookup_now(at, &known.name).await;
-            path.push(known);
-            match found {
-                Ok(found) => break found,
-                Err(errno) if self.is_gone(at, errno) => {}
-                Err(errno) => return Err(errno),
-            }
-        };
-        crate::mark!("looked up in the successor of a removed directory");
-        while let Some(known) = path.pop() {
-            if dir.kind() != FileKind::Directory || rights(&dir) != known.rights {
-                return Err(Errno::ENOENT);
-            }
-            let next = path.last().map_or(name, |below| &below.name[..]);
-            dir = self.lookup_now(InodeId(dir.inode), next).await?;
-        }
-        Ok(dir)
-    }
-
-    /// Whether a lookup failed with `errno` because the directory itself was removed.
-    pub(in crate::client) fn is_gone(&self, dir: InodeId, errno: Errno) -> bool {
-        let removed = || self.known_attr(dir).is_some_and(|attr| attr.nlink == 0);
-        errno == Errno::ESTALE || (errno == Errno::ENOENT && removed())
-    }
+fn rights(attr: &Attr) -> (u32, u32, u32) {
+    (attr.mode, attr.uid, attr.gid)
 }
 
 #[cfg(test)]

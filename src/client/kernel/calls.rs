@@ -10,6 +10,7 @@ mod unnumbered;
 use super::Frontend;
 use super::requests::Request as Kind;
 use super::view::ALWAYS;
+use crate::client::masters::caller::Caller;
 use crate::client::{Attempt, Handle, Way};
 use crate::errno::Errno;
 use crate::ids::InodeId;
@@ -24,16 +25,6 @@ use unnumbered::Unnumbered;
 const SECOND_ATTEMPT_MAX: Duration = Duration::from_secs(10);
 /// Expired entries of [`Callers`] are removed only when there are at least this many entries.
 const ENTRIES_BEFORE_CLEANUP: usize = 256;
-
-/// The thread that makes a system call.
-#[derive(Clone, Copy, Debug)]
-pub struct Caller {
-    /// Id of the thread. Both attempts come from the same thread. It is 0 for all threads outside the mount's PID
-    /// namespace, and for requests of the kernel itself.
-    pub thread: u32,
-    /// Id of its user.
-    pub user: u32,
-}
 
 /// The system call that a request belongs to.
 #[derive(Clone, Copy, Debug)]

@@ -16,8 +16,9 @@ mod opening;
 mod requests;
 mod view;
 
+pub use crate::client::masters::caller::Caller;
 pub use crate::client::{LockFound, LockRequest};
-pub use calls::{Call, Caller};
+pub use calls::Call;
 pub use content::{WriteRequest, Writing};
 pub use entries::Cacheable;
 pub use opening::Opened;

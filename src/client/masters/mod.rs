@@ -1,5 +1,6 @@
 //! Calls to the leader, repeated until a master answers or the deadline has passed.
 
+pub mod caller;
 pub mod classes;
 pub mod clock;
 pub mod nearest;

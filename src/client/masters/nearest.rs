@@ -108,7 +108,7 @@ impl Masters {
 }
 
 /// Runs for the life of the client.
-pub(in crate::client) async fn run(masters: Arc<Masters>) {
+pub async fn run(masters: Arc<Masters>) {
     loop {
         let is_served = {
             let state = masters.nearest.state.lock();
@@ -133,7 +133,7 @@ async fn read_clock(masters: &Masters) {
 }
 
 /// Learns the addresses of all masters, the client's region, and the master to ask there.
-pub(in crate::client) async fn locate(masters: &Masters) {
+pub async fn locate(masters: &Masters) {
     let has_regions = masters.refresh().await.is_some_and(|reply| !reply.region.is_empty());
     if !has_regions && masters.nearest.region().is_empty() {
         return;

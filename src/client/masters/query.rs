@@ -1,16 +1,11 @@
 //! Queries of the namespace. They are linearizable, and are sent again if the leader fails. A few calls are under way
 //! at once; queries that come meanwhile wait, and share the next call. Those for the nearest master have a
 //! queue of their own, so that they do not wait for a far leader.
-//!
-//! Queries do not travel in the session's stream. So [`Client::ask`] first waits for the operations on the inode that
-//! were answered early: their effects must be in the answer.
 
 use super::{MasterError, Masters};
-use crate::client::Client;
 use crate::errno::Errno;
 use crate::pb;
 use crate::pb::query::Query as Kind;
-use crate::posix::rights::subject;
 use crate::seam::{self, Mono, Mutex, MutexGuard};
 use crate::wire::{Way, calls};
 use std::collections::VecDeque;
@@ -226,23 +221,6 @@ impl Queries {
             Ok(_) => fail(batch, Errno::EPROTO),
             Err(errno) => fail(batch, errno),
         }
-    }
-}
-
-impl Client {
-    /// Like [`Queries::ask`], but only after the masters have applied what was answered early about the inode.
-    pub(in crate::client) async fn ask(&self, query: Kind) -> Result<Answer, Errno> {
-        self.ask_within(query, Duration::ZERO).await
-    }
-
-    /// Waits until the masters have applied what was answered early about the inode of the query.
-    pub(in crate::client) async fn catch_up(&self, query: &Kind) -> Result<(), Errno> {
-        let ahead = subject(query).and_then(|id| self.meta.table.get(id));
-        let ahead = ahead.map(|inode| inode.lock().ahead).unwrap_or_default();
-        if crate::guard!(OVERTAKE, ahead.early > 0) {
-            self.session.passed(ahead.place).await?;
-        }
-        Ok(())
     }
 }
 

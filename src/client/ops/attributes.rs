@@ -2,11 +2,11 @@
 
 use crate::client::Client;
 use crate::client::cache::inode::Inode;
-use crate::client::types::{SetAttr, SetTime};
+use crate::client::operations::setattr_op;
+use crate::client::types::SetAttr;
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::limits::FILE_BYTES_MAX;
-use crate::pb::op::Op;
 use crate::pb::query::Query;
 use crate::pb::query_result::Result as Found;
 use crate::pb::{self, Attr};
@@ -18,7 +18,7 @@ impl Client {
     pub async fn getattr(&self, ino: InodeId) -> Result<Attr, Errno> {
         match self.getattr_cached(ino) {
             Some(attr) => Ok(attr),
-            None => self.getattr_nearest(ino).await,
+            None => self.loader.getattr_nearest(ino).await,
         }
     }
 
@@ -54,7 +54,7 @@ impl Client {
     /// The target of a symbolic link.
     pub async fn readlink(&self, ino: InodeId) -> Result<Bytes, Errno> {
         let query = Query::Readlink(pb::ReadlinkQuery { inode: ino.get() });
-        data(self.ask_nearest(query).await?)
+        data(self.loader.ask_nearest(query).await?)
     }
 
     /// Space and inode counts of the cluster.
@@ -85,21 +85,21 @@ impl Client {
             return self.resize(&inode, set, size, thread).await;
         }
         if set.mtime.is_some() {
-            self.commit_early(&inode);
+            self.early.commit(&inode);
         }
-        if let Some(attr) = self.setattr_early(&inode, &set) {
+        if let Some(attr) = self.early.setattr(&inode, &set) {
             return Ok(attr);
         }
         // A commit sets mtime, so data written before must be committed before the requested mtime is set.
         if set.mtime.is_some() {
-            self.commit_all(&inode).await?;
+            self.writeback.commit_all(&inode).await?;
         }
         // Commits of earlier writes must not clear the setuid and setgid bits that are set here. So these writes are
         // committed now, and a flag that is left for the next commit is removed.
         let sets = set.mode.is_some_and(|mode| mode & (libc::S_ISUID | libc::S_ISGID) != 0);
         if sets && inode.lock().file.as_ref().is_some_and(|file| file.kills_priv()) {
             // The error is ignored here, because the descriptors that are open for writing report it.
-            let _ = self.commit_all(&inode).await;
+            let _ = self.writeback.commit_all(&inode).await;
         }
         let flag_removed = sets
             && inode.lock().file.as_mut().is_some_and(|file| std::mem::take(&mut file.kill_priv));
@@ -114,33 +114,11 @@ impl Client {
 }
 
 /// The bytes that a query has returned: the target of a symbolic link or the value of an extended attribute.
-pub(in crate::client) fn data(
-    answer: crate::client::masters::query::Answer,
-) -> Result<Bytes, Errno> {
+pub(super) fn data(answer: crate::client::masters::query::Answer) -> Result<Bytes, Errno> {
     match answer.result.result {
         Some(Found::Data(data)) => Ok(data),
         // An empty value may arrive as an answer without a result.
         None => Ok(Bytes::new()),
         _ => Err(Errno::EIO),
     }
-}
-
-pub(in crate::client) fn setattr_op(ino: InodeId, set: &SetAttr) -> Op {
-    let at = |time: Option<SetTime>| match time {
-        Some(SetTime::At(ns)) => Some(ns),
-        _ => None,
-    };
-    Op::Setattr(pb::SetattrOp {
-        inode: ino.get(),
-        mode: set.mode,
-        uid: set.uid,
-        gid: set.gid,
-        size: set.size,
-        atime_ns: at(set.atime),
-        mtime_ns: at(set.mtime),
-        atime_now: set.atime == Some(SetTime::Now),
-        mtime_now: set.mtime == Some(SetTime::Now),
-        kill_priv: set.kill_priv,
-        class: None,
-    })
 }

@@ -4,12 +4,11 @@
 use crate::client::Client;
 use crate::errno::Errno;
 use crate::ids::InodeId;
-use crate::pb;
 use crate::pb::admin_call::Call;
 use crate::posix::RULES_ACCESS;
 use crate::posix::rights::{READ, WRITE};
-use crate::seam;
 use crate::wire::calls;
+use crate::{pb, seam};
 use prost::Message;
 
 impl Client {
@@ -57,7 +56,7 @@ impl Client {
         let request =
             pb::SetClassRequest { base: ino.get(), class: class.to_owned(), ..Default::default() };
         match tonic::Code::from_i32(self.command(Call::SetClass(request)).await?.code) {
-            tonic::Code::Ok => self.getattr_fresh(ino).await.map(drop),
+            tonic::Code::Ok => self.loader.getattr_fresh(ino).await.map(drop),
             tonic::Code::NotFound => Err(Errno::EINVAL),
             tonic::Code::FailedPrecondition => Err(Errno::ERANGE),
             _ => Err(Errno::EIO),

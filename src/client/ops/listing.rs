@@ -117,7 +117,7 @@ impl Client {
         {
             // The answer with the directory's attributes renews all cached names. If the directory has changed, the
             // cache gives none of them any more.
-            self.getattr_nearest(dir.inode).await?;
+            self.loader.getattr_nearest(dir.inode).await?;
             next = self.next_names(dir.inode, (cookie, bounds.last), count, with_attrs);
         }
         let names = match next {
@@ -178,7 +178,7 @@ impl Client {
             // After the answer with the directory's attributes, the cached bounds are still there only if they are
             // valid.
             if !self.is_held(ino) {
-                self.getattr_nearest(ino).await?;
+                self.loader.getattr_nearest(ino).await?;
             }
             if let Some((parent, last)) = end() {
                 return Ok(Bounds { parent, last });
@@ -193,7 +193,7 @@ impl Client {
             }
             Err(Errno::ESTALE) => {
                 // The directory was removed. If it may still be in use here, it is listed as empty.
-                self.getattr_fresh(ino).await?;
+                self.loader.getattr_fresh(ino).await?;
                 Ok(Bounds { parent: ino, last: 0 })
             }
             Err(errno) => Err(errno),
@@ -260,7 +260,7 @@ impl Client {
 
     /// If [`Client::maybe_prefetch`] is reading a page of the directory, waits for it, and then looks the name up in
     /// the cache. `None` if no page is being read, or if the cache still does not know the name.
-    pub(in crate::client) async fn lookup_in_prefetch(
+    pub(super) async fn lookup_in_prefetch(
         &self,
         parent: InodeId,
         name: &[u8],
@@ -277,7 +277,7 @@ impl Client {
 
     /// Must be called after a lookup that missed the cache. If there were several such lookups in this directory, this
     /// starts to read a page of it, with the attributes of its entries.
-    pub(in crate::client) fn maybe_prefetch(&self, parent: InodeId, name: &[u8]) {
+    pub(super) fn maybe_prefetch(&self, parent: InodeId, name: &[u8]) {
         let Some(inode) = self.meta.table.get(parent) else { return };
         let (now, names) = (seam::now(), self.meta.page_entries());
         let cookie = inode.lock().dir().missed(name, now, self.limits.attr_ttl, names);
@@ -319,7 +319,7 @@ impl Client {
             limit: limit.clamp(1, self.meta.page_entries()) as u32,
             with_attrs,
         });
-        let answer = self.ask_nearest(query).await?;
+        let answer = self.loader.ask_nearest(query).await?;
         let dir = answer.result.dir;
         let Some(Found::Readdir(page)) = answer.result.result else { return Err(Errno::EIO) };
         self.meta.listed(ino, cookie, dir.as_ref(), &page, answer.asked);

@@ -174,7 +174,7 @@ impl Client {
                     open.locked(session);
                     self.note_unlocked(&open.inode, replaced);
                     let ino = open.inode.id;
-                    if result.attr.is_none() && self.getattr_fresh(ino).await.is_err() {
+                    if result.attr.is_none() && self.loader.getattr_fresh(ino).await.is_err() {
                         // The next read asks the masters again.
                         self.meta.forget(ino);
                     }
@@ -255,7 +255,7 @@ impl Client {
         self.meta.locks.closed(&lock).await;
         let session = self.session.current().id.get();
         let query = Query::Lock(pb::LockQuery { lock: Some(lock), session, request: 0 });
-        let Some(Found::Lock(found)) = self.ask(query).await?.result.result else {
+        let Some(Found::Lock(found)) = self.loader.ask(query).await?.result.result else {
             return Err(Errno::EIO);
         };
         let is_here = self.meta.locks.has(&unlock_of(&found));
@@ -287,14 +287,14 @@ impl Client {
     }
 
     /// Ends the locks that were taken through an open file description which is closed now.
-    pub(in crate::client) async fn unlock_closed(&self, inode: &Arc<Inode>, handle: Handle) {
+    pub(super) async fn unlock_closed(&self, inode: &Arc<Inode>, handle: Handle) {
         let all = UnlockOp { handle: handle.0, ..unlock_all(inode) };
         if !self.meta.locks.has(&all) {
             return;
         }
         if let Err(errno) = self.commit_locked(inode).await {
             // A later commit would replace what the next owner of the lock writes.
-            self.give_up(inode, errno);
+            self.writeback.give_up(inode, errno);
         }
         // Unlock even if other programs have made the file dirty again since the commit.
         let _ = self.unlock(inode, all).await;
@@ -345,7 +345,7 @@ impl Client {
         if !crate::guard!(EARLYFREE, is_dirty(inode)) {
             return Ok(());
         }
-        let committed = self.commit_all(inode).await;
+        let committed = self.writeback.commit_all(inode).await;
         if is_dirty(inode) { committed } else { Ok(()) }
     }
 }

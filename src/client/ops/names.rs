@@ -3,6 +3,7 @@
 use super::opening::is_open;
 use crate::client::Client;
 use crate::client::handles::removals::Removal;
+use crate::client::operations::create_op;
 use crate::client::session::Operation;
 use crate::client::types::{Handle, NewFile, NewNode};
 use crate::errno::Errno;
@@ -49,7 +50,7 @@ impl Client {
             parent: parent.get(),
             name: Bytes::copy_from_slice(name),
         });
-        let answer = self.ask_raw_within(query, age).await?;
+        let answer = self.loader.ask_raw_within(query, age).await?;
         let found = match &answer.result.result {
             Some(Found::Attr(attr)) if answer.result.errno == 0 => Some(*attr),
             _ => None,
@@ -71,7 +72,7 @@ impl Client {
         };
         if ahead {
             // This mount has removed another name of the file, and the masters did not know that yet.
-            return self.getattr_fresh(inode.id).await;
+            return self.loader.getattr_fresh(inode.id).await;
         }
         // The masters do not know yet how uncommitted writes of this mount change the attributes.
         Ok(view.unwrap_or(attr))
@@ -97,7 +98,7 @@ impl Client {
     /// Asks the leader for an inode's attributes. If the masters have deleted an inode that this mount may still use,
     /// returns the last known attributes, with a link count of 0.
     pub async fn getattr_now(&self, ino: InodeId) -> Result<Attr, Errno> {
-        self.getattr_fresh(ino).await
+        self.loader.getattr_fresh(ino).await
     }
 
     /// Creates a regular file and opens it. If the file exists, fails with `O_EXCL`; otherwise opens the existing file,
@@ -117,7 +118,7 @@ impl Client {
         };
         self.permit_name(parent, None, false).await?;
         let node = self.owned(node);
-        if let Some((inode, attr)) = self.create_early(parent, name, node, &[]) {
+        if let Some((inode, attr)) = self.early.create(parent, name, node, &[]) {
             return Ok((attr, self.handles.open(inode, new.flags, seam::now())));
         }
         let op = Op::Create(create_op(parent, name, node, &[], true));
@@ -192,7 +193,7 @@ impl Client {
     ) -> Result<Attr, Errno> {
         self.permit_name(parent, None, false).await?;
         let new = self.owned(new);
-        if let Some((_, attr)) = self.create_early(parent, name, new, target) {
+        if let Some((_, attr)) = self.early.create(parent, name, new, target) {
             return Ok(attr);
         }
         let op = Op::Create(create_op(parent, name, new, target, false));
@@ -203,11 +204,11 @@ impl Client {
     pub async fn link(&self, ino: InodeId, parent: InodeId, name: &[u8]) -> Result<Attr, Errno> {
         self.permit_link(ino, parent).await?;
         if let Some(inode) = self.meta.table.get(ino) {
-            self.commit_early(&inode);
+            self.early.commit(&inode);
         }
         let session = self.session.unapplied();
         if let Some(inode) = self.meta.table.get(ino) {
-            self.commit_to_name(&inode).await?;
+            self.writeback.commit_to_name(&inode).await?;
         }
         let name = Bytes::copy_from_slice(name);
         let op = Op::Link(pb::LinkOp { inode: ino.get(), parent: parent.get(), name });
@@ -217,7 +218,7 @@ impl Client {
     /// Removes a name, but not that of a directory. A file that is open on this mount stays readable and writable.
     pub async fn unlink(&self, parent: InodeId, name: &[u8]) -> Result<(), Errno> {
         self.permit_name(parent, Some(name), false).await?;
-        if self.unlink_early(parent, name).is_some() {
+        if self.early.unlink(parent, name).is_some() {
             return Ok(());
         }
         let (pin, removal) = self.prepare_removal(parent, name);
@@ -233,7 +234,7 @@ impl Client {
     /// Removes an empty directory.
     pub async fn rmdir(&self, parent: InodeId, name: &[u8]) -> Result<(), Errno> {
         self.permit_name(parent, Some(name), false).await?;
-        if self.rmdir_early(parent, name).is_some() {
+        if self.early.rmdir(parent, name).is_some() {
             return Ok(());
         }
         let name = Bytes::copy_from_slice(name);
@@ -259,10 +260,10 @@ impl Client {
                 libc::RENAME_NOREPLACE => false,
                 _ => return None,
             };
-            self.rename_early((parent, name), (new_parent, new_name), replaces)
+            self.early.rename((parent, name), (new_parent, new_name), replaces)
         };
         if let Some(inode) = self.meta.hint(parent, name) {
-            self.commit_early(&inode);
+            self.early.commit(&inode);
         }
         if early().is_some() {
             return Ok(());
@@ -315,9 +316,9 @@ impl Client {
                     inode.lock().file.as_ref().is_some_and(|f| f.is_dirty()),
                     "dirty file renamed"
                 );
-                self.commit_to_name(&inode).await
+                self.writeback.commit_to_name(&inode).await
             }
-            None => self.commit_everything().await,
+            None => self.writeback.commit_everything().await,
         }
     }
 
@@ -343,25 +344,14 @@ impl Client {
         let _removal = self.removals.begin(inode.id);
         self.unpin(&inode, victim.nlink == 0);
     }
-}
 
-pub(in crate::client) fn create_op(
-    parent: InodeId,
-    name: &[u8],
-    new: NewNode,
-    target: &[u8],
-    pin: bool,
-) -> pb::CreateOp {
-    pb::CreateOp {
-        parent: parent.get(),
-        name: Bytes::copy_from_slice(name),
-        kind: new.kind.into(),
-        mode: new.mode,
-        uid: new.uid,
-        gid: new.gid,
-        rdev: new.rdev,
-        target: Bytes::copy_from_slice(target),
-        pin,
-        ..pb::CreateOp::default()
+    /// The parent of `dir`; the root is its own parent. Always asks the masters, because another mount may have moved
+    /// `dir`.
+    pub async fn parent_of(&self, dir: InodeId) -> Result<Attr, Errno> {
+        let query = pb::LookupQuery { parent: dir.get(), name: Bytes::from_static(b"..") };
+        match self.loader.ask(Query::Lookup(query)).await?.result.result {
+            Some(Found::Attr(attr)) => Ok(attr),
+            _ => Err(Errno::EIO),
+        }
     }
 }

@@ -6,9 +6,8 @@ use crate::client::types::{Handle, SetAttr};
 use crate::client::{Attempt, Client};
 use crate::errno::Errno;
 use crate::ids::InodeId;
-use crate::pb;
 use crate::pb::op::Op;
-use crate::seam;
+use crate::{pb, seam};
 use std::sync::Arc;
 
 /// The client pins a file or directory that stays open for longer than this, so that the masters keep it if its last
@@ -36,7 +35,7 @@ impl Client {
         let held = inode.lock().held_content(seam::now());
         let loaded = match held {
             Some(attr) => Ok(attr),
-            None => self.load_extents(&inode, 0, self.meta.aged.open_age()).await,
+            None => self.loader.load_extents(&inode, 0, self.meta.aged.open_age()).await,
         };
         let attr = match loaded {
             Ok(attr) => attr,
@@ -87,14 +86,14 @@ impl Client {
     }
 
     /// Pins the inode and waits for the masters. ESTALE means that they have deleted it.
-    pub(in crate::client) async fn pin(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
+    pub(super) async fn pin(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         let pin = Op::Pin(pb::PinOp { inode: inode.id.get() });
         self.session.run(Operation::of(self.session.for_writing().await?, pin)).await.map(drop)
     }
 
     /// Drops the pin unless the inode is open here. With `now` the operation is sent at once, otherwise with the next
     /// batch.
-    pub(in crate::client) fn unpin(&self, inode: &Arc<Inode>, now: bool) {
+    pub(super) fn unpin(&self, inode: &Arc<Inode>, now: bool) {
         let (release, session) = {
             let mut state = inode.lock();
             (state.file().release_pin(), self.session.writing())
@@ -129,6 +128,6 @@ impl Client {
 }
 
 /// Whether the inode is open on this mount.
-pub(in crate::client) fn is_open(inode: &Inode) -> bool {
+pub(super) fn is_open(inode: &Inode) -> bool {
     inode.lock().file.as_ref().is_some_and(|file| file.opens > 0)
 }

@@ -1,9 +1,9 @@
 //! Changes of a file's size, which are ordered with the writes to it.
 
-use super::attributes::setattr_op;
 use crate::client::Client;
 use crate::client::cache::inode::Inode;
 use crate::client::cache::truncated_tail::APPLIED_AFTER;
+use crate::client::operations::setattr_op;
 use crate::client::session::{Lost, Operation};
 use crate::client::types::{Handle, SetAttr};
 use crate::errno::Errno;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 impl Client {
     /// Truncates or extends a file for `thread` (0 if that is not known), after the flights that are under way and
     /// before all later ones. Dirty bytes behind the new end are dropped once the masters have changed the size.
-    pub(in crate::client) async fn resize(
+    pub(super) async fn resize(
         &self,
         inode: &Arc<Inode>,
         set: SetAttr,
@@ -25,9 +25,9 @@ impl Client {
     ) -> Result<Attr, Errno> {
         self.session.for_writing().await?;
         if set.mtime.is_some() {
-            self.commit_all(inode).await?;
+            self.writeback.commit_all(inode).await?;
         }
-        self.freeze(inode).await?;
+        self.writeback.freeze(inode).await?;
         let resizing = Resizing::begin(self, inode, thread);
         // The change belongs to the current session: in a later one it could cut off bytes that other mounts have
         // written meanwhile.
@@ -89,7 +89,7 @@ impl Client {
     /// made longer meanwhile.
     async fn grow(&self, inode: &Arc<Inode>, size: u64) -> Result<(), Errno> {
         // If earlier writes were committed later, they would set the modification time back.
-        self.commit_all(inode).await?;
+        self.writeback.commit_all(inode).await?;
         let mut commit =
             CommitOp { inode: inode.id.get(), size_at_least: size, ..Default::default() };
         let kills = {
@@ -122,7 +122,7 @@ impl Client {
         if !reaches_behind {
             return;
         }
-        let Some(held) = self.hold_flight(inode) else { return };
+        let Some(held) = self.writeback.hold_flight(inode) else { return };
         let (me, inode) = (self.me.clone(), inode.clone());
         let deadline = self.limits.operation_deadline;
         self.runtime.spawn(async move {
@@ -132,7 +132,7 @@ impl Client {
                 if let Ok(outcome) = answered {
                     let truncated = outcome.is_ok_and(|result| result.errno == 0);
                     let end = if truncated { size } else { u64::MAX };
-                    return me.send_held(inode, held, end).await;
+                    return me.writeback.send_held(inode, held, end).await;
                 }
                 // Callers that wait for the held bytes get an error, as after a failed write-back.
                 me.meta.failed(inode.lock().file(), Errno::EIO);
@@ -163,7 +163,7 @@ impl Resizing<'_> {
 impl Drop for Resizing<'_> {
     fn drop(&mut self) {
         let old_bytes_kept = self.inode.lock().resize_ended(self.thread);
-        self.client.thaw(self.inode);
+        self.client.writeback.thaw(self.inode);
         if old_bytes_kept {
             let inode = self.inode.clone();
             self.client.runtime.spawn(async move {

@@ -4,10 +4,10 @@
 //! a file's dirty bytes, so that the next mount reads them. When the client gives back a directory, it also gives back
 //! the closed files that it created there, so that a listing with attributes on another mount needs only one recall.
 
-use super::closing::GIVEN_UP_AFTER;
 use crate::client::Client;
 use crate::client::cache::inode::{Inode, State};
 use crate::client::session::Operation;
+use crate::client::writeback::closed::GIVEN_UP_AFTER;
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::op::Op;
@@ -134,7 +134,7 @@ impl Client {
         }
         let mut errno = Errno::EIO;
         let committed = async {
-            while let Err(failed) = self.commit_all(&inode).await {
+            while let Err(failed) = self.writeback.commit_all(&inode).await {
                 errno = failed;
                 tokio::time::sleep(self.limits.retry_pause_max).await;
             }
@@ -143,7 +143,7 @@ impl Client {
         // single write-back may take longer than that to fail.
         if tokio::time::timeout(GIVEN_UP_AFTER, committed).await.is_err() {
             tracing::error!(inode = %inode.id, %errno, "write-back of a recalled file failed");
-            self.give_up(&inode, errno);
+            self.writeback.give_up(&inode, errno);
         }
         // The client commits later writes without a lease.
         let now = seam::now();

@@ -3,8 +3,6 @@
 //! knows which ordinary user calls, so it decides which bits of the mode count on an inode of uid 0 or gid 0.
 
 use crate::client::Client;
-use crate::client::kernel::Caller;
-use crate::client::masters::Masters;
 use crate::errno::Errno;
 use crate::ids::{InodeId, ROOT};
 use crate::pb::op::Op;
@@ -13,55 +11,6 @@ use crate::posix::rights::{READ, SEARCH, User, WRITE};
 
 /// The flag by which the kernel opens a file to execute it (`FMODE_EXEC`).
 const TO_EXECUTE: i32 = 0x20;
-
-tokio::task_local! {
-    /// The thread that the present task works for, and how to find its groups.
-    static CALLER: (Caller, GroupsOf);
-}
-
-/// Finds the groups by which the kernel judges a caller's access to files; `None` if they cannot be found.
-type GroupsOf = fn(Caller) -> Option<Vec<u32>>;
-
-/// Runs calls of a [`Client`] for a program of this user. It matters where the export squashes root: calls outside of
-/// this function count as those of an ordinary user whose permissions were checked.
-pub fn as_user<F: Future>(uid: u32, calls: F) -> impl Future<Output = F::Output> {
-    Caller { thread: 0, user: uid }.runs(|_| None, calls)
-}
-
-impl Caller {
-    /// [`as_user`] for a thread whose groups `groups_of` finds. The client asks for them only where they decide: on an
-    /// inode of root whose group has other permissions than all users.
-    pub fn runs<F: Future>(self, groups_of: GroupsOf, calls: F) -> impl Future<Output = F::Output> {
-        CALLER.scope((self, groups_of), calls)
-    }
-}
-
-/// Whether the thread that the present task works for is a member of the group; `None` if that is not known.
-fn is_in(gid: u32) -> Option<bool> {
-    let (caller, groups_of) = CALLER.try_with(|found| *found).ok()?;
-    Some(groups_of(caller)?.contains(&gid))
-}
-
-impl Masters {
-    /// Whether the present task works for root, and the export squashes root.
-    pub fn is_squashed_root(&self) -> bool {
-        CALLER.try_with(|(caller, _)| caller.user == 0).unwrap_or(false) && self.grant().squash
-    }
-
-    /// The user whose permissions the present task needs; `None` if the kernel has checked them.
-    fn user(&self) -> Option<User> {
-        let uid = CALLER.try_with(|(caller, _)| caller.user).ok();
-        self.grant().caller(uid == Some(0)).map(|user| match user {
-            User::Ordinary { .. } => User::Ordinary { uid, is_in },
-            User::Mapped(_) => user,
-        })
-    }
-
-    /// Whether the export certainly allows the operation, so that the client may answer it early.
-    pub fn is_certain(&self, op: &Op) -> bool {
-        !matches!(self.user(), Some(User::Mapped(_))) && self.grant().vet(op, false).is_ok()
-    }
-}
 
 impl Client {
     /// What the mount's export allows.
@@ -122,7 +71,7 @@ impl Client {
 
     /// Whether the kernel must not cache the names of this directory, because it would let a thread with a capability
     /// pass where only another ordinary user may.
-    pub(in crate::client) fn judges_each_lookup(&self, dir: InodeId) -> bool {
+    pub(super) fn judges_each_lookup(&self, dir: InodeId) -> bool {
         let is_closed = |attr: Attr| User::UNNAMED.is_bound_by(&attr) && attr.mode & 0o111 != 0o111;
         matches!(self.grant().caller(false), Some(User::Ordinary { .. }))
             && self.known_attr(dir).is_none_or(is_closed)
@@ -130,7 +79,7 @@ impl Client {
 
     /// Refuses an ordinary user a new name in the directory, or the removal of `name`. `moves`: the change is a rename
     /// between two directories. The masters judge all other callers.
-    pub(in crate::client) async fn permit_name(
+    pub(super) async fn permit_name(
         &self,
         dir: InodeId,
         name: Option<&[u8]>,
@@ -149,21 +98,13 @@ impl Client {
     }
 
     /// Refuses a further name for the inode in this directory.
-    pub(in crate::client) async fn permit_link(
-        &self,
-        ino: InodeId,
-        dir: InodeId,
-    ) -> Result<(), Errno> {
+    pub(super) async fn permit_link(&self, ino: InodeId, dir: InodeId) -> Result<(), Errno> {
         self.permit_name(dir, None, false).await?;
         self.vet(ino, User::may_link).await
     }
 
     /// [`Client::permit`] for an open with these flags.
-    pub(in crate::client) async fn permit_open(
-        &self,
-        ino: InodeId,
-        flags: i32,
-    ) -> Result<(), Errno> {
+    pub(super) async fn permit_open(&self, ino: InodeId, flags: i32) -> Result<(), Errno> {
         let wanted = match flags & libc::O_ACCMODE {
             libc::O_RDONLY if flags & TO_EXECUTE != 0 => SEARCH,
             libc::O_RDONLY => READ,
@@ -174,14 +115,14 @@ impl Client {
     }
 
     /// Refuses a change of attributes before the client drops or commits data for it.
-    pub(in crate::client) async fn permit_setattr(&self, op: Op) -> Result<(), Errno> {
+    pub(super) async fn permit_setattr(&self, op: Op) -> Result<(), Errno> {
         self.grant().vet(&op, true)?;
         let Op::Setattr(op) = op else { return Ok(()) };
         self.vet(InodeId(op.inode), |user, attr| user.may_set(attr, &op)).await
     }
 
     /// A new inode with the owner that the export gives it.
-    pub(in crate::client) fn owned(&self, new: crate::client::NewNode) -> crate::client::NewNode {
+    pub(super) fn owned(&self, new: crate::client::NewNode) -> crate::client::NewNode {
         let Owner { uid, gid } = self.grant().owner(new.uid, new.gid);
         crate::client::NewNode { uid, gid, ..new }
     }

@@ -67,7 +67,7 @@ impl Client {
     /// [`Client::sync_all`] that leaves earlier losses to be reported later.
     pub async fn write_back_all(&self) -> Result<(), Errno> {
         // A rename that waits for data reaches the masters only after that data.
-        self.commit_at_end().await?;
+        self.writeback.commit_at_end().await?;
         self.session.early_applied().await
     }
 
@@ -98,5 +98,18 @@ impl Client {
             lost_bytes: untold.bytes,
             lost_changes: untold.changes,
         })
+    }
+
+    /// fsync(2) of a directory: returns when every earlier operation of this mount is committed.
+    pub async fn fsync_dir(&self, ino: InodeId) -> Result<(), Errno> {
+        let answered = self.session.barrier().await;
+        self.settle(ino).await.and(answered)
+    }
+
+    /// Waits until the masters have applied all operations that were answered early. Fails with EIO if any of them was
+    /// lost meanwhile, or if this inode has an earlier, unreported loss.
+    async fn settle(&self, ino: InodeId) -> Result<(), Errno> {
+        let applied = self.session.early_applied().await;
+        if self.meta.losses.take(ino) { Err(Errno::EIO) } else { applied }
     }
 }

@@ -3,13 +3,14 @@
 
 use super::read::is_fresh;
 use crate::client::Client;
-use crate::client::cache::inode::{Inode, without_privileges};
+use crate::client::cache::inode::Inode;
 use crate::client::handles::OpenFile;
 use crate::client::handles::reported_errors::Reporter;
 use crate::client::types::{Handle, Manner};
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::limits::FILE_BYTES_MAX;
+use crate::posix::effects::without_privileges;
 use crate::seam;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -88,9 +89,9 @@ impl Client {
 
     /// Asks the masters for the file's size unless the cached one is still valid. An append needs the size, because it
     /// goes to the end of the file.
-    pub(in crate::client) async fn refresh_size(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
+    pub(super) async fn refresh_size(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         if crate::guard!(M46, !knows_size(inode)) {
-            self.getattr_fresh(inode.id).await?;
+            self.loader.getattr_fresh(inode.id).await?;
         }
         Ok(())
     }
@@ -123,7 +124,7 @@ impl Client {
                 if self.writers.refused_since(began) {
                     return Err(Errno::ENOSPC);
                 }
-                self.advance_all();
+                self.writeback.advance_all();
                 room.await;
             }
         };
@@ -176,7 +177,7 @@ impl Client {
             after >= self.limits.flush_bytes
         };
         if enough || self.meta.dirty.bytes() > self.writers.dirty_bytes_max() / 2 {
-            self.advance(&open.inode);
+            self.writeback.advance(&open.inode);
         }
         Ok(len)
     }
@@ -203,11 +204,7 @@ impl Client {
 
     /// Commits everything written to the inode, and waits until the masters have applied all that was answered early.
     /// If both has failed, the error of the first is returned, and the other loss counts as reported too.
-    pub(in crate::client) async fn store(
-        &self,
-        open: &OpenFile,
-        by: Reporter,
-    ) -> Result<(), Errno> {
+    pub(super) async fn store(&self, open: &OpenFile, by: Reporter) -> Result<(), Errno> {
         let committed = self.commit_through(open, by).await;
         let applied = self.session.early_applied().await;
         // The loss is taken under this lock, so that an fsync beside a close finds it in one of the two places.
@@ -219,12 +216,8 @@ impl Client {
     /// Commits everything written to the inode. If a write-back has failed and this open file description has not
     /// reported that yet, returns its error. Otherwise returns the outcome of the commit, which may be a timeout
     /// before any write-back has failed.
-    pub(in crate::client) async fn commit_through(
-        &self,
-        open: &OpenFile,
-        by: Reporter,
-    ) -> Result<(), Errno> {
-        let committed = self.commit_all(&open.inode).await;
+    pub(super) async fn commit_through(&self, open: &OpenFile, by: Reporter) -> Result<(), Errno> {
+        let committed = self.writeback.commit_all(&open.inode).await;
         let mut state = open.inode.lock();
         open.failure(&state, by)?;
         // This sync has succeeded and has no failure to report. So the application has dealt with an earlier loss, and

@@ -17,7 +17,7 @@ pub mod waiting_renames;
 pub mod watch;
 
 use crate::client::cache::leases::{Lease, Leases};
-use crate::client::cache::pending::Changes;
+use crate::client::cache::pending::{Changes, WaitingRename};
 use crate::client::cache::{Meta, kept_by};
 use crate::client::masters::{MasterError, Masters};
 use crate::errno::Errno;
@@ -26,7 +26,7 @@ use crate::limits::Limits;
 use crate::pb::{self, op};
 use crate::seam::{self, Mono, Mutex, MutexGuard};
 use crate::wire::{Way, calls};
-use queue::{Queued, State, WaitingRename, finish, op_len};
+use queue::{Queued, State, finish, op_len};
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use watch::Grants;

@@ -1,7 +1,7 @@
 //! The operations of a session that wait to be sent, in their order, and the inode ids for creates.
 
 use super::{Current, Lost, Operation};
-use crate::client::cache::pending::Changes;
+use crate::client::cache::pending::{Changes, WaitingRename};
 use crate::ids::{NthSession, SessionId};
 use crate::pb::{self, op};
 use crate::posix::{Touch, touched};
@@ -37,15 +37,6 @@ pub struct Queued {
     pub by_root: bool,
     /// Its place in the stream, from 1. Requests for inode ids have none (0), because they go ahead of the others.
     pub place: u64,
-}
-
-/// The rename that waits for the data which an operation commits (rule B5).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WaitingRename {
-    /// Its place in the stream.
-    pub place: u64,
-    /// This is the last commit that the rename waits for.
-    pub is_last: bool,
 }
 
 impl Queued {

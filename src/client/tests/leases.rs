@@ -456,7 +456,7 @@ fn a_rename_is_lost_with_the_data_and_the_session_stays() {
     let (mut cluster, [a, b], dir) = replace("lost-rename", &before, &after);
     cluster.block_on(async {
         let file = a.lookup(dir, b"old").await.unwrap().inode;
-        a.give_up(&a.meta.table.get(InodeId(file)).unwrap(), Errno::EIO);
+        a.writeback.give_up(&a.meta.table.get(InodeId(file)).unwrap(), Errno::EIO);
         assert_eq!(a.fsync_dir(dir).await, Err(Errno::EIO));
         assert_eq!(a.fsync_dir(dir).await, Ok(()));
     });

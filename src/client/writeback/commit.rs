@@ -1,7 +1,7 @@
 //! Storing and committing a flight. Small content is committed as inline pieces. All other bytes go into chunks first,
 //! and a commit makes them part of the file when every server of these chunks has made them durable.
 
-use crate::client::Client;
+use super::WriteBack;
 use crate::client::cache::dirty_map::{Run, runs};
 use crate::client::cache::inode::{Flight, Inode, State};
 use crate::client::chunks::encode::{Rope, partial_layout};
@@ -30,11 +30,11 @@ const RUNS_WITH_INLINE_MAX: usize = COMMIT_EXTENTS_MAX / 4;
 /// a file may have. It is more than 1, because holes and chunk extents may lie between the pieces.
 const INLINE_WINDOW: u64 = 4;
 
-impl Client {
+impl WriteBack {
     /// Stores a flight's bytes in the metadata or in chunks, and commits them. If the flight is `urgent`, its last
     /// append also syncs the chunk, which saves a round trip.
-    pub(in crate::client) async fn store_and_commit(
-        self: &Arc<Client>,
+    pub async fn store_and_commit(
+        &self,
         inode: &Arc<Inode>,
         flight: &Flight,
         urgent: bool,
@@ -77,7 +77,7 @@ impl Client {
     /// Stores everything in chunks and commits it. No append begins after `until`. With `change` the commit fails with
     /// EAGAIN if the file has changed since its change counter had that value (rule A4).
     async fn store_in_chunks(
-        self: &Arc<Client>,
+        &self,
         inode: &Arc<Inode>,
         flight: &Flight,
         change: Option<u64>,
@@ -104,7 +104,7 @@ impl Client {
     /// Places runs in chunks and syncs the chunks, until all bytes are durable. If a chunk is lost meanwhile, its bytes
     /// are placed in another one.
     async fn place_durably(
-        self: &Arc<Client>,
+        &self,
         inode: &Arc<Inode>,
         flight: &Flight,
         mut left: Vec<Run>,
@@ -197,7 +197,7 @@ impl Client {
         if before.is_some() {
             return before;
         }
-        self.load_extents(inode, from, std::time::Duration::ZERO).await.ok()?;
+        self.loader.load_extents(inode, from, std::time::Duration::ZERO).await.ok()?;
         known(&mut inode.lock())
     }
 
@@ -224,7 +224,7 @@ impl Client {
 
     /// Appends runs to chunks: whole stripes to a chunk of the class's layout, the rest to a chunk of plain copies.
     async fn place(
-        self: &Arc<Client>,
+        &self,
         inode: &Inode,
         runs: Vec<Run>,
         urgent: bool,
@@ -284,7 +284,7 @@ impl Client {
     /// Commits durable placements. Returns those that the masters refused because their chunk was sealed without them
     /// or has another replica set by now (rule A3).
     async fn commit_placed(
-        self: &Arc<Client>,
+        &self,
         inode: &Inode,
         flight: &Flight,
         mut placed: Vec<Placed>,
@@ -338,7 +338,7 @@ impl Client {
     }
 
     /// Commits everything at once, or one half after the other if the commit would replace too many extents (rule A9).
-    /// For `is_all` see [`Client::commit`].
+    /// For `is_all` see [`WriteBack::commit`].
     async fn commit_in_steps(
         &self,
         inode: &Inode,
@@ -399,7 +399,7 @@ impl Client {
 }
 
 /// The operation that makes extents, which are in the order of their offsets, part of the file.
-pub(in crate::client) fn commit_op(inode: &Inode, extents: Vec<Extent>) -> CommitOp {
+pub fn commit_op(inode: &Inode, extents: Vec<Extent>) -> CommitOp {
     let size_at_least = extents.last().map_or(0, |extent| extent.file_off + extent.len);
     CommitOp { inode: inode.id.get(), extents, size_at_least, ..CommitOp::default() }
 }
@@ -458,7 +458,7 @@ fn chunk_extent(placed: &Placed) -> Extent {
     Extent { file_off: placed.off, len: placed.len, source: Some(Source::Chunk(range)) }
 }
 
-pub(in crate::client) fn inline_extents(pieces: &BTreeMap<u64, Bytes>) -> Vec<Extent> {
+pub fn inline_extents(pieces: &BTreeMap<u64, Bytes>) -> Vec<Extent> {
     let extent = |run: Run| {
         let data = match &run.parts[..] {
             [one] => one.clone(),

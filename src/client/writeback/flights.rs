@@ -5,7 +5,7 @@
 //! **Invariant:** written bytes leave memory only after their commit was applied (rule A3), or after their loss was
 //! recorded.
 
-use crate::client::Client;
+use super::WriteBack;
 use crate::client::cache::inode::{FileData, Flight, Inode, State, WRITES_APART_NS};
 use crate::erasure::Layout;
 use crate::errno::Errno;
@@ -15,7 +15,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Most flights of one inode at once, so that one is committed while the next one is stored.
 const FLIGHTS_MAX: usize = 2;
@@ -33,9 +32,9 @@ enum Due {
     Enough,
 }
 
-impl Client {
+impl WriteBack {
     /// Starts the flights of an inode that are due.
-    pub(in crate::client) fn advance(&self, inode: &Arc<Inode>) {
+    pub fn advance(&self, inode: &Arc<Inode>) {
         let pressure = self.meta.dirty.bytes() > self.writers.dirty_bytes_max() / 2;
         let mut began = Vec::new();
         {
@@ -57,8 +56,10 @@ impl Client {
             }
         }
         for (flight, due) in began {
-            let Some(me) = self.me.upgrade() else { return };
-            let flying = me.run_flight(inode.clone(), flight, due != Due::Enough);
+            let Some(mount) = self.mount.upgrade() else { return };
+            let (inode, urgent) = (inode.clone(), due != Due::Enough);
+            let flying =
+                async move { mount.write_back().run_flight(&inode, &flight, urgent).await };
             if due == Due::Asked {
                 let _runtime = self.runtime.enter();
                 seam::spawn_eager(flying);
@@ -97,9 +98,9 @@ impl Client {
     }
 
     /// Stores and commits a flight. If it is `urgent`, its last append also syncs the chunk, which saves a round trip.
-    async fn run_flight(self: Arc<Client>, inode: Arc<Inode>, flight: Flight, urgent: bool) {
-        let outcome = self.store_and_commit(&inode, &flight, urgent).await;
-        self.end_flight(&inode, &flight, outcome);
+    async fn run_flight(&self, inode: &Arc<Inode>, flight: &Flight, urgent: bool) {
+        let outcome = self.store_and_commit(inode, flight, urgent).await;
+        self.end_flight(inode, flight, outcome);
     }
 
     // ---- the end of a flight ----
@@ -191,7 +192,7 @@ impl Client {
 
     /// Commits everything written to the inode before the call. If a write-back fails meanwhile, returns its error,
     /// even if other callers return it too.
-    pub(in crate::client) async fn commit_all(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
+    pub async fn commit_all(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         let (target, failures) = {
             let mut state = inode.lock();
             let Some(file) = &mut state.file else { return Ok(()) };
@@ -220,15 +221,15 @@ impl Client {
     /// Commits what was written to an inode before it is renamed or linked (rule B5). If written bytes were lost,
     /// this fails once, even if close() has reported the loss: this stops an application that ignored that error from
     /// replacing a good file with a damaged one.
-    pub(in crate::client) async fn commit_to_name(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
+    pub async fn commit_to_name(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         let committed = self.commit_all(inode).await;
         let lost = inode.lock().file.as_mut().and_then(|file| file.lost.take());
         lost.map_or(committed, Err)
     }
 
-    /// Prevents new flights of the inode until [`Client::thaw`] is called, and waits for those under way. If these do
+    /// Prevents new flights of the inode until [`WriteBack::thaw`] is called, and waits for those under way. If these do
     /// not end in time, this thaws the inode and fails with EIO.
-    pub(in crate::client) async fn freeze(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
+    pub async fn freeze(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         let deadline = self.limits.operation_deadline * 3;
         // A rename that waits for the data would hold up the change of size for which the inode is frozen.
         let frozen = inode.wait_until(|state| state.file().freeze());
@@ -242,17 +243,17 @@ impl Client {
         waited.ok_or(Errno::EIO)
     }
 
-    /// Undoes one [`Client::freeze`]. Flights may begin again when all are undone.
-    pub(in crate::client) fn thaw(&self, inode: &Arc<Inode>) {
+    /// Undoes one [`WriteBack::freeze`]. Flights may begin again when all are undone.
+    pub fn thaw(&self, inode: &Arc<Inode>) {
         inode.lock().file().frozen -= 1;
         // A truncation may have dropped the bytes whose commit a caller waits for.
         inode.changed.notify_waiters();
         self.advance(inode);
     }
 
-    /// Takes the dirty bytes of a frozen inode into a flight that does not begin before [`Client::send_held`]. Until
+    /// Takes the dirty bytes of a frozen inode into a flight that does not begin before [`WriteBack::send_held`]. Until
     /// then the inode stays frozen. Returns the flight's number, or `None` if nothing is dirty.
-    pub(in crate::client) fn hold_flight(&self, inode: &Inode) -> Option<u64> {
+    pub fn hold_flight(&self, inode: &Inode) -> Option<u64> {
         let mut state = inode.lock();
         let layout = self.layout_of(&state);
         let file = state.file();
@@ -261,13 +262,8 @@ impl Client {
         Some(flight.number)
     }
 
-    /// Begins a flight that [`Client::hold_flight`] held back, without its bytes from offset `size` on.
-    pub(in crate::client) async fn send_held(
-        self: Arc<Client>,
-        inode: Arc<Inode>,
-        number: u64,
-        size: u64,
-    ) {
+    /// Begins a flight that [`WriteBack::hold_flight`] held back, without its bytes from offset `size` on.
+    pub async fn send_held(&self, inode: Arc<Inode>, number: u64, size: u64) {
         let held = {
             let mut state = inode.lock();
             let held = state.file().flights.iter_mut().find(|flight| flight.number == number);
@@ -281,34 +277,29 @@ impl Client {
         self.thaw(&inode);
         match held {
             Some(flight) if flight.pieces.is_empty() => self.end_flight(&inode, &flight, Ok(())),
-            Some(flight) => self.run_flight(inode, flight, true).await,
+            Some(flight) => self.run_flight(&inode, &flight, true).await,
             // The flight was given up meanwhile, for example with its session.
             None => {}
         }
     }
 
     /// The layout of an inode's storage class.
-    pub(in crate::client) fn layout_of(&self, state: &State) -> Layout {
+    pub fn layout_of(&self, state: &State) -> Layout {
         self.classes.layout(state.attr.map_or(0, |attr| attr.class))
     }
 
     /// Starts the flights of all inodes that are due.
-    pub(in crate::client) fn advance_all(&self) {
+    pub fn advance_all(&self) {
         for inode in self.meta.dirty.all() {
             self.advance(&inode);
         }
     }
 
     /// Writes everything back; returns the first error.
-    pub(in crate::client) async fn commit_everything(&self) -> Result<(), Errno> {
+    pub async fn commit_everything(&self) -> Result<(), Errno> {
         let dirty = self.meta.dirty.all();
         let commits = dirty.iter().map(|inode| self.commit_all(inode));
         join_all(commits).await.into_iter().collect()
-    }
-
-    /// How often housekeeping runs: a quarter of the age at which dirty data is written back, within bounds.
-    pub(in crate::client) fn tick_interval(&self) -> Duration {
-        (self.limits.dirty_age_max / 4).clamp(Duration::from_millis(50), Duration::from_millis(250))
     }
 }
 

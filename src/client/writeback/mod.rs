@@ -1,4 +1,72 @@
 //! Write-back: stores the dirty bytes of files, and commits them.
 
+pub mod closed;
 pub mod commit;
 pub mod flights;
+
+use crate::client::cache::Meta;
+use crate::client::cache::inode::Inode;
+use crate::client::chunks::writers::Writers;
+use crate::client::loader::Loader;
+use crate::client::masters::Masters;
+use crate::client::masters::classes::Classes;
+use crate::client::session::Session;
+use crate::limits::Limits;
+use crate::seam::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+/// The owner of a [`WriteBack`]. Each flight keeps a reference to it, because a dropped mount closes its session.
+pub trait Mount: Send + Sync {
+    /// The mount's write-back.
+    fn write_back(&self) -> &WriteBack;
+}
+
+/// Decides when the dirty bytes of a file are stored, and runs the flights that store and commit them.
+pub struct WriteBack {
+    mount: Weak<dyn Mount>,
+    limits: Arc<Limits>,
+    runtime: tokio::runtime::Handle,
+    masters: Arc<Masters>,
+    meta: Arc<Meta>,
+    session: Arc<Session>,
+    writers: Arc<Writers>,
+    classes: Arc<Classes>,
+    loader: Arc<Loader>,
+    /// See [`WriteBack::inline_accepted`].
+    inline_accepted: AtomicU64,
+    /// Files that were closed or renamed a moment ago, and whose write-back begins soon.
+    gathered: Mutex<Vec<Arc<Inode>>>,
+}
+
+impl WriteBack {
+    /// The write-back of `mount`. Its flights run on the calling tokio runtime.
+    pub fn new(
+        mount: Weak<dyn Mount>,
+        masters: Arc<Masters>,
+        meta: Arc<Meta>,
+        session: Arc<Session>,
+        writers: Arc<Writers>,
+        classes: Arc<Classes>,
+        loader: Arc<Loader>,
+    ) -> WriteBack {
+        WriteBack {
+            mount,
+            limits: meta.limits.clone(),
+            runtime: tokio::runtime::Handle::current(),
+            masters,
+            meta,
+            session,
+            writers,
+            classes,
+            loader,
+            inline_accepted: AtomicU64::new(0),
+            gathered: Mutex::default(),
+        }
+    }
+
+    /// Length of the longest extent that the masters have kept inline so far. Their limit is not known here.
+    pub fn inline_accepted(&self) -> u64 {
+        self.inline_accepted.load(Ordering::Relaxed)
+    }
+}

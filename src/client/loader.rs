@@ -1,0 +1,157 @@
+//! Fills the cache with what the masters know.
+//!
+//! Queries do not travel in the session's stream. So [`Loader::ask`] first waits for the operations on the inode that
+//! were answered early: their effects must be in the answer.
+
+use crate::client::cache::Meta;
+use crate::client::cache::inode::Inode;
+use crate::client::chunks::fetch::Fetcher;
+use crate::client::masters::query::{Answer, Queries};
+use crate::client::session::Session;
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::limits::Limits;
+use crate::pb::query::Query;
+use crate::pb::query_result::Result as Found;
+use crate::posix::rights::subject;
+use crate::{pb, seam};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Extents asked for at a time.
+const EXTENTS_ASKED: u32 = 1024;
+
+/// If more extents are cached for one inode, all are dropped before further ones are loaded.
+const EXTENTS_KEPT: usize = 64 << 10;
+
+/// Asks the masters about inodes, and records attributes and extents in the cache.
+pub struct Loader {
+    limits: Arc<Limits>,
+    meta: Arc<Meta>,
+    session: Arc<Session>,
+    queries: Arc<Queries>,
+    fetcher: Arc<Fetcher>,
+}
+
+impl Loader {
+    /// A loader that fills `meta`, and tells `fetcher` where the chunks of loaded extents are.
+    pub fn new(
+        meta: Arc<Meta>,
+        session: Arc<Session>,
+        queries: Arc<Queries>,
+        fetcher: Arc<Fetcher>,
+    ) -> Loader {
+        Loader { limits: meta.limits.clone(), meta, session, queries, fetcher }
+    }
+
+    /// Like [`Queries::ask`], but only after the masters have applied what was answered early about the inode.
+    pub async fn ask(&self, query: Query) -> Result<Answer, Errno> {
+        self.ask_within(query, Duration::ZERO).await
+    }
+
+    /// [`Loader::ask_within`] for answers that may be as old as cached ones.
+    pub async fn ask_nearest(&self, query: Query) -> Result<Answer, Errno> {
+        self.ask_within(query, self.limits.follower_age()).await
+    }
+
+    /// Like [`Loader::ask_raw_within`], but an errno in the answer is returned as the error.
+    pub async fn ask_within(&self, query: Query, age: Duration) -> Result<Answer, Errno> {
+        self.ask_raw_within(query, age).await?.checked()
+    }
+
+    /// Like [`Loader::ask`], but the answer may come from a state that is `age` old, and may hold an errno.
+    pub async fn ask_raw_within(&self, query: Query, age: Duration) -> Result<Answer, Errno> {
+        self.catch_up(&query).await?;
+        let aged = &self.meta.aged;
+        if let Some(answer) = self.queries.ask_near(&query, age).await {
+            let counts = match Errno::check(answer.result.errno) {
+                Ok(()) | Err(Errno::ENODATA) => true,
+                Err(Errno::ENOENT) => !crate::guard!(NOTYET, answer.age > aged.open_age()),
+                Err(_) => false,
+            };
+            if counts {
+                if !answer.age.is_zero() {
+                    aged.cached(self.meta.until(seam::now()));
+                }
+                return Ok(answer);
+            }
+        }
+        self.queries.ask_raw(query).await
+    }
+
+    /// Waits until the masters have applied what was answered early about the inode of the query.
+    pub async fn catch_up(&self, query: &Query) -> Result<(), Errno> {
+        let ahead = subject(query).and_then(|id| self.meta.table.get(id));
+        let ahead = ahead.map(|inode| inode.lock().ahead).unwrap_or_default();
+        if crate::guard!(OVERTAKE, ahead.early > 0) {
+            self.session.passed(ahead.place).await?;
+        }
+        Ok(())
+    }
+
+    /// Loads the extents from the file offset `from` on, together with the attributes, from a state that is at most
+    /// `age` old.
+    pub async fn load_extents(
+        &self,
+        inode: &Arc<Inode>,
+        from: u64,
+        age: Duration,
+    ) -> Result<pb::Attr, Errno> {
+        let query = Query::Extents(pb::ExtentsQuery {
+            inode: inode.id.get(),
+            from,
+            to: 0,
+            limit: EXTENTS_ASKED,
+        });
+        let answer = self.ask_within(query, age).await?;
+        let Some(Found::Extents(found)) = answer.result.result else { return Err(Errno::EIO) };
+        let attr = found.attr.ok_or(Errno::EIO)?;
+        self.fetcher.learn(&found.chunks);
+        let until = self.meta.until(answer.asked);
+        let mut state = inode.lock();
+        state.learn(&attr, until);
+        let file = state.file();
+        if file.extents.entries() > EXTENTS_KEPT {
+            let change = file.extents.change;
+            file.extents.reset(change);
+        }
+        let last = found.extents.last().map_or(from, |extent| extent.file_off + extent.len);
+        let known_to = if found.end { u64::MAX } else { last };
+        let used = file.extents.load(attr.change, from, known_to, &found.extents);
+        let (version, known) = (attr.change, file.extents.change);
+        tracing::trace!(inode = %inode.id, from, known_to, version, known, used, "extents loaded");
+        if !used {
+            crate::mark!("extents changed while asked for");
+        }
+        Ok(attr)
+    }
+
+    /// Asks the leader for the inode's attributes. Returns them with this mount's uncommitted writes included.
+    pub async fn getattr_fresh(&self, ino: InodeId) -> Result<pb::Attr, Errno> {
+        self.getattr_within(ino, Duration::ZERO).await
+    }
+
+    /// [`Loader::getattr_fresh`] for attributes that may be as old as cached ones.
+    pub async fn getattr_nearest(&self, ino: InodeId) -> Result<pb::Attr, Errno> {
+        self.getattr_within(ino, self.limits.follower_age()).await
+    }
+
+    async fn getattr_within(&self, ino: InodeId, age: Duration) -> Result<pb::Attr, Errno> {
+        let query = Query::Getattr(pb::GetattrQuery { inode: ino.get() });
+        let answer = match self.ask_within(query, age).await {
+            Err(Errno::ESTALE) => {
+                // The masters have deleted the inode. If it may still be in use here, programs get its last known
+                // attributes.
+                let inode = self.meta.table.get(ino).ok_or(Errno::ESTALE)?;
+                self.meta.deleted(&inode);
+                let view = inode.lock().view();
+                return view.filter(|attr| attr.nlink == 0).ok_or(Errno::ESTALE);
+            }
+            other => other?,
+        };
+        let Some(Found::Attr(attr)) = answer.result.result else { return Err(Errno::EIO) };
+        let inode = self.meta.learn(&attr, answer.asked);
+        let view = inode.lock().view();
+        view.ok_or(Errno::EIO)
+    }
+}

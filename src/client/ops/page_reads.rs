@@ -1,0 +1,95 @@
+//! Reads for the kernel's page cache, which get a file's truncated tail until the kernel knows the new size.
+
+use crate::client::Client;
+use crate::client::cache::parts::Part;
+use crate::client::cache::truncated_tail::PageRead;
+use crate::client::handles::OpenFile;
+use crate::client::types::{Handle, Pages};
+use crate::errno::Errno;
+use bytes::Bytes;
+use std::time::Duration;
+
+/// If the old bytes for a page read cannot be read any more, the read checks this often whether the kernel must have
+/// the new size by now.
+const CHECK_AGAIN: Duration = Duration::from_millis(5);
+
+impl Client {
+    /// [`Client::read`] for the kernel's page cache, on behalf of `thread` (0 if that is not known). While the kernel
+    /// may not know yet that the file was truncated, it gets the bytes from before the truncation.
+    pub async fn read_pages(
+        &self,
+        handle: Handle,
+        off: u64,
+        len: usize,
+        thread: u32,
+    ) -> Result<Pages, Errno> {
+        let open = self.handles.get(handle)?;
+        let read = PageRead::begin(off, len, thread);
+        loop {
+            match plan_old(&open, read) {
+                None => {
+                    let pieces = self.read(handle, off, len).await?;
+                    if is_whole(&open, read, &pieces) {
+                        return Ok(Pages { pieces, old: None });
+                    }
+                }
+                Some((parts, foreign)) => match self.old_bytes(parts).await {
+                    Some(pieces) => {
+                        return Ok(Pages { pieces, old: open.inode.lock().old_pages() });
+                    }
+                    None if foreign => {
+                        // An ordinary read also fetches the file's current extents. They may be needed for the bytes of
+                        // the page that are still part of the file.
+                        let pieces = self.read(handle, off, len).await?;
+                        let old = match plan_old(&open, read) {
+                            Some((parts, _)) => self.old_bytes(parts).await,
+                            None => None,
+                        };
+                        let Some(pieces) = old else { return Ok(Pages { pieces, old: None }) };
+                        return Ok(Pages { pieces, old: open.inode.lock().old_pages() });
+                    }
+                    // The kernel would fill a short answer with zeros: wait until it has the new size.
+                    None => tokio::time::sleep(CHECK_AGAIN).await,
+                },
+            }
+        }
+    }
+
+    /// [`Client::read_pages`] from the caches, if they hold all of it.
+    pub fn read_pages_cached(
+        &self,
+        handle: Handle,
+        off: u64,
+        len: usize,
+        thread: u32,
+    ) -> Option<Pages> {
+        let open = self.handles.get(handle).ok()?;
+        let read = PageRead::begin(off, len, thread);
+        if let Some((parts, _)) = plan_old(&open, read) {
+            let pieces = self.cached(parts)?;
+            return Some(Pages { pieces, old: open.inode.lock().old_pages() });
+        }
+        let pieces = self.read_cached(handle, off, len)?;
+        is_whole(&open, read, &pieces).then_some(Pages { pieces, old: None })
+    }
+
+    /// Reads old bytes; `None` if their extents are not known, or if they cannot be read any more.
+    async fn old_bytes(&self, parts: Vec<Part>) -> Option<Vec<Bytes>> {
+        let known = parts.iter().all(|part| !matches!(part, Part::Unknown(_)));
+        if known { self.gather(parts).await.ok() } else { None }
+    }
+}
+
+/// [`State::plan_old`] for an open file. A file opened with `O_APPEND` or `O_DIRECT` bypasses the page cache, so the
+/// kernel fills no short answer with zeros, and no old bytes are needed.
+fn plan_old(open: &OpenFile, read: PageRead) -> Option<(Vec<Part>, bool)> {
+    let direct = open.bypasses_pages();
+    if direct || !open.readable() { None } else { open.inode.lock().plan_old(read) }
+}
+
+/// Whether the answer can go to the kernel: it has all bytes that were asked for, or the file ends there. If the file
+/// was cut during the read, the answer lacks old bytes, and this returns `false`.
+fn is_whole(open: &OpenFile, read: PageRead, pieces: &[Bytes]) -> bool {
+    let found: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
+    read.from + found >= read.to || plan_old(open, read).is_none()
+}

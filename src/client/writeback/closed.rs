@@ -1,0 +1,121 @@
+//! Write-back that no program waits for: of closed files, and of files whose rename waits in the stream (rule B5).
+//! If the client cannot commit such data for too long, it discards the data.
+
+use super::{Mount, WriteBack};
+use crate::client::cache::inode::{Fate, FileData, Inode, State};
+use crate::errno::Errno;
+use crate::seam;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// If the client cannot commit the dirty bytes of a closed file for this long, it discards them.
+pub const GIVEN_UP_AFTER: Duration = Duration::from_secs(60);
+
+/// How long the client batches closed files, so that the chunkservers store many with one append and one sync.
+const FILES_GATHERED_FOR: Duration = Duration::from_millis(10);
+
+/// While a rename waits for data, the client checks at this interval whether to discard the data.
+const LOOKED_AT_EVERY: Duration = Duration::from_secs(2);
+
+impl WriteBack {
+    /// Starts the flights of a file that no program waits for. A short delay batches them with those of other files.
+    pub fn advance_soon(&self, inode: &Arc<Inode>) {
+        let mut gathered = self.gathered.lock();
+        let is_first = gathered.is_empty();
+        gathered.push(inode.clone());
+        drop(gathered);
+        if !is_first {
+            return;
+        }
+        let (mount, session) = (self.mount.clone(), self.session.clone());
+        self.runtime.spawn(async move {
+            // An operation that a program waits for may be queued behind a rename that needs this data.
+            session.pause_unless_hurried(FILES_GATHERED_FOR).await;
+            let Some(mount) = mount.upgrade() else { return };
+            let writeback = mount.write_back();
+            let files = std::mem::take(&mut *writeback.gathered.lock());
+            files.iter().for_each(|file| writeback.advance(file));
+        });
+    }
+
+    /// Begins to write the file back for the rename at this place. Must be called without locks.
+    pub fn write_back_for(&self, file: &Arc<Inode>, place: u64) {
+        self.advance_soon(file);
+        self.runtime.spawn(follow(self.mount.clone(), file.clone(), place));
+    }
+
+    /// Whether to discard data that has blocked the stream for a long time: its write-back is failing, or other mounts
+    /// have recalled a lease that this mount cannot give back while the stream is blocked.
+    fn is_hopeless(&self, file: &Inode) -> bool {
+        let fails = |data: &FileData| data.failing_since.is_some();
+        file.lock().file.as_deref().is_some_and(fails) || self.session.leases.any_wanted()
+    }
+
+    /// Must be called when a write-back of the file has failed or succeeded. Drops the dirty bytes of a closed file
+    /// whose write-backs have failed for too long. The next descriptor of the file reports the loss.
+    pub fn give_up_closed(&self, state: &mut State, failed: bool) {
+        let Some(file) = &mut state.file else { return };
+        if !failed {
+            file.failing_since = None;
+            return;
+        }
+        let now = seam::now();
+        let since = *file.failing_since.get_or_insert(now);
+        let unwatched = file.opens == 0 && file.closed > file.committed;
+        if unwatched && now.since(since) >= GIVEN_UP_AFTER {
+            self.meta.drop_dirty(state);
+        }
+    }
+
+    /// Writes all dirty bytes back before the client shuts down. After a failure the client retries for up to a minute
+    /// if close(2) has already returned for some of these bytes. Returns the last error.
+    pub async fn commit_at_end(&self) -> Result<(), Errno> {
+        let began = seam::now();
+        loop {
+            let committed = self.commit_everything().await;
+            let promised = self.meta.dirty.all().iter().any(|inode| was_closed_early(inode));
+            let is_late = seam::now().since(began) >= GIVEN_UP_AFTER;
+            if committed.is_ok() || !promised || is_late {
+                return committed;
+            }
+            tokio::time::sleep(self.limits.retry_pause_max).await;
+        }
+    }
+
+    /// Discards the file's uncommitted bytes. Its open file descriptions report `errno`.
+    pub fn give_up(&self, inode: &Arc<Inode>, errno: Errno) {
+        self.meta.give_up(&mut inode.lock(), errno);
+        self.meta.dirty.remove(inode);
+        inode.changed.notify_waiters();
+    }
+}
+
+/// Whether close(2) has returned before everything was committed. Then the client must not give up after the first
+/// failure, even if another mount wants the file by now.
+pub fn was_closed_early(inode: &Inode) -> bool {
+    inode.lock().file.as_ref().is_some_and(|file| file.closed > file.committed)
+}
+
+/// Unblocks the rename at this place when the data is committed. If the data is lost, drops the rename.
+async fn follow(mount: Weak<dyn Mount>, file: Arc<Inode>, place: u64) {
+    let mut held_up_since = seam::now();
+    loop {
+        let fate = file.wait_until(|state| state.file().fate_of_data(place));
+        let fate = tokio::time::timeout(LOOKED_AT_EVERY, fate).await;
+        let Some(mount) = mount.upgrade() else { return };
+        let writeback = mount.write_back();
+        let (session, now) = (writeback.session.clone(), seam::now());
+        match fate {
+            Ok(Fate::Committed) => return session.data_committed(place),
+            Ok(Fate::Lost) => {
+                drop(mount);
+                return session.data_lost(place).await;
+            }
+            // The stream is busy, or an earlier rename holds it up.
+            Err(_) if !session.is_held_up_at(place) => held_up_since = now,
+            Err(_) if now.since(held_up_since) < GIVEN_UP_AFTER => {}
+            Err(_) if writeback.is_hopeless(&file) => writeback.give_up(&file, Errno::EIO),
+            Err(_) => {}
+        }
+    }
+}
