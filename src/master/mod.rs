@@ -1,50 +1,33 @@
 //! The master: a thin shell around the replicated namespace. It answers clients, chunkservers and administrators, and
 //! does the background work while it leads.
 //!
-//! - Calls: `rpc` hands them to `queries`, `sessions`, `watch`, `recall`, `opening`, `servers` and `admin`.
-//! - Identity: `gate` judges each caller, `authority` keeps the cluster's root, roster and ticket keys.
-//! - Addresses: `moves` follows those of the masters, `clones` refuses a copy of a running chunkserver.
-//! - Background work: `leader` runs the rounds of `servers`, `sessions`, `missing`, `repair`, `garbage` and `punch`.
-//! - Regions: `policies` finds chunks to move or copy, `transfer` paces their bytes, `regions` spares silent ones,
-//!   `order` moves the leadership, `alone` goes on without a majority.
-//! - Its own disk: `identity` keeps the superblock, `rejoin` replaces a damaged log or damaged tables, `space` refuses
-//!   operations that grow the metadata while the disk is nearly full.
+//! Each part imports only from those before it in this list. All use `Shared` and the leader's state of this file.
+//!
+//! - `leadership`: whether this master may act as the leader.
+//! - `node`: this master's data directory and addresses, and how it recovers.
+//! - `chunks`: claims, seals and bad replicas.
+//! - `access`: who may make which call; keys and tickets.
+//! - `chunkservers`: their registration, heartbeats and full reports.
+//! - `mounts`: sessions, operations, queries and leases.
+//! - `jobs`: the leader's background work.
+//! - `admin`: the calls of administrators.
+//! - `rpc`: hands each call to its handler.
 
+mod access;
 pub mod admin;
-mod adoption;
-mod alone;
-mod authority;
-mod clones;
-mod garbage;
-mod gate;
-mod identity;
-mod leader;
-mod locked;
-mod missing;
-mod moves;
-mod opening;
-mod order;
-mod policies;
-mod punch;
-mod queries;
-mod recall;
-mod regions;
-mod rejoin;
-mod repair;
+mod chunks;
+mod chunkservers;
+mod jobs;
+mod leadership;
+mod mounts;
+mod node;
 mod rpc;
-mod servers;
-mod sessions;
 mod soft;
-mod space;
-mod statfs;
 #[cfg(all(test, not(feature = "sim")))]
 mod testing;
-mod told;
-mod transfer;
-mod watch;
 
-pub use alone::{AloneError, go_alone};
-pub use identity::{IdentityError, format, found};
+pub use node::alone::{AloneError, go_alone};
+pub use node::superblock::{IdentityError, format, found};
 
 use crate::admission::{Admission, Keeper, Keeping, Process};
 use crate::ids::{NodeId, Uuid};
@@ -52,19 +35,20 @@ use crate::limits::Limits;
 use crate::namespace::Namespace;
 use crate::pb;
 use crate::raft::{FatalHook, Observe, RaftConfig, RaftNode};
-use crate::seam::{self, Disk};
-use crate::seam::{Mutex, MutexGuard};
+use crate::seam::{self, Disk, Mutex, MutexGuard};
 use crate::tables::TableError;
 use crate::trust::credential::Place;
 use crate::wire::{Pool, Refusal, RefusalCode, Server, address};
-use identity::Superblock;
-use locked::Refused;
+use access::authority;
+use mounts::directory_readers::Told;
+use mounts::lock_waits::Refused;
+use mounts::watch::Watches;
+use node::superblock::{self, Superblock};
+use node::{moves, rejoin, survey};
 use soft::Soft;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use told::Told;
-use watch::Watches;
 
 /// Configuration of a master.
 #[derive(Clone)]
@@ -133,7 +117,7 @@ pub(crate) struct Shared {
     pub(crate) limits: Arc<Limits>,
     pub(crate) cluster: Uuid,
     region: String,
-    steady: order::Steady,
+    steady: survey::Steady,
     places: Mutex<moves::Places>,
     superblock: Arc<Superblock>,
     fatal: FatalHook,
@@ -156,9 +140,9 @@ impl Shared {
             dir: disk.describe(),
             what: "the cluster id is not 16 bytes long".to_owned(),
         })?;
-        let incarnation = identity::incarnation(disk, member)?;
-        server.set_identity(identity::on_the_wire(member));
-        pool.set_identity(identity::on_the_wire(member));
+        let incarnation = superblock::incarnation(disk, member)?;
+        server.set_identity(superblock::on_the_wire(member));
+        pool.set_identity(superblock::on_the_wire(member));
         let superblock = Superblock::new(disk.clone(), member.clone());
         let running = Arc::new(OnceLock::new());
         let fatal = noting_damage(config.fatal.clone(), superblock.clone(), running.clone());
@@ -179,7 +163,7 @@ impl Shared {
             limits,
             cluster,
             region: config.region.clone(),
-            steady: order::Steady::default(),
+            steady: survey::Steady::default(),
             places: Mutex::default(),
             superblock,
             fatal,
@@ -205,8 +189,8 @@ impl Master {
     /// Starts on a data directory that [`format()`] prepared, or on an empty one if there are masters to join. Its
     /// tasks run on the current runtime.
     pub async fn start(config: MasterConfig, disk: Arc<dyn Disk>) -> Result<Master, StartError> {
-        let lock = identity::lock(&disk)?;
-        let mut member = identity::load(&disk, &config)?;
+        let lock = superblock::lock(&disk)?;
+        let mut member = superblock::load(&disk, &config)?;
         if member.set_aside {
             rejoin::start_empty(&disk, &mut member, &config.limits)?;
         }
@@ -217,7 +201,7 @@ impl Master {
         // The port is bound first, because the other masters are told the bound address. Calls that arrive before Raft
         // has started are refused as NotLeader.
         let router = Arc::new(rpc::Router::new(trust.clone(), pool.region()));
-        let known = identity::on_the_wire(&member);
+        let known = superblock::on_the_wire(&member);
         let listen = address::to_bind(&config.listen, trust);
         let server = Server::start(&listen, known, config.limits.clone(), router.clone())
             .await
@@ -248,7 +232,7 @@ impl Master {
         // If the tables cannot be read, this master ends by its hook.
         let _ = authority::follow(&shared);
         router.open(shared.clone());
-        let leading = seam::spawn(leader::run(shared.clone()));
+        let leading = seam::spawn(jobs::run(shared.clone()));
         let following = seam::spawn(moves::Follower::new(shared.clone(), own, config.join).run());
         Ok(Master { shared, server, leading, following, _keeping: keeping, _lock: lock })
     }
@@ -305,7 +289,7 @@ async fn enter(
     disk: &Arc<dyn Disk>,
     member: &pb::MasterSuperblock,
 ) -> Result<(Arc<Pool>, Option<Keeping>), StartError> {
-    let (mut known, limits) = (identity::on_the_wire(member), config.limits.clone());
+    let (mut known, limits) = (superblock::on_the_wire(member), config.limits.clone());
     let Some(admission) = config.admission.clone() else {
         return Ok((Pool::new(known, limits), None));
     };
@@ -318,7 +302,7 @@ async fn enter(
     if member.node == 0 {
         let refused =
             |why| StartError::Credential(format!("no master has admitted this one: {why}"));
-        keeper.enter(identity::JOIN_DEADLINE).await.map_err(refused)?;
+        keeper.enter(superblock::JOIN_DEADLINE).await.map_err(refused)?;
     }
     Ok((keeper.pool().clone(), Some(keeper.spawn())))
 }
@@ -338,10 +322,10 @@ async fn take_address(
     let addresses = moves::look(own, &member.address, in_group, &peers).await;
     let first = addresses.first().cloned().unwrap_or_else(|| own.loopback());
     if member.node == 0 {
-        identity::join(disk, member, config, pool, &first).await?;
+        superblock::join(disk, member, config, pool, &first).await?;
     } else if member.address.is_empty() {
         member.address = first;
-        identity::store(disk, member)?;
+        superblock::store(disk, member)?;
     }
     pool.trust().routes().set_displaced(in_group && !addresses.contains(&member.address));
     Ok(addresses)

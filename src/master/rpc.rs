@@ -1,13 +1,15 @@
-//! Dispatches the calls of clients, chunkservers and other masters; carries out batches of operations.
+//! Dispatches the calls of clients, chunkservers and other masters.
 
-use super::Shared;
-use super::{
-    admin, gate, locked, opening, queries, recall, repair, servers, sessions, space, told, watch,
-};
 use crate::errno::Errno;
-use crate::ids::{ChunkId, SessionId};
+use crate::master::Shared;
+use crate::master::access::gate;
+use crate::master::admin;
+use crate::master::chunkservers::{self, reports};
+use crate::master::leadership::Answer;
+use crate::master::mounts::batch::submit;
+use crate::master::mounts::{open_chunk, queries, recall, sessions, watch};
+use crate::master::node::moves;
 use crate::pb;
-use crate::raft::ProposeError;
 use crate::trust::Trust;
 use crate::wire::{Call, Handler, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use std::future::Future;
@@ -31,8 +33,6 @@ impl Router {
         let _ = self.shared.set(shared);
     }
 }
-
-pub(super) type Answer = Result<Outgoing, Refusal>;
 
 impl Handler for Router {
     fn region(&self) -> &str {
@@ -88,11 +88,11 @@ async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answe
         }
         calls::Servers::METHOD => {
             gate::mount(&shared, &peer, 0).await?;
-            return servers::sample(&shared);
+            return chunkservers::sample(&shared);
         }
         calls::Meet::METHOD => {
             gate::raft(&shared, &peer)?;
-            return super::moves::meet(&shared, &peer, request.decode::<calls::Meet>()?).await;
+            return moves::meet(&shared, &peer, request.decode::<calls::Meet>()?).await;
         }
         calls::Join::METHOD => gate::joining(&shared, &peer).await?,
         _ => gate::raft(&shared, &peer)?,
@@ -139,11 +139,11 @@ async fn of_mount(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -> Answ
         }
         calls::OpenChunk::METHOD => {
             let request = incoming.decode::<calls::OpenChunk>()?;
-            opening::open_chunk(shared, &pass(request.session).await?, request).await
+            open_chunk::open_chunk(shared, &pass(request.session).await?, request).await
         }
         calls::ReportChunk::METHOD => {
             let request = incoming.decode::<calls::ReportChunk>()?;
-            servers::report_chunk(shared, &pass(request.session).await?, request).await
+            chunkservers::report_chunk(shared, &pass(request.session).await?, request).await
         }
         method => Err(Refusal::not_served(method)),
     }
@@ -156,7 +156,7 @@ async fn of_chunkserver(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -
         calls::Register::METHOD => {
             let request = incoming.decode::<calls::Register>()?;
             let key = gate::registering(shared, peer, &request.uuid).await?;
-            servers::register(shared, key, request).await
+            chunkservers::register(shared, key, request).await
         }
         calls::Heartbeat::METHOD => {
             let request = incoming.decode::<calls::Heartbeat>()?;
@@ -166,97 +166,15 @@ async fn of_chunkserver(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -
                     ..Default::default()
                 }));
             }
-            servers::heartbeat(shared, request)
+            chunkservers::heartbeat(shared, request)
         }
         calls::Report::METHOD => {
             let request = incoming.decode::<calls::Report>()?;
             if !gate::server(shared, peer, request.server).await? {
                 return Ok(Outgoing::new::<calls::Report>(&pb::ReportReply { errno }));
             }
-            servers::report(shared, request).await
+            reports::report(shared, request).await
         }
         method => Err(Refusal::not_served(method)),
-    }
-}
-
-/// The refusal that tells the caller why a proposal or a read failed.
-pub(super) fn refusal(error: ProposeError) -> Refusal {
-    match error {
-        ProposeError::NotLeader(hint) => {
-            Refusal::new(RefusalCode::NotLeader, hint.unwrap_or_default())
-        }
-        ProposeError::Busy => Refusal::new(RefusalCode::Busy, "too many proposals wait"),
-        other => Refusal::new(RefusalCode::Internal, other.to_string()),
-    }
-}
-
-/// Refuses unless this master leads and has applied an entry of its own term.
-pub(super) fn must_lead(shared: &Shared) -> Result<(), Refusal> {
-    if shared.raft.is_leader_ready() {
-        return Ok(());
-    }
-    let hint = shared.raft.leader().map(|(_, address)| address).unwrap_or_default();
-    Err(Refusal::new(RefusalCode::NotLeader, hint))
-}
-
-/// Proposes a batch of a session's operations.
-async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer {
-    if batch.ops.len() > shared.limits.batch_ops_max {
-        return Err(Refusal::new(
-            RefusalCode::BadRequest,
-            format!(
-                "{} operations in a batch, at most {}",
-                batch.ops.len(),
-                shared.limits.batch_ops_max
-            ),
-        ));
-    }
-    space::refuse_growth(shared, &mut batch);
-    refuse_unknown(shared, &mut batch);
-    let session = SessionId(batch.session);
-    let sealing: Vec<ChunkId> = batch.ops.iter().filter_map(sealed_by).collect();
-    repair::expect_seals(shared, &sealing);
-    let (wanted, locks) = (told::wanted(&batch.ops), locked::wanted(&batch.ops));
-    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::Batch(batch)) };
-    let (term, index, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
-    let Some(pb::outcome::Kind::Batch(mut reply)) = outcome.kind else {
-        return Err(Refusal::new(RefusalCode::Internal, "the outcome of a batch is not a batch"));
-    };
-    if reply.index == 0 {
-        (reply.term, reply.index) = (term.get(), index.get());
-    }
-    if reply.errno == 0 {
-        sessions::renew(shared, session);
-        repair::send_seals(shared, &sealing);
-    } else if reply.errno == Errno::ESTALE.get() {
-        // Perhaps an operation of this batch has ended the session (rule G4), and so sealed its chunks.
-        sessions::ended(shared, session);
-        let sealed: Vec<ChunkId> = outcome.sealed.into_iter().map(ChunkId).collect();
-        repair::send_seals(shared, &sealed);
-    }
-    reply.unseen = told::unknown_to_others(shared, session, wanted);
-    locked::note(shared, &locks, &reply.results);
-    let held = reply.results.iter().map(|result| result.held).filter(|inode| *inode != 0);
-    recall::begin(shared, session, &held.collect::<Vec<_>>())?;
-    Ok(Outgoing::new::<calls::SubmitBatch>(&reply))
-}
-
-/// Refuses operations on locks and leases while masters of version 0.1.0 may be in the group. Those do not know such
-/// operations, and would remember another errno in their tables than this master (rule V1).
-fn refuse_unknown(shared: &Shared, batch: &mut pb::Batch) {
-    use pb::op::Op;
-    let rules = shared.raft.rules();
-    let is_known = |op: &Op| crate::posix::describe(op).rules.is_some_and(|since| rules >= since);
-    let is_unknown = |op: &&mut pb::Op| op.op.as_ref().is_some_and(|op| !is_known(op));
-    for op in batch.ops.iter_mut().filter(is_unknown) {
-        op.op = Some(Op::Refused(pb::RefusedOp { errno: Errno::EOPNOTSUPP.get() }));
-    }
-}
-
-/// The chunk that its writer seals by this operation.
-fn sealed_by(op: &pb::Op) -> Option<ChunkId> {
-    match &op.op {
-        Some(pb::op::Op::SealOwn(op)) => Some(ChunkId(op.chunk)),
-        _ => None,
     }
 }

@@ -2,16 +2,19 @@
 //! background work has found out. A new term begins with an empty state. All times to live then start anew, so that a
 //! new leader does not expire a session that the old one has just kept alive (rule B2).
 
-use super::garbage::Lingering;
-use super::policies::Due;
-use super::recall::Cleared;
-use super::space::Room;
-use super::transfer::Link;
 use crate::ids::{ChunkId, Generation, ReplicaKey, ServerId, SessionId, Term};
 use crate::limits::Limits;
+use crate::master::access::authority;
+use crate::master::chunkservers::clones;
+use crate::master::jobs::audit::Due;
+use crate::master::jobs::garbage::Lingering;
+use crate::master::jobs::transfer::Link;
+use crate::master::leadership::clock;
+use crate::master::mounts::recall::Cleared;
+use crate::master::mounts::space::Room;
 use crate::pb;
 use crate::placement::ServerView;
-use crate::seam::{self, Mono};
+use crate::seam::Mono;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -26,7 +29,7 @@ pub(crate) struct Soft {
     /// The last heartbeat of each chunkserver that this leader has heard from.
     pub(crate) servers: BTreeMap<ServerId, Beat>,
     /// Which process is each chunkserver.
-    pub(crate) holders: super::clones::Holders,
+    pub(crate) holders: clones::Holders,
     /// Live sessions and when the leader last heard from each.
     pub(crate) sessions: BTreeMap<SessionId, Mono>,
     /// Bad replicas that are not replaced yet, by chunk. A replica is bad if it is corrupt, too short or missing.
@@ -43,7 +46,7 @@ pub(crate) struct Soft {
     links: BTreeMap<String, Link>,
     /// Full reports of chunkservers.
     pub(crate) reports: Reports,
-    /// Chunks on which a task works (see `repair::Claim`).
+    /// Chunks on which a task works (see `claims::Claim`).
     pub(crate) claimed: BTreeSet<u64>,
     /// Rebuilds under way.
     pub(crate) repairs: usize,
@@ -60,7 +63,7 @@ pub(crate) struct Soft {
     /// Whether there is room for what clients may answer early.
     pub(crate) room: Room,
     /// Ticket keys, and processes that wait for their admission.
-    pub(crate) access: super::authority::Soft,
+    pub(crate) access: authority::Soft,
 }
 
 /// Most incomplete open chunks that are remembered. Beyond that the oldest is dropped: most likely it is sealed by now.
@@ -225,11 +228,6 @@ impl Beat {
     pub(crate) fn chunks_that_fit(&self, chunk_bytes: u64) -> u64 {
         self.free().map(|free| free / chunk_bytes).sum()
     }
-}
-
-/// The clock that measures silence and times to live (rule B2).
-pub(super) fn clock() -> Mono {
-    seam::now()
 }
 
 impl Soft {

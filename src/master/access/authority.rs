@@ -2,12 +2,15 @@
 //! a master's key leaves it (rule H2), and draws ticket keys (rule H5). Each master copies the roster from its tables
 //! into its credential.
 
-use super::Shared;
-use super::rpc::refusal;
 use crate::errno::Errno;
-use crate::ids::{ServerId, SessionId, Uuid};
+use crate::ids::{ServerId, SessionId};
+use crate::master::Shared;
+use crate::master::chunks::replicas;
+use crate::master::leadership::{must_lead, refusal};
+use crate::master::node::moves;
 use crate::namespace::tables::{Authority, Gate, Masters, Servers};
-use crate::pb::{self, Credential, NodeRole, access_cmd::Kind};
+use crate::pb::access_cmd::Kind;
+use crate::pb::{self, Credential};
 use crate::seam::{self, Mono, rng};
 use crate::tables::{Read, View};
 use crate::trust::ticket::Right;
@@ -21,45 +24,25 @@ use std::time::Duration;
 #[derive(Default)]
 pub(crate) struct Soft {
     /// The epoch of the newest ticket key, and when this master first saw it, also as a follower.
-    pub(super) newest_key: (u64, Mono),
+    pub(crate) newest_key: (u64, Mono),
     /// The version of the roster and the newest ticket key that each chunkserver has.
-    pub(super) servers: BTreeMap<ServerId, (u64, u64)>,
+    pub(crate) servers: BTreeMap<ServerId, (u64, u64)>,
     /// Sessions whose mounts have shown a certificate, while calls in clear are allowed too.
-    pub(super) signed: BTreeSet<SessionId>,
+    pub(crate) signed: BTreeSet<SessionId>,
     /// Processes that wait for an administrator, by their codes, with the time of their last request.
-    pub(super) waiting: BTreeMap<String, (pb::PartyRow, Mono)>,
+    pub(crate) waiting: BTreeMap<String, (pb::PartyRow, Mono)>,
 }
 
-impl super::soft::Soft {
-    pub(super) fn note_signed(&mut self, session: SessionId) {
+impl crate::master::soft::Soft {
+    pub(crate) fn note_signed(&mut self, session: SessionId) {
         if self.sessions.contains_key(&session) && self.access.signed.insert(session) {
             self.access.signed.retain(|session| self.sessions.contains_key(session));
         }
     }
 }
 
-/// Draws the identity of a new cluster. Returns the credentials of its first master and of its administrator.
-pub(super) fn draw(cluster: Uuid, node: u64) -> (Credential, Credential) {
-    let (root, master) = (keys::new_root(), Credential::draw(NodeRole::Master));
-    let first = pb::RosterMaster { node, key: master.key(), voter: true, ..Default::default() };
-    let roster = pb::Roster {
-        cluster: cluster.bytes(),
-        version: 1,
-        root: root.certificate.clone(),
-        masters: vec![first],
-        enforced: true,
-    };
-    let sign = |new: Credential| {
-        let certificate = keys::sign(&root.secret, &new.public_key(), new.role());
-        new.signed(certificate.expect("both keys were just drawn"), roster.clone())
-    };
-    let (master, administrator) = (sign(master), sign(Credential::draw(NodeRole::Tool)));
-    let founding = pb::Founding { root: Some(root), administrator: administrator.key() };
-    (Credential { founding: Some(founding), ..master }, administrator)
-}
-
 /// The row that every call needs; `None` while the cluster has no identity.
-pub(super) fn gate(shared: &Shared, view: &View) -> Result<Option<pb::GateRow>, Refusal> {
+pub(crate) fn gate(shared: &Shared, view: &View) -> Result<Option<pb::GateRow>, Refusal> {
     if shared.pool.trust().stage() == Stage::Off {
         return Ok(None);
     }
@@ -67,10 +50,10 @@ pub(super) fn gate(shared: &Shared, view: &View) -> Result<Option<pb::GateRow>, 
 }
 
 /// Whether the cluster refuses strangers. Busy while the tables do not have the identity that the credential has.
-pub(super) fn is_enforced(shared: &Shared, view: &View) -> Result<bool, Refusal> {
+pub(crate) fn is_enforced(shared: &Shared, view: &View) -> Result<bool, Refusal> {
     match (gate(shared, view)?, shared.pool.trust().is_enforced()) {
         (None, true) => {
-            super::rpc::must_lead(shared)?;
+            must_lead(shared)?;
             Err(Refusal::new(RefusalCode::Busy, "the cluster is being founded: ask again"))
         }
         (gate, is_enforced) => Ok(is_enforced || gate.is_some_and(|gate| gate.enforced)),
@@ -78,7 +61,7 @@ pub(super) fn is_enforced(shared: &Shared, view: &View) -> Result<bool, Refusal>
 }
 
 /// The root and the roster.
-pub(super) fn read(shared: &Shared) -> Result<pb::AuthorityRow, Refusal> {
+pub(crate) fn read(shared: &Shared) -> Result<pb::AuthorityRow, Refusal> {
     let row = shared.raft.view().get::<Authority>(&0).map_err(|error| shared.broken(&error))?;
     row.ok_or_else(|| {
         Refusal::new(
@@ -89,12 +72,12 @@ pub(super) fn read(shared: &Shared) -> Result<pb::AuthorityRow, Refusal> {
 }
 
 /// A secret for tickets.
-pub(super) fn ticket_secret() -> Bytes {
+pub(crate) fn ticket_secret() -> Bytes {
     rng::random_bytes(blake3::KEY_LEN)
 }
 
 /// Commits a command, and returns its outcome.
-pub(super) async fn propose(shared: &Shared, kind: Kind) -> Result<pb::Outcome, Refusal> {
+pub(crate) async fn propose(shared: &Shared, kind: Kind) -> Result<pb::Outcome, Refusal> {
     let kind = Some(pb::proposal::Kind::Access(pb::AccessCmd { kind: Some(kind) }));
     let (_, _, outcome) = shared.raft.propose(pb::Proposal { kind }).await.map_err(refusal)?;
     follow(shared)?;
@@ -102,7 +85,7 @@ pub(super) async fn propose(shared: &Shared, kind: Kind) -> Result<pb::Outcome, 
 }
 
 /// Commits a command that fails only if another one came between.
-pub(super) async fn commit(shared: &Shared, kind: Kind) -> Result<(), Refusal> {
+pub(crate) async fn commit(shared: &Shared, kind: Kind) -> Result<(), Refusal> {
     let errno = propose(shared, kind).await?.errno;
     Errno::check(errno).map_err(|errno| {
         Refusal::new(RefusalCode::Busy, format!("another change came between ({errno}): ask again"))
@@ -110,7 +93,7 @@ pub(super) async fn commit(shared: &Shared, kind: Kind) -> Result<(), Refusal> {
 }
 
 /// Brings this master's credential up to date with its tables.
-pub(super) fn follow(shared: &Shared) -> Result<(), Refusal> {
+pub(crate) fn follow(shared: &Shared) -> Result<(), Refusal> {
     let Some(gate) = gate(shared, &shared.raft.view())? else { return Ok(()) };
     // A change of the leader must not prolong the life of a key.
     key_age(shared, &gate);
@@ -132,7 +115,7 @@ pub(super) fn follow(shared: &Shared) -> Result<(), Refusal> {
 }
 
 /// The leader's part of a background round.
-pub(super) async fn round(shared: &Shared) -> Result<(), Refusal> {
+pub(crate) async fn round(shared: &Shared) -> Result<(), Refusal> {
     let own = shared.pool.trust().credential();
     if let Some(founding) = own.founding.clone()
         && gate(shared, &shared.raft.view())?.is_none()
@@ -190,7 +173,7 @@ fn sign_self(shared: &Shared) -> Result<(), Refusal> {
 
 /// Why the roster changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Change {
+pub(crate) enum Change {
     /// The group may have changed.
     Members,
     /// An administrator wants a new root.
@@ -200,7 +183,7 @@ pub(super) enum Change {
 }
 
 /// Commits the roster that fits the group. Returns `false` if that must wait for a change of the membership.
-pub(super) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, Refusal> {
+pub(crate) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, Refusal> {
     let old = read(shared)?.roster.unwrap_or_default();
     let mut new = pb::Roster {
         masters: members(shared)?,
@@ -239,7 +222,7 @@ pub(super) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, 
 }
 
 /// The members of the group with their keys.
-pub(super) fn members(shared: &Shared) -> Result<Vec<pb::RosterMaster>, Refusal> {
+pub(crate) fn members(shared: &Shared) -> Result<Vec<pb::RosterMaster>, Refusal> {
     let (view, members) = (shared.raft.view(), shared.raft.members());
     let old = view.get::<Authority>(&0).map_err(|error| shared.broken(&error))?;
     let old = old.and_then(|row| row.roster).unwrap_or_default().masters;
@@ -247,7 +230,7 @@ pub(super) fn members(shared: &Shared) -> Result<Vec<pb::RosterMaster>, Refusal>
     let listed = members.into_iter().map(|member| {
         let row = view.get::<Masters>(&member.node).map_err(|error| shared.broken(&error))?;
         let before = old.iter().find(|old| old.node == member.node.get());
-        let others = super::moves::others_of(shared, &member).filter(|_| keeps_others);
+        let others = moves::others_of(shared, &member).filter(|_| keeps_others);
         Ok(pb::RosterMaster {
             node: member.node.get(),
             others: others.or_else(|| Some(before?.others.clone())).unwrap_or_default(),
@@ -260,7 +243,7 @@ pub(super) fn members(shared: &Shared) -> Result<Vec<pb::RosterMaster>, Refusal>
 }
 
 /// Waits until every chunkserver that is alive has the present roster and ticket keys, at most for `server_suspect`.
-pub(super) async fn await_servers(shared: &Shared) -> Result<(), Refusal> {
+pub(crate) async fn await_servers(shared: &Shared) -> Result<(), Refusal> {
     let Some(gate) = gate(shared, &shared.raft.view())? else { return Ok(()) };
     let epoch = gate.ticket_keys.last().map_or(0, |key| key.epoch);
     let lags = || {
@@ -293,14 +276,14 @@ fn key_age(shared: &Shared, gate: &pb::GateRow) -> Duration {
 }
 
 /// The key that tickets are made with: the newest one as soon as the chunkservers can have it.
-pub(super) fn ticket_key(shared: &Shared, view: &View) -> Result<Option<pb::TicketKey>, Refusal> {
+pub(crate) fn ticket_key(shared: &Shared, view: &View) -> Result<Option<pb::TicketKey>, Refusal> {
     let Some(gate) = gate(shared, view)? else { return Ok(None) };
     let is_spread = key_age(shared, &gate) >= shared.limits.ticket_delay();
     Ok(if is_spread { gate.ticket_keys.last() } else { gate.ticket_keys.first() }.cloned())
 }
 
 /// The ticket keys of a chunkserver, and the version of the roster.
-pub(super) fn for_server(
+pub(crate) fn for_server(
     shared: &Shared,
     server: ServerId,
 ) -> Result<(Vec<pb::TicketKey>, u64), Refusal> {
@@ -312,7 +295,7 @@ pub(super) fn for_server(
 }
 
 /// Adds a ticket for each replica of these chunks.
-pub(super) fn add_tickets(
+pub(crate) fn add_tickets(
     key: &pb::TicketKey,
     holder: &[u8],
     chunks: &mut [pb::ChunkInfo],
@@ -322,7 +305,7 @@ pub(super) fn add_tickets(
         let Some(chunk) = chunk else { continue };
         for server in servers {
             if let Some(replica) = chunk.stored().find(|replica| replica.server == server.server) {
-                let replica = super::repair::replica_id(chunk, replica);
+                let replica = replicas::replica_id(chunk, replica);
                 server.ticket = key.of_server(server.server).issue(holder, &replica, right);
             }
         }
@@ -331,7 +314,7 @@ pub(super) fn add_tickets(
 
 /// Adds what the server `target` needs to read the sources of a rebuild: their other addresses, their keys, and a ticket
 /// for each.
-pub(super) fn add_source_tickets(
+pub(crate) fn add_source_tickets(
     shared: &Shared,
     target: ServerId,
     sources: &mut [pb::RebuildSource],

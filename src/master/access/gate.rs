@@ -1,9 +1,10 @@
 //! Who may make which call to a master (rule H1). docs/PROTOCOL.md has the list.
 
-use super::rpc::refusal;
-use super::{Shared, authority};
+use super::authority;
 use crate::guard;
 use crate::ids::{InodeId, ServerId, SessionId};
+use crate::master::Shared;
+use crate::master::leadership::refusal;
 use crate::namespace::tables::{Counters, Exports, Inodes, Parties, Servers, Sessions};
 use crate::pb::{self, NodeRole};
 use crate::tables::{Read, Table, View};
@@ -12,7 +13,7 @@ use crate::wire::{Peer, Refusal, RefusalCode, Role, address};
 use bytes::Bytes;
 
 /// What the tables say about a caller.
-pub(super) enum Standing {
+pub(crate) enum Standing {
     /// The caller is unknown, but the cluster does not refuse strangers yet.
     Anyone,
     Administrator,
@@ -25,7 +26,7 @@ pub(super) enum Standing {
 
 /// The rights of a mount for one call.
 #[derive(Default)]
-pub(super) struct Pass {
+pub(crate) struct Pass {
     /// The mount's key, for its tickets.
     pub key: Bytes,
     /// Empty for an administrator, and while strangers are not refused.
@@ -33,7 +34,7 @@ pub(super) struct Pass {
     pub grant: pb::Grant,
 }
 
-pub(super) fn denied(why: impl Into<String>) -> Refusal {
+pub(crate) fn denied(why: impl Into<String>) -> Refusal {
     Refusal::new(RefusalCode::Denied, why)
 }
 
@@ -47,7 +48,7 @@ fn row<T: Table>(shared: &Shared, view: &View, key: &T::Key) -> Result<Option<T:
 
 /// Judges a caller by the present tables. A denial is final for the caller, so only a confirmed leader gives one: the
 /// tables of another master may not have the caller's key yet.
-pub(super) async fn judge<T>(
+pub(crate) async fn judge<T>(
     shared: &Shared,
     peer: &Peer,
     verdict: impl Fn(&View, Standing) -> Result<T, Refusal>,
@@ -99,10 +100,10 @@ fn unknown_server(shared: &Shared, view: &View, peer: &Peer) -> Result<Refusal, 
     let state = row::<Servers>(shared, view, &server)?.map(|row| row.state());
     let given = 1..row::<Counters>(shared, view, &0)?.unwrap_or_default().next_server;
     if given.contains(&server.get()) && state.is_none_or(|it| it == pb::ServerState::Removed) {
-        return Ok(denied(super::servers::was_removed(server)));
+        return Ok(denied(was_removed(server)));
     }
     let why = format!("the key {key} of chunkserver {server} was replaced or revoked");
-    Ok(denied(super::servers::keep_disks(&why)))
+    Ok(denied(keep_disks(&why)))
 }
 
 fn exported(export: Option<pb::ExportRow>, peer: &Peer) -> Result<Standing, Refusal> {
@@ -121,7 +122,7 @@ fn exported(export: Option<pb::ExportRow>, peer: &Peer) -> Result<Standing, Refu
 }
 
 /// Whether an export is for a mount that has connected from this address.
-pub(super) fn allows(export: &pb::ExportRow, from: &str) -> bool {
+pub(crate) fn allows(export: &pb::ExportRow, from: &str) -> bool {
     let contains = |net: &String| {
         net.parse::<ipnet::IpNet>()
             .ok()
@@ -132,13 +133,13 @@ pub(super) fn allows(export: &pb::ExportRow, from: &str) -> bool {
 }
 
 /// Lets any process of the cluster pass. Followers answer such a call too, so the refusal is not final.
-pub(super) fn known(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
+pub(crate) fn known(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
     let found = standing(shared, &shared.raft.view(), peer).map(drop);
     found.map_err(|refusal| Refusal::new(RefusalCode::Unproven, refusal.message))
 }
 
 /// Lets a mount pass, if the session that it names is one of its export. Session 0 stands for none.
-pub(super) async fn mount(shared: &Shared, peer: &Peer, session: u64) -> Result<Pass, Refusal> {
+pub(crate) async fn mount(shared: &Shared, peer: &Peer, session: u64) -> Result<Pass, Refusal> {
     let pass = judge(shared, peer, |view, standing| match standing {
         Standing::Anyone | Standing::Administrator => {
             Ok(Pass { key: peer.key(), ..Pass::default() })
@@ -178,7 +179,7 @@ fn owns(shared: &Shared, view: &View, pass: &Pass, session: u64) -> Result<bool,
 
 impl Pass {
     /// Whether the inode exists within the grant; always `true` if that is the whole filesystem.
-    pub(super) fn sees(&self, shared: &Shared, inode: u64) -> Result<bool, Refusal> {
+    pub(crate) fn sees(&self, shared: &Shared, inode: u64) -> Result<bool, Refusal> {
         if self.grant.volume == 0 {
             return Ok(true);
         }
@@ -188,13 +189,13 @@ impl Pass {
     }
 
     /// Whether the volume lies within the grant.
-    pub(super) fn covers(&self, shared: &Shared, volume: u64) -> Result<bool, Refusal> {
+    pub(crate) fn covers(&self, shared: &Shared, volume: u64) -> Result<bool, Refusal> {
         self.grant.covers(&shared.raft.view(), volume).map_err(|error| shared.broken(&error))
     }
 }
 
 /// Lets a chunkserver register. A key that has a number cannot register as another server. Returns the key.
-pub(super) async fn registering(
+pub(crate) async fn registering(
     shared: &Shared,
     peer: &Peer,
     uuid: &[u8],
@@ -214,7 +215,7 @@ pub(super) async fn registering(
 }
 
 /// Lets a chunkserver speak for this number. `false` if it must register with its key first.
-pub(super) async fn server(shared: &Shared, peer: &Peer, server: u64) -> Result<bool, Refusal> {
+pub(crate) async fn server(shared: &Shared, peer: &Peer, server: u64) -> Result<bool, Refusal> {
     judge(shared, peer, |_, standing| match standing {
         Standing::Anyone => Ok(true),
         Standing::Server(0) => Ok(false),
@@ -225,7 +226,7 @@ pub(super) async fn server(shared: &Shared, peer: &Peer, server: u64) -> Result<
 }
 
 /// Lets a master join. A cluster with an identity takes no new master in clear, because that would get the root key.
-pub(super) async fn joining(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
+pub(crate) async fn joining(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
     judge(shared, peer, |view, standing| match standing {
         Standing::Anyone if authority::gate(shared, view)?.is_none() => Ok(()),
         Standing::Master(_) => still_master(shared, peer),
@@ -237,7 +238,7 @@ pub(super) async fn joining(shared: &Shared, peer: &Peer) -> Result<(), Refusal>
 }
 
 /// Refuses a master that has left the group, in the moment before the leader has taken its key out of the roster.
-pub(super) fn still_master(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
+pub(crate) fn still_master(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
     let (own, key, members) = (shared.pool.trust().credential(), peer.key(), shared.raft.members());
     let mut listed = own.roster().masters.iter().filter(|master| master.key == key).peekable();
     if listed.peek().is_none()
@@ -249,11 +250,28 @@ pub(super) fn still_master(shared: &Shared, peer: &Peer) -> Result<(), Refusal> 
 }
 
 /// Lets a call of Raft pass. The roster decides, because a master that catches up has no current tables.
-pub(super) fn raft(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
+pub(crate) fn raft(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
     let trust = shared.pool.trust();
     if trust.stage() == Stage::Off || trust.is_master(peer.proof.as_ref(), Some(peer.identity.node))
     {
         return Ok(());
     }
     Err(Refusal::new(RefusalCode::Unproven, "the caller is no master of this cluster"))
+}
+
+/// The refusal of a chunkserver that cannot be what it was for the reason `why`, and whose disks may be needed.
+pub(crate) fn keep_disks(why: &str) -> String {
+    format!(
+        "{why}, but these disks may hold the only replicas of chunks: to keep them as a new \
+         chunkserver, start with --join TOKEN and {}",
+        crate::store::ADOPT_FLAG
+    )
+}
+
+/// The refusal of a removed server. A removal succeeds only when no chunk has a replica on the server.
+pub(crate) fn was_removed(server: ServerId) -> String {
+    format!(
+        "chunkserver {server} was removed from the cluster, and no chunk needs its replicas: start \
+         it with empty data directories to join anew"
+    )
 }

@@ -1,10 +1,11 @@
 //! The administrator's calls about the cluster's identity: its root, tokens and admitted keys.
 
-use super::super::authority::{self, Change};
-use super::super::{Shared, servers};
 use super::ops::linearizable_view;
 use super::{Failure, admission, exports};
 use crate::ids::SessionId;
+use crate::master::Shared;
+use crate::master::access::authority::{self, Change};
+use crate::master::chunkservers;
 use crate::namespace::tables::{Exports, Parties, Sessions};
 use crate::pb::{self, AccessReply, NodeRole, access_cmd::Kind as Command, access_request::Kind};
 use crate::posix::RULES_ACCESS;
@@ -199,7 +200,7 @@ pub(super) fn describe(
     status
         .in_clear
         .extend(masters.map(|master| format!("master m{} at {}", master.node, master.address)));
-    let servers = servers::rows(shared).map_err(|error| Failure::broken(shared, &error))?;
+    let servers = chunkservers::rows(shared).map_err(|error| Failure::broken(shared, &error))?;
     let servers = servers.into_iter().filter(|server| server.key.is_empty());
     status.in_clear.extend(
         servers.map(|server| {

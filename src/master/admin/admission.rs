@@ -1,9 +1,10 @@
 //! The masters' side of an admission (rule H3).
 
-use super::super::{Shared, authority, gate, servers};
 use super::ops::linearizable_view;
 use super::{Admin, Failure};
 use crate::ids::{NodeId, ServerId, SessionId};
+use crate::master::Shared;
+use crate::master::access::{authority, gate};
 use crate::namespace::tables::{
     Exports, MasterIncarnations, Masters, Parties, ServerUuids, Servers, SessionNonces, Sessions,
 };
@@ -99,7 +100,7 @@ pub(super) async fn decide(
         }
         _ if request.renewal && request.role() == NodeRole::Chunkserver => {
             let key = trust::short(&enrolment.key);
-            return Err(refused(servers::keep_disks(&format!(
+            return Err(refused(gate::keep_disks(&format!(
                 "the key {key} was replaced or revoked"
             ))));
         }

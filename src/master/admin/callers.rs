@@ -1,9 +1,10 @@
 //! Who may make which call of the administration.
 
-use super::super::gate::{self, Pass, Standing};
-use super::super::{Shared, authority};
 use super::{Failure, ops};
 use crate::ids::{InodeId, ROOT};
+use crate::master::Shared;
+use crate::master::access::authority;
+use crate::master::access::gate::{self, Pass, Standing};
 use crate::namespace::tables::{Inodes, Parties};
 use crate::pb::{self, access_request::Kind, admin_answer::Answer, admin_call::Call};
 use crate::posix::rights::{READ, WRITE};

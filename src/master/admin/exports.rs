@@ -1,10 +1,13 @@
 //! The administrator's calls about volumes and exports.
 
-use super::super::{Shared, authority, repair, sessions};
 use super::ops::{self, Walk};
 use super::{Failure, access, admission};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, InodeId, ROOT, SessionId};
+use crate::master::Shared;
+use crate::master::access::authority;
+use crate::master::chunks::seals;
+use crate::master::mounts::sessions;
 use crate::namespace::tables::{Exports, Volumes};
 use crate::pb::{self, AccessReply, access_cmd::Kind, op::Op};
 use crate::tables::{Read, View};
@@ -216,7 +219,7 @@ async fn change(shared: &Arc<Shared>, name: &str, command: Kind) -> Result<(), F
             sessions::ended(shared, session);
         }
     }
-    repair::send_seals(shared, &outcome.sealed.into_iter().map(ChunkId).collect::<Vec<_>>());
+    seals::send_seals(shared, &outcome.sealed.into_iter().map(ChunkId).collect::<Vec<_>>());
     Errno::check(outcome.errno).map_err(|errno| match errno {
         Errno::EEXIST => Failure::new(
             Code::AlreadyExists,

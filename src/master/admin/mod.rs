@@ -21,12 +21,11 @@ mod unreadable;
 pub use grpc::AdminServer;
 
 pub(super) use admission::enrol;
-pub(super) use status::each_row;
 
-use super::Shared;
-use super::rpc::must_lead;
 use crate::errno::Errno;
 use crate::ids::ServerId;
+use crate::master::Shared;
+use crate::master::leadership::must_lead;
 use crate::pb::{self, admin_answer::Answer, admin_call::Call};
 use crate::raft::ProposeError;
 use crate::tables::TableError;

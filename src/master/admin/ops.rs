@@ -1,13 +1,16 @@
 //! Carries out administrators' calls on the leader.
 
-use super::super::Shared;
-use super::super::authority::{self, Change};
-use super::super::{queries, recall, servers, sessions, space};
 use super::{Failure, access, admission, regions, removal, status, unreadable};
 use crate::erasure::Layout;
 use crate::errno::Errno;
 use crate::ids::{ChunkId, NodeId, ROOT, ServerId, SessionId};
 use crate::limits::NAME_BYTES_MAX;
+use crate::master::Shared;
+use crate::master::access::authority::{self, Change};
+use crate::master::chunkservers;
+use crate::master::jobs::scan;
+use crate::master::mounts::{queries, recall, sessions, space};
+use crate::master::node::moves;
 use crate::namespace;
 use crate::namespace::tables::{Chunks, ClassNames, Classes, Masters, Servers};
 use crate::pb::{self, admin_answer::Answer, admin_call::Call, outcome, proposal};
@@ -72,7 +75,7 @@ async fn add_master(shared: &Shared, address: &str) -> Result<u64, Failure> {
     let give_up = seam::now() + ADMISSION_DEADLINE;
     loop {
         let is_there = |member: &crate::raft::Member| {
-            let others = crate::master::moves::others_of(shared, member).unwrap_or_default();
+            let others = moves::others_of(shared, member).unwrap_or_default();
             member.address == address || others.iter().any(|other| other == address)
         };
         let found = shared.raft.members().into_iter().find(is_there);
@@ -146,7 +149,7 @@ async fn drain(shared: &Shared, request: pb::DrainServerRequest) -> Result<u64, 
             if wanted == draining {
                 vet_drain(shared, &view, server).await?;
             }
-            servers::set_state(shared, server, wanted).await?;
+            chunkservers::set_state(shared, server, wanted).await?;
             tracing::info!(
                 %server,
                 state = wanted.as_str_name(),
@@ -190,7 +193,7 @@ pub(super) async fn each_chunk_on(
     server: ServerId,
     mut visit: impl FnMut(pb::Chunk),
 ) -> Result<(), TableError> {
-    status::each_row::<Chunks>(view, ChunkId(0), |id, chunk| {
+    scan::each_row::<Chunks>(view, ChunkId(0), |id, chunk| {
         let stays = chunk.state() != pb::ChunkState::Deleting;
         if stays && chunk.stored().any(|replica| replica.server == server.get()) {
             visit(chunk);
@@ -374,7 +377,7 @@ fn vet_width(
     without: Option<ServerId>,
 ) -> Result<(), Failure> {
     let layout = class.layout.unwrap_or_default();
-    let rows = servers::rows(shared).map_err(|error| Failure::broken(shared, &error))?;
+    let rows = chunkservers::rows(shared).map_err(|error| Failure::broken(shared, &error))?;
     let active = rows.iter().filter(|row| row.state() == pb::ServerState::Active);
     let usable = active.filter(|row| Some(ServerId(row.id)) != without).count();
     let width = layout.data as usize + layout.parity as usize;

@@ -1,9 +1,11 @@
 //! The administrator's calls about regions.
 
-use super::super::{Shared, order, servers};
 use super::ops::{linearizable_view, propose};
 use super::{Failure, access, status, unreadable};
 use crate::ids::{NodeId, ServerId};
+use crate::master::Shared;
+use crate::master::chunkservers;
+use crate::master::node::survey;
 use crate::namespace::tables::{Classes, RegionSettings};
 use crate::pb::{self, region_of, regions_cmd::Kind};
 use crate::placement::{Domains, Regions, ServerView};
@@ -41,7 +43,7 @@ pub(super) fn vet_policy(
     policy: &pb::Policy,
 ) -> Result<(), Failure> {
     vet_rules(shared, if policy.copies.is_empty() { RULES_REGIONS } else { RULES_COPIES })?;
-    let servers = &servers::views(shared).map_err(|error| Failure::broken(shared, &error))?;
+    let servers = &chunkservers::views(shared).map_err(|error| Failure::broken(shared, &error))?;
     if !policy.home.is_empty() {
         vet_region(servers, &policy.home)?;
     }
@@ -102,7 +104,7 @@ pub(super) async fn locate(shared: &Shared, masters: &mut [pb::MasterStatus]) {
         return;
     }
     let mut answers =
-        order::survey(&shared.pool, &shared.raft.members(), shared.limits.election_max).await;
+        survey::survey(&shared.pool, &shared.raft.members(), shared.limits.election_max).await;
     for master in masters {
         if let Some(answer) = answers.remove(&NodeId(master.node)) {
             (master.region, master.last_index) = (answer.region, answer.last_index);
@@ -118,7 +120,7 @@ pub(super) async fn lose(
 ) -> Result<pb::LoseRegionReply, Failure> {
     let (view, region) = (linearizable_view(shared).await?, &request.region);
     let broken = |error| Failure::broken(shared, &error);
-    let mut there = servers::views(shared).map_err(broken)?;
+    let mut there = chunkservers::views(shared).map_err(broken)?;
     vet_region(&there, region)?;
     if !request.home.is_empty() {
         vet_region(&there, &request.home)?;
@@ -138,7 +140,7 @@ pub(super) async fn lose(
     for command in new_homes(shared, &view, &request)? {
         propose(shared, pb::proposal::Kind::PutClass(command)).await?;
     }
-    let bury = |server| servers::set_state(shared, server, pb::ServerState::Dead);
+    let bury = |server| chunkservers::set_state(shared, server, pb::ServerState::Dead);
     futures_util::future::try_join_all(there.into_keys().map(bury)).await?;
     unreadable::list(shared).await
 }
@@ -193,7 +195,8 @@ pub(super) async fn order(shared: &Shared, request: pb::RegionOrder) -> Result<u
 /// Limits the rate of rebuilds into a region.
 pub(super) async fn limit(shared: &Shared, request: pb::RegionLimit) -> Result<u64, Failure> {
     if request.bytes_per_second > 0 || !has_limit(shared, &request.region)? {
-        let servers = servers::views(shared).map_err(|error| Failure::broken(shared, &error))?;
+        let servers =
+            chunkservers::views(shared).map_err(|error| Failure::broken(shared, &error))?;
         vet_region(&servers, &request.region)?;
     }
     if (1..RATE_MIN).contains(&request.bytes_per_second) {

@@ -1,10 +1,11 @@
 //! Removes a chunkserver that will never come back.
 
-use super::super::{Shared, servers};
 use super::Failure;
 use super::ops::{each_chunk_on, linearizable_view, propose};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, InodeId, ServerId};
+use crate::master::Shared;
+use crate::master::chunkservers;
 use crate::namespace::tables::{Counters, Refs, Servers};
 use crate::pb::{self, proposal};
 use crate::placement;
@@ -63,7 +64,7 @@ fn in_use(shared: &Shared, server: ServerId) -> String {
 
 /// Why a dead server can not be removed yet: which chunks still need its replicas, and what the administrator can do.
 async fn needed(shared: &Shared, view: &View, server: ServerId) -> Result<String, TableError> {
-    let (servers, bad) = (servers::views(shared)?, shared.soft().bad.clone());
+    let (servers, bad) = (chunkservers::views(shared)?, shared.soft().bad.clone());
     let (mut waiting, mut lost, none) = (0, Vec::new(), BTreeSet::new());
     each_chunk_on(view, server, |chunk| {
         let bad = bad.get(&chunk.id).unwrap_or(&none);

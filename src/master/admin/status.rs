@@ -1,18 +1,17 @@
 //! The status of the cluster: masters, chunkservers, and the redundancy of chunks.
 
-use super::super::policies::{Lag, Policies};
-use super::super::{Shared, servers};
 use super::Failure;
 use super::ops::linearizable_view;
 use crate::ids::{ChunkId, ReplicaKey, ServerId, SessionId};
+use crate::master::Shared;
+use crate::master::chunkservers;
+use crate::master::jobs::audit::{Lag, Policies};
+use crate::master::jobs::scan::each_row;
 use crate::namespace::tables::{Chunks, Counters, Deleting, Masters, RegionSettings, Sessions};
 use crate::pb;
 use crate::placement::{self, ServerView};
-use crate::tables::{Read, Table, TableError, View};
+use crate::tables::{Read, TableError, View};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Number of rows that are read before other tasks get a turn.
-const ROWS_AT_ONCE: usize = 1024;
 
 /// The leader's answer. It costs much, because the leader reads the rows of all chunks for it.
 pub(super) async fn of_cluster(shared: &Shared) -> Result<pb::StatusReply, Failure> {
@@ -21,7 +20,7 @@ pub(super) async fn of_cluster(shared: &Shared) -> Result<pb::StatusReply, Failu
     let mut status = local(shared, &view).map_err(broken)?;
     super::access::describe(shared, &view, &mut status)?;
     status.servers = server_list(shared).map_err(broken)?;
-    let views = servers::views(shared).map_err(broken)?;
+    let views = chunkservers::views(shared).map_err(broken)?;
     let bad = shared.soft().bad.clone();
     let none = BTreeSet::new();
     let policies = Policies::read(&view).map_err(broken)?;
@@ -93,29 +92,6 @@ fn too_far(shared: &Shared, masters: &[pb::MasterStatus]) -> Option<String> {
     })
 }
 
-/// Calls `visit` with every row from `from` on, and lets other tasks run in between. `visit` returns the smallest key
-/// after its row, from which reading goes on.
-pub(in crate::master) async fn each_row<T: Table>(
-    view: &View,
-    mut from: T::Key,
-    mut visit: impl FnMut(T::Key, T::Row) -> T::Key,
-) -> Result<(), TableError> {
-    loop {
-        let mut visited = 0;
-        let mut next = None;
-        for row in view.range::<T>(&from, None).take(ROWS_AT_ONCE) {
-            let (key, row) = row?;
-            next = Some(visit(key, row));
-            visited += 1;
-        }
-        match next {
-            Some(next) if visited == ROWS_AT_ONCE => from = next,
-            _ => return Ok(()),
-        }
-        tokio::task::yield_now().await;
-    }
-}
-
 /// What this master knows by itself. It is the answer if the leader does not answer, for the reason `why`.
 pub(super) async fn own(shared: &Shared, why: &str) -> Result<pb::StatusReply, Failure> {
     let broken = |error: TableError| Failure::broken(shared, &error);
@@ -174,7 +150,7 @@ pub(super) fn masters(shared: &Shared, view: &View) -> Result<Vec<pb::MasterStat
 }
 
 fn server_list(shared: &Shared) -> Result<Vec<pb::ServerStatus>, TableError> {
-    let rows = servers::rows(shared)?;
+    let rows = chunkservers::rows(shared)?;
     let soft = shared.soft();
     let server = |row: pb::ServerRow| {
         let id = ServerId(row.id);
@@ -222,7 +198,7 @@ fn count_chunk(
 /// Active servers whose full report of their current boot has not arrived, or has not been compared to its end.
 pub(super) fn unreported(shared: &Shared) -> Vec<ServerId> {
     // If a table can not be read, the next access that reports the error ends this master.
-    let rows = servers::rows(shared).unwrap_or_default().into_iter();
+    let rows = chunkservers::rows(shared).unwrap_or_default().into_iter();
     let active = rows.filter(|row| row.state() == pb::ServerState::Active);
     let soft = shared.soft();
     let is_compared = |id: ServerId| {

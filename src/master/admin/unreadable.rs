@@ -1,10 +1,12 @@
 //! Lists the files that have lost bytes.
 
-use super::super::{Shared, repair, servers};
-use super::Failure;
 use super::ops::linearizable_view;
-use super::status::{self, each_row};
+use super::{Failure, status};
 use crate::ids::{ChunkId, InodeId, ROOT, ReplicaKey, ServerId};
+use crate::master::Shared;
+use crate::master::chunks::replicas;
+use crate::master::chunkservers;
+use crate::master::jobs::scan::each_row;
 use crate::namespace;
 use crate::namespace::tables::{Chunks, Dentries, Inodes, Refs};
 use crate::pb::{self, Hole};
@@ -59,7 +61,7 @@ async fn lost_ranges(
     until: Mono,
 ) -> Result<(Lost, bool), TableError> {
     let (servers, bad, none) =
-        (servers::views(shared)?, shared.soft().bad.clone(), BTreeSet::new());
+        (chunkservers::views(shared)?, shared.soft().bad.clone(), BTreeSet::new());
     let (mut lost, first_own) = (Lost::new(), namespace::first_id(shared.raft.epoch()));
     let mut older: BTreeMap<ServerId, Vec<pb::ReplicaId>> = BTreeMap::new();
     each_row::<Chunks>(view, ChunkId(0), |id, chunk| {
@@ -70,7 +72,7 @@ async fn lost_ranges(
                 older
                     .entry(ServerId(replica.server))
                     .or_default()
-                    .push(repair::replica_id(&chunk, replica));
+                    .push(replicas::replica_id(&chunk, replica));
             }
         }
         ChunkId(chunk.id + 1)
@@ -120,7 +122,7 @@ async fn holes_on(
     until: Mono,
 ) -> (Holes, bool) {
     let mut holes = Holes::new();
-    let Some(address) = repair::address(shared, server) else { return (holes, true) };
+    let Some(address) = replicas::address(shared, server) else { return (holes, true) };
     for some in replicas.chunks(REPLICAS_AT_ONCE) {
         let request = pb::StatRequest { replicas: some.to_vec(), verify: false, holes: true };
         let call = shared.pool.call::<calls::Stat>(

@@ -1,9 +1,10 @@
 //! Disks that have moved to another chunkserver (rule A11). Only full reports tell which replicas lie on a disk, so the
 //! leader compares each page with its tables.
 
-use super::rpc::refusal;
-use super::{Shared, repair};
 use crate::ids::{ChunkId, ServerId};
+use crate::master::Shared;
+use crate::master::chunks::{bad_replicas, replicas};
+use crate::master::leadership::refusal;
 use crate::namespace::tables::Chunks;
 use crate::pb;
 use crate::posix::RULES_ADOPTION;
@@ -29,7 +30,7 @@ fn is_good(state: &pb::ReplicaState, length: u64) -> bool {
 
 /// Commits that the reporting server holds those replicas of the page which their former server has lost. If it has
 /// adopted a disk, also has it delete the replicas that no chunk needs any more.
-pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Result<(), Refusal> {
+pub(crate) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Result<(), Refusal> {
     if shared.raft.rules() < RULES_ADOPTION {
         return Ok(());
     }
@@ -41,7 +42,7 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
         let chunk = chunk.unwrap_or_default();
         match chunk.stored().find(|replica| replica.key() == id.key()) {
             Some(replica) if replica.server != page.server => {
-                let length = repair::shard_len(&chunk);
+                let length = replicas::shard_len(&chunk);
                 let found = Elsewhere { id, length, is_good: is_good(state, length) };
                 elsewhere.entry(replica.server).or_default().push(found);
             }
@@ -55,7 +56,7 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
             commit(shared, (from, page.server), moved.iter().map(|one| one.id).collect()).await?;
             for one in moved {
                 if one.is_good {
-                    repair::forget_bad(shared, one.id.chunk, one.id.key());
+                    bad_replicas::forget_bad(shared, one.id.chunk, one.id.key());
                 }
                 // The chunk may be crowded now, or have two shards on this server.
                 shared.soft().due.add(one.id.chunk);
@@ -75,7 +76,7 @@ async fn lost_by<'a>(
     from: ServerId,
     found: &'a [Elsewhere],
 ) -> Vec<&'a Elsewhere> {
-    let Some(address) = repair::address(shared, from) else { return found.iter().collect() };
+    let Some(address) = replicas::address(shared, from) else { return found.iter().collect() };
     let replicas = found.iter().map(|one| one.id).collect();
     let request = pb::StatRequest { replicas, verify: false, holes: false };
     // The reporting server waits twice as long for the answer to its page.

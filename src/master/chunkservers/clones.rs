@@ -4,13 +4,15 @@
 //! registered address. It needs no memory for that, so a change of the leader does not help a copy. Heartbeats only
 //! make a registration wait: they may come from a process that has ended since.
 
-use super::Shared;
-use super::soft::clock;
 use crate::ids::ServerId;
 use crate::limits::Limits;
+use crate::master::Shared;
+use crate::master::access::gate;
+use crate::master::leadership::clock;
+use crate::master::node::probe::{Answer, fresh_pool, who_is_at};
 use crate::pb;
 use crate::seam::Mono;
-use crate::wire::{Peer, Pool, Refusal, RefusalCode, Role, address};
+use crate::wire::{Peer, Refusal, RefusalCode, Role, address};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -23,12 +25,12 @@ pub(crate) struct Holders {
 
 impl Holders {
     /// This process is the server from now on.
-    pub(super) fn register(&mut self, server: ServerId, incarnation: u64) {
+    pub(crate) fn register(&mut self, server: ServerId, incarnation: u64) {
         self.serving.insert(server, (incarnation, clock()));
     }
 
     /// Takes a heartbeat. `false` if another process is the server, so that this one must register.
-    pub(super) fn serves(&mut self, server: ServerId, incarnation: u64) -> bool {
+    pub(crate) fn serves(&mut self, server: ServerId, incarnation: u64) -> bool {
         let is_holder = self.holder(server).is_none_or(|holder| holder == incarnation);
         if is_holder {
             self.register(server, incarnation);
@@ -37,7 +39,7 @@ impl Holders {
     }
 
     /// Takes the heartbeat of a process that is opening its disks. `false` if another process still serves.
-    pub(super) fn starts(&mut self, server: ServerId, incarnation: u64, limits: &Limits) -> bool {
+    pub(crate) fn starts(&mut self, server: ServerId, incarnation: u64, limits: &Limits) -> bool {
         let now = clock();
         self.starting.insert(server, (incarnation, now));
         self.serving.get(&server).is_none_or(|(_, at)| now.since(*at) > limits.server_heartbeat * 2)
@@ -55,36 +57,8 @@ impl Holders {
     }
 }
 
-/// What a dial has found at an address.
-pub(super) enum Answer {
-    /// A process that has proved its key, if the cluster asks for that.
-    Process(Box<Peer>),
-    /// The dial failed.
-    Failed,
-    /// The dial was not answered in time.
-    Silence,
-}
-
-/// Finds out which process listens at `address` now. An open connection would not tell: its process may be gone.
-pub(super) async fn who_is_at(
-    pool: &std::sync::Arc<Pool>,
-    address: &str,
-    time: Duration,
-) -> Answer {
-    match tokio::time::timeout(time, pool.identify(address, time * 2)).await {
-        Ok(Ok(peer)) => Answer::Process(Box::new(peer)),
-        Ok(Err(_)) => Answer::Failed,
-        Err(_) => Answer::Silence,
-    }
-}
-
-/// A pool without connections, which shows this master's credential.
-pub(super) fn fresh_pool(shared: &Shared) -> std::sync::Arc<Pool> {
-    Pool::with_trust(shared.pool.identity(), shared.limits.clone(), shared.pool.trust().clone())
-}
-
 /// What the leader finds at the registered addresses of the server in `row`. A process counts only if it is that server.
-pub(super) async fn at_its_address(shared: &Shared, row: &pb::ServerRow) -> Answer {
+pub(crate) async fn at_its_address(shared: &Shared, row: &pb::ServerRow) -> Answer {
     let pool = fresh_pool(shared);
     pool.trust().routes().learn_server(row.id, &row.address, &row.others);
     let is_server = |peer: &Peer| {
@@ -100,7 +74,7 @@ pub(super) async fn at_its_address(shared: &Shared, row: &pb::ServerRow) -> Answ
 
 /// Why the process that registers as the server in `row` is refused; `None` if it is that server. Busy while that is not
 /// known yet.
-pub(super) async fn refusal(
+pub(crate) async fn refusal(
     shared: &Shared,
     row: &pb::ServerRow,
     request: &pb::RegisterRequest,
@@ -114,7 +88,7 @@ pub(super) async fn refusal(
     let is_free = match at_its_address(shared, row).await {
         Answer::Process(peer) if peer.identity.incarnation != own && !shares_a_disk => {
             let why = format!("chunkserver {server} runs at {} with other disks", row.address);
-            return Ok(Some(super::servers::keep_disks(&why)));
+            return Ok(Some(gate::keep_disks(&why)));
         }
         Answer::Process(peer) if peer.identity.incarnation != own => {
             crate::mark!("copy of a running chunkserver refused");

@@ -1,13 +1,20 @@
 //! Chunkservers: the leader registers them, takes their heartbeats and full reports, and declares silent ones dead by
 //! a committed command.
 
-use super::Shared;
-use super::repair;
-use super::rpc::{must_lead, refusal};
-use super::soft::{Beat, PagePosition, clock};
-use super::{authority, clones, gate, leader};
+mod adoption;
+pub(super) mod clones;
+pub(super) mod reports;
+mod silent_regions;
+
 use crate::errno::Errno;
 use crate::ids::{ChunkId, ServerId, Uuid};
+use crate::master::Shared;
+use crate::master::access::authority;
+use crate::master::access::gate::{self, was_removed};
+use crate::master::chunks::{bad_replicas, seals};
+use crate::master::leadership::{self, clock, must_lead, refusal};
+use crate::master::node::probe;
+use crate::master::soft::Beat;
 use crate::namespace;
 use crate::namespace::tables::{Chunks, ServerUuids, Servers};
 use crate::pb;
@@ -15,7 +22,7 @@ use crate::placement::{Candidate, ServerView};
 use crate::tables::{Read, TableError};
 use crate::wire::address::{self, ADDRESS_BYTES_MAX, ADDRESSES_MAX};
 use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Most labels of a chunkserver.
 const LABELS_MAX: usize = 64;
@@ -25,26 +32,26 @@ const DISKS_MAX: usize = 256;
 const SAMPLE_MAX: usize = 8;
 
 /// Every committed server.
-pub(super) fn rows(shared: &Shared) -> Result<Vec<pb::ServerRow>, TableError> {
+pub(crate) fn rows(shared: &Shared) -> Result<Vec<pb::ServerRow>, TableError> {
     let view = shared.raft.view();
     view.range::<Servers>(&ServerId(0), None).map(|row| row.map(|(_, row)| row)).collect()
 }
 
 /// Every committed server with what placement and repair need to know of it.
-pub(super) fn views(shared: &Shared) -> Result<BTreeMap<ServerId, ServerView>, TableError> {
+pub(crate) fn views(shared: &Shared) -> Result<BTreeMap<ServerId, ServerView>, TableError> {
     let rows = rows(shared)?;
     let soft = shared.soft();
     Ok(rows.iter().map(|row| (ServerId(row.id), soft.view(row, &shared.limits))).collect())
 }
 
 /// All servers, as candidates for the replicas of a new chunk.
-pub(super) fn candidates(shared: &Shared) -> Result<Vec<Candidate>, Refusal> {
+pub(crate) fn candidates(shared: &Shared) -> Result<Vec<Candidate>, Refusal> {
     let views = views(shared).map_err(|error| shared.broken(&error))?;
     Ok(views.iter().map(|(server, view)| view.candidate(*server)).collect())
 }
 
 /// Registers a chunkserver that starts: a new one gets a number, a known one keeps its own.
-pub(super) async fn register(
+pub(crate) async fn register(
     shared: &Shared,
     key: bytes::Bytes,
     mut request: pb::RegisterRequest,
@@ -120,7 +127,7 @@ async fn refuse(
         for row in rows.iter().filter(|row| holds_address(row, request)) {
             // Two servers may have swapped their addresses. One of them registers first.
             if !may_have_moved
-                || matches!(clones::at_its_address(shared, row).await, clones::Answer::Process(_))
+                || matches!(clones::at_its_address(shared, row).await, probe::Answer::Process(_))
             {
                 return Some(address_taken(row));
             }
@@ -133,7 +140,7 @@ async fn refuse(
 }
 
 /// Answers the call Servers.
-pub(super) fn sample(shared: &Shared) -> Result<Outgoing, Refusal> {
+pub(crate) fn sample(shared: &Shared) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
     let rows = rows(shared).map_err(|error| shared.broken(&error))?;
     let soft = shared.soft();
@@ -222,23 +229,6 @@ fn refuse_removed(
     Ok(Some(was_removed(server)))
 }
 
-/// The refusal of a chunkserver that cannot be what it was for the reason `why`, and whose disks may be needed.
-pub(super) fn keep_disks(why: &str) -> String {
-    format!(
-        "{why}, but these disks may hold the only replicas of chunks: to keep them as a new \
-         chunkserver, start with --join TOKEN and {}",
-        crate::store::ADOPT_FLAG
-    )
-}
-
-/// The refusal of a removed server. A removal succeeds only when no chunk has a replica on the server.
-pub(super) fn was_removed(server: ServerId) -> String {
-    format!(
-        "chunkserver {server} was removed from the cluster, and no chunk needs its replicas: start \
-         it with empty data directories to join anew"
-    )
-}
-
 /// Whether `row` is another server that is not dead, and has the address of the one that registers.
 fn holds_address(row: &pb::ServerRow, request: &pb::RegisterRequest) -> bool {
     let in_use = matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining);
@@ -274,7 +264,7 @@ fn registered(
 }
 
 /// Takes a chunkserver's heartbeat. ESTALE means that the server must register again.
-pub(super) fn heartbeat(
+pub(crate) fn heartbeat(
     shared: &std::sync::Arc<Shared>,
     request: pb::HeartbeatRequest,
 ) -> Result<Outgoing, Refusal> {
@@ -321,61 +311,15 @@ pub(super) fn heartbeat(
     // Every reply asks for the report until the server has sent one since its last start, because replies may be lost.
     reply.send_report = !reported;
     for replica in request.bad {
-        repair::found_bad(shared, &replica);
+        bad_replicas::found_bad(shared, &replica);
     }
     Ok(Outgoing::new::<calls::Heartbeat>(&reply))
-}
-
-/// Takes one page of a server's full report, and handles the replicas that are corrupt, too short or not sealed yet.
-/// After the last page the background rounds look for missing replicas ([`super::missing`]). Replicas that belong to no
-/// chunk are left alone: only a committed command deletes a replica (rule A2).
-///
-/// A replica of an open chunk that is too short may have grown after the server wrote the page. It is treated as if the
-/// page did not name it, so that the leader asks the server for it later.
-pub(super) async fn report(
-    shared: &std::sync::Arc<Shared>,
-    request: pb::ReportRequest,
-) -> Result<Outgoing, Refusal> {
-    must_lead(shared)?;
-    super::adoption::take_over(shared, &request).await?;
-    let server = ServerId(request.server);
-    let view = shared.raft.view();
-    let fatal = |error: TableError| shared.broken(&error);
-    let (mut too_short, mut unknown) = (BTreeSet::new(), Vec::new());
-    for state in &request.replicas {
-        let Some(id) = &state.replica else { continue };
-        let Some(chunk) = view.get::<Chunks>(&ChunkId(id.chunk)).map_err(fatal)? else {
-            unknown.push(*id);
-            continue;
-        };
-        if !chunk.stored().any(|r| r.key() == id.key() && r.server == server.get()) {
-            continue;
-        }
-        let sealed = chunk.state() == pb::ChunkState::Sealed;
-        let short = state.length < repair::shard_len(&chunk);
-        if state.corrupt || (sealed && short) {
-            repair::found_bad(shared, id);
-        } else if short {
-            too_short.insert((id.chunk, id.r#gen, id.shard));
-        } else if sealed && repair::is_bad(shared, id) {
-            repair::recheck_bad(shared, &chunk, id);
-        } else if sealed && !state.sealed {
-            repair::send_seal(shared, &chunk);
-        }
-    }
-    super::alone::delete_foreign(shared, server, unknown);
-    let report = (request.incarnation, request.report);
-    let named = request.replicas.iter().filter_map(|state| state.replica.as_ref());
-    let named = named.map(|r| (r.chunk, r.r#gen, r.shard)).filter(|r| !too_short.contains(r));
-    let position = PagePosition { first: request.first, last: request.last };
-    shared.soft().reports.add_page(server, report, position, named);
-    Ok(Outgoing::new::<calls::Report>(&pb::ReportReply { errno: 0 }))
 }
 
 /// Takes a client's report that it could not use a chunk. If the client was writing the chunk, the leader seals it at
 /// its committed length, so that repair can begin (rule A3). Otherwise it has the replicas verified that the client
 /// could not read.
-pub(super) async fn report_chunk(
+pub(crate) async fn report_chunk(
     shared: &std::sync::Arc<Shared>,
     pass: &gate::Pass,
     request: pb::ReportChunkRequest,
@@ -392,12 +336,12 @@ pub(super) async fn report_chunk(
         Some(chunk) if !pass.covers(shared, chunk.volume)? => errno = Errno::ENOENT.get(),
         Some(chunk) if request.writing => {
             if chunk.session == request.session && chunk.state() == pb::ChunkState::Open {
-                repair::seal(shared, &chunk).await?;
+                seals::seal(shared, &chunk).await?;
             }
         }
         Some(chunk) => {
             for bad in request.bad.iter().take(crate::limits::SHARDS_MAX) {
-                repair::check_reported(shared, &chunk, bad);
+                bad_replicas::check_reported(shared, &chunk, bad);
             }
         }
     }
@@ -405,13 +349,13 @@ pub(super) async fn report_chunk(
 }
 
 /// Declares those servers dead that have been silent for longer than `server_dead`.
-pub(super) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
+pub(crate) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
     let rows = rows(shared).map_err(|error| shared.broken(&error))?;
-    let spared = super::regions::spared(shared, &rows);
+    let spared = silent_regions::spared(shared, &rows);
     for row in rows {
         let server = ServerId(row.id);
         let in_use = matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining);
-        if leader::noticed_stall(shared) {
+        if leadership::noticed_stall(shared) {
             return Ok(());
         }
         let silence = shared.soft().silence(server);
@@ -431,7 +375,7 @@ pub(super) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
 }
 
 /// Commits a server's state.
-pub(super) async fn set_state(
+pub(crate) async fn set_state(
     shared: &Shared,
     server: ServerId,
     state: pb::ServerState,

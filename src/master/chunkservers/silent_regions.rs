@@ -1,14 +1,14 @@
 //! Regions that are silent as a whole (rule R2).
 
-use super::Shared;
 use crate::ids::ServerId;
+use crate::master::Shared;
 use crate::pb::{self, region_of};
 use crate::seam;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The regions whose servers the leader does not declare dead: those that are silent as a whole, or were a short while
 /// ago, because their servers do not all return in the same moment.
-pub(super) fn spared(shared: &Shared, rows: &[pb::ServerRow]) -> BTreeSet<String> {
+pub(crate) fn spared(shared: &Shared, rows: &[pb::ServerRow]) -> BTreeSet<String> {
     let (now, mut soft) = (seam::now(), shared.soft());
     let mut silences: BTreeMap<&str, Vec<bool>> = BTreeMap::new();
     for row in rows

@@ -4,9 +4,10 @@
 //! A new chunk is due from its opening on. All others are found by an *audit*, which reads the rows of all chunks. The
 //! leader audits when classes or servers have changed, and while chunks are left unsettled.
 
-use super::admin::each_row;
-use super::{Shared, servers};
+use super::scan::each_row;
 use crate::ids::{ChunkId, ServerId};
+use crate::master::Shared;
+use crate::master::chunkservers;
 use crate::namespace::tables::{self, Chunks, Classes};
 use crate::pb::{self, Policy};
 use crate::placement::{Domains, Regions, Repair, ServerView};
@@ -28,14 +29,14 @@ type Servers = BTreeMap<ServerId, ServerView>;
 
 /// The policies of all classes, and the failure domains of all servers.
 #[derive(Default, PartialEq)]
-pub(super) struct Policies {
+pub(crate) struct Policies {
     by_class: BTreeMap<u32, Policy>,
     none: Policy,
     domains: Domains,
 }
 
 impl Policies {
-    pub(super) fn read(view: &View) -> Result<Policies, TableError> {
+    pub(crate) fn read(view: &View) -> Result<Policies, TableError> {
         let rows: Vec<_> =
             view.range::<tables::Servers>(&ServerId(0), None).collect::<Result<_, _>>()?;
         let domains = Domains::new(rows.iter().map(|(server, row)| (*server, &row.labels[..])));
@@ -47,7 +48,7 @@ impl Policies {
         Ok(all)
     }
 
-    pub(super) fn of<'a>(&'a self, class: u32, servers: &'a Servers) -> Regions<'a> {
+    pub(crate) fn of<'a>(&'a self, class: u32, servers: &'a Servers) -> Regions<'a> {
         let policy = self.by_class.get(&class).unwrap_or(&self.none);
         Regions { policy, servers, domains: &self.domains }
     }
@@ -55,11 +56,11 @@ impl Policies {
 
 /// How far the copies in each region are behind.
 #[derive(Clone, Default)]
-pub(crate) struct Lag(pub(super) BTreeMap<String, pb::RegionStatus>);
+pub(crate) struct Lag(pub(crate) BTreeMap<String, pb::RegionStatus>);
 
 impl Lag {
     /// No region of these policies is behind yet.
-    pub(super) fn new(policies: &Policies) -> Lag {
+    pub(crate) fn new(policies: &Policies) -> Lag {
         let mut lag = Lag::default();
         policies
             .by_class
@@ -69,13 +70,13 @@ impl Lag {
         lag
     }
 
-    pub(super) fn of(&mut self, name: &str) -> &mut pb::RegionStatus {
+    pub(crate) fn of(&mut self, name: &str) -> &mut pb::RegionStatus {
         let new = || pb::RegionStatus { name: name.to_owned(), ..Default::default() };
         self.0.entry(name.to_owned()).or_insert_with(new)
     }
 
     /// Counts a chunk that these regions lack.
-    pub(super) fn add<'a>(
+    pub(crate) fn add<'a>(
         &mut self,
         shared: &Shared,
         chunk: &pb::Chunk,
@@ -103,11 +104,11 @@ pub(crate) struct Due {
     /// Whether all other chunks were settled at the last audit, and no chunk has become unsettled since.
     is_all: bool,
     /// As of the last audit.
-    pub(super) lag: Lag,
+    pub(crate) lag: Lag,
 }
 
 impl Due {
-    pub(super) fn add(&mut self, chunk: u64) {
+    pub(crate) fn add(&mut self, chunk: u64) {
         if self.chunks.len() < DUE_MAX {
             self.chunks.insert(chunk);
         } else {
@@ -116,36 +117,21 @@ impl Due {
     }
 
     /// Repair has nothing to do for this chunk now. If it is unsettled, an audit brings it back when that changes.
-    pub(super) fn remove(&mut self, chunk: u64, is_unsettled: bool) {
+    pub(crate) fn remove(&mut self, chunk: u64, is_unsettled: bool) {
         self.chunks.remove(&chunk);
         self.is_all &= !is_unsettled;
     }
 
     /// The chunks for one round.
-    pub(super) fn some(&mut self) -> Vec<u64> {
+    pub(crate) fn some(&mut self) -> Vec<u64> {
         let found: Vec<u64> = self.chunks.range(self.next..).take(DUE_IN_ROUND).copied().collect();
         self.next = found.last().filter(|_| found.len() == DUE_IN_ROUND).map_or(0, |id| id + 1);
         found
     }
 }
 
-/// Makes a new chunk due if its class has a policy, or if it is crowded because servers were silent or full.
-pub(super) fn opened(
-    shared: &Shared,
-    chunk: &pb::Chunk,
-    policy: &Policy,
-) -> Result<(), TableError> {
-    // The servers are read after the commit. An audit for a change before it may have missed the chunk.
-    let servers = &servers::views(shared)?;
-    let regions = Regions { policy, servers, domains: &Domains::of(servers) };
-    if *policy != Policy::default() || regions.is_below_policy(chunk) {
-        shared.soft().due.add(chunk.id);
-    }
-    Ok(())
-}
-
 /// Runs for as long as the master does.
-pub(super) async fn run(shared: &Shared) {
+pub(crate) async fn run(shared: &Shared) {
     let (mut pause, mut audited) = (AUDIT_PAUSE, None);
     loop {
         tokio::time::sleep(pause).await;
@@ -163,7 +149,7 @@ pub(super) async fn run(shared: &Shared) {
 type Assumed = (Policies, Vec<(pb::ServerState, Vec<String>)>);
 
 async fn audit_if_needed(shared: &Shared, audited: &mut Option<Assumed>) -> Result<(), TableError> {
-    let (view, servers) = (shared.raft.view(), servers::views(shared)?);
+    let (view, servers) = (shared.raft.view(), chunkservers::views(shared)?);
     let states = servers.values().map(|server| (server.state, server.labels.clone())).collect();
     let present = (Policies::read(&view)?, states);
     let is_due = {
@@ -173,7 +159,7 @@ async fn audit_if_needed(shared: &Shared, audited: &mut Option<Assumed>) -> Resu
     };
     // Copies may be left of a policy that was taken away, but only where servers have labels.
     let has_labels = servers.values().any(|server| !server.labels.is_empty());
-    let has_adopted = servers::rows(shared)?.iter().any(|row| row.has_adopted);
+    let has_adopted = chunkservers::rows(shared)?.iter().any(|row| row.has_adopted);
     if (has_labels || has_adopted) && (is_due || audited.as_ref() != Some(&present)) {
         audit(shared, &view, &present.0, &servers).await?;
     }
@@ -209,6 +195,6 @@ async fn audit(
 }
 
 /// Whether the chunk stays due although nothing is to be done, because its writer may commit bytes that need copies.
-pub(super) fn is_watched(regions: &Regions<'_>, chunk: &pb::Chunk) -> bool {
+pub(crate) fn is_watched(regions: &Regions<'_>, chunk: &pb::Chunk) -> bool {
     chunk.state() == pb::ChunkState::Open && !regions.policy.copies.is_empty()
 }

@@ -6,18 +6,20 @@
 //!
 //! A replica is deleted only by its id, and only by a leader that has applied an entry of its own term (rule A2).
 
-use super::Shared;
-use super::repair::{self, claim_chunk};
-use super::rpc::refusal;
-use super::{servers, space};
 use crate::ids::{ChunkId, Generation, InodeId, ServerId, SessionId};
+use crate::master::Shared;
+use crate::master::chunks::claims::claim_chunk;
+use crate::master::chunks::replicas::{self, delete_at};
+use crate::master::chunkservers;
+use crate::master::leadership::refusal;
+use crate::master::mounts::space;
 use crate::namespace::tables::{
     Chunks, Deletable, Deleting, Doomed, Inodes, Orphans, SessionLocks, SessionPins, Sessions,
 };
 use crate::pb;
 use crate::seam::{self, Mono};
 use crate::tables::{Read, TableError};
-use crate::wire::{CallError, Refusal, RefusalCode, calls};
+use crate::wire::Refusal;
 use futures_util::future::try_join_all;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,7 +38,7 @@ const LINGERING_MAX: usize = 1 << 18;
 const PROPOSALS_AT_ONCE: usize = 256;
 
 /// One step of each kind of cleaning: commits what may go, and then has the chunkservers delete replicas.
-pub(super) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
+pub(crate) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let fatal = |error: TableError| shared.broken(&error);
     let view = shared.raft.view();
     let mut proposals = Vec::new();
@@ -57,7 +59,7 @@ pub(super) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
         let (chunk, _) = row.map_err(fatal)?;
         proposals.push(pb::proposal::Kind::DeleteChunk(pb::DeleteChunkCmd { chunk: chunk.get() }));
     }
-    let servers = servers::rows(shared).map_err(fatal)?;
+    let servers = chunkservers::rows(shared).map_err(fatal)?;
     for row in servers.iter().filter(|row| row.state() == pb::ServerState::Removed) {
         let command = pb::RemoveServerCmd { server: row.id };
         proposals.push(pb::proposal::Kind::RemoveServer(command));
@@ -247,20 +249,5 @@ fn delete(shared: &Arc<Shared>, chunk: pb::Chunk) {
 
 /// Asks a server to delete its replica. Returns whether the replica is gone for certain.
 async fn delete_one(shared: &Shared, chunk: &pb::Chunk, replica: &pb::Replica) -> bool {
-    delete_at(shared, ServerId(replica.server), repair::replica_id(chunk, replica)).await
-}
-
-/// [`delete_one`] by the replica's name.
-pub(super) async fn delete_at(shared: &Shared, server: ServerId, id: pb::ReplicaId) -> bool {
-    if !shared.soft().alive(server, &shared.limits) || !shared.raft.is_leader_ready() {
-        return false;
-    }
-    let Some(address) = repair::address(shared, server) else { return false };
-    let request = pb::DeleteRequest { replica: Some(id), term: shared.raft.term().get() };
-    let deadline = shared.limits.chunk_write_deadline;
-    match shared.pool.call::<calls::Delete>(&address, &request, vec![], deadline).await {
-        Ok(_) => true,
-        Err(CallError::Refused(refusal)) => refusal.code == RefusalCode::NoSuchReplica,
-        Err(_) => false,
-    }
+    delete_at(shared, ServerId(replica.server), replicas::replica_id(chunk, replica)).await
 }

@@ -1,63 +1,23 @@
 //! The order of the regions decides which master leads (rule R5). Masters with a region ask each other once a second:
 //! the leader learns their regions from that, and which of them hear all others.
 
-use super::{Shared, servers};
 use crate::ids::{NodeId, Term};
-use crate::limits::Limits;
+use crate::master::Shared;
+use crate::master::chunkservers;
+use crate::master::node::alone;
+use crate::master::node::survey::survey;
 use crate::namespace::tables::{Masters, RegionSettings};
 use crate::pb::{self, region_of};
 use crate::posix::RULES_COPIES;
-use crate::raft::Member;
-use crate::seam::{self, Mono, Mutex};
+use crate::seam::{self, Mono};
 use crate::tables::{Read, TableError};
-use crate::wire::{Pool, calls};
-use futures_util::future::join_all;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Pause between two surveys of the masters.
 const SURVEY_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a failed attempt to hand over doubles at most so often.
 const DOUBLINGS_MAX: u32 = 6;
-
-/// Since when each other master has answered this one in every survey.
-#[derive(Default)]
-pub(super) struct Steady(Mutex<BTreeMap<NodeId, Mono>>);
-
-impl Steady {
-    /// Those that have done so for `server_dead`.
-    pub(super) fn masters(&self, limits: &Limits) -> Vec<u64> {
-        let (now, all) = (seam::now(), self.0.lock());
-        let steady = all.iter().filter(|(_, since)| now.since(**since) >= limits.server_dead);
-        steady.map(|(node, _)| node.get()).collect()
-    }
-
-    fn note<'a>(&self, answered: impl Iterator<Item = &'a NodeId>) {
-        let mut all = self.0.lock();
-        *all = answered
-            .map(|node| (*node, all.get(node).copied().unwrap_or_else(seam::now)))
-            .collect();
-    }
-}
-
-/// What these masters say about themselves. Those that do not answer within `deadline` are left out.
-pub(super) async fn survey(
-    pool: &Arc<Pool>,
-    members: &[Member],
-    deadline: Duration,
-) -> BTreeMap<NodeId, pb::LeaderReply> {
-    let ask = members.iter().map(|member| async move {
-        let call = pool.call::<calls::Leader>(
-            &member.address,
-            &pb::LeaderRequest {},
-            Vec::new(),
-            deadline,
-        );
-        Some((member.node, call.await.ok()?.0))
-    });
-    join_all(ask.collect::<Vec<_>>()).await.into_iter().flatten().collect()
-}
 
 /// What a leader has seen in its term.
 #[derive(Default)]
@@ -70,7 +30,7 @@ struct Watching {
 }
 
 /// Runs for as long as a master with a region does.
-pub(super) async fn run(shared: &Shared) {
+pub(crate) async fn run(shared: &Shared) {
     let mut watching = Watching::default();
     while !shared.region.is_empty() {
         if let Err(error) = step(shared, &mut watching).await {
@@ -86,7 +46,7 @@ async fn step(shared: &Shared, watching: &mut Watching) -> Result<(), TableError
     let answers = survey(&shared.pool, &others, shared.limits.connect_deadline).await;
     shared.steady.note(answers.keys());
     if crate::guard!(MERGER, answers.values().any(|answer| answer.epoch > raft.epoch())) {
-        super::alone::give_way(shared).await;
+        alone::give_way(shared).await;
     }
     let order = raft.view().get::<RegionSettings>(&0)?.unwrap_or_default().order;
     let rank = |region: &str| order.iter().position(|named| named == region).unwrap_or(order.len());
@@ -146,7 +106,7 @@ impl Watching {
         if self.term != term {
             *self = Watching { term, ..Watching::default() };
         }
-        for (server, view) in servers::views(shared)? {
+        for (server, view) in chunkservers::views(shared)? {
             let since = self.whole_since.entry(region_of(&view.labels).to_owned()).or_insert(now);
             if view.counts() && !shared.soft().alive(server, &shared.limits) {
                 *since = now;

@@ -1,11 +1,21 @@
 //! The leader's background work, in rounds: it declares silent chunkservers dead, expires silent sessions, repairs
 //! chunks and collects garbage.
 
-use super::Shared;
-use super::{
-    alone, authority, garbage, missing, order, policies, punch, repair, rpc, servers, sessions,
-};
+pub(super) mod audit;
+pub(super) mod garbage;
+mod leader_region;
+mod punch;
+mod repair;
+pub(super) mod scan;
+pub(super) mod transfer;
+
 use crate::errno::Errno;
+use crate::master::Shared;
+use crate::master::access::authority;
+use crate::master::chunkservers::{self, reports};
+use crate::master::leadership::{confirm_lead, noticed_stall, refusal, restart_clocks};
+use crate::master::mounts::sessions;
+use crate::master::node::alone;
 use crate::namespace;
 use crate::namespace::tables::Masters;
 use crate::pb;
@@ -16,11 +26,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Pause between two rounds of background work.
-pub(super) const ROUND: Duration = Duration::from_millis(200);
+pub(crate) const ROUND: Duration = Duration::from_millis(200);
 
 /// Runs for as long as the master does. While the master does not lead, a round only brings its superblock up to date.
-pub(super) async fn run(shared: Arc<Shared>) {
-    tokio::join!(biased; rounds(shared.clone()), watch_for_stalls(shared.clone()), order::run(&shared), policies::run(&shared));
+pub(crate) async fn run(shared: Arc<Shared>) {
+    tokio::join!(biased; rounds(shared.clone()), watch_for_stalls(shared.clone()), leader_region::run(&shared), audit::run(&shared));
 }
 
 /// Checks for stalls in a task of its own. Otherwise a long round of background work would look like one.
@@ -29,28 +39,6 @@ async fn watch_for_stalls(shared: Arc<Shared>) {
         tokio::time::sleep(ROUND).await;
         noticed_stall(&shared);
     }
-}
-
-/// Whether this process has stood still since the last call. Servers and sessions then only seemed to be silent, and
-/// their times to live start anew (rule B2).
-///
-/// Call this before each server is declared dead and each session is expired: the process may have stood still while
-/// it waited for the last of these commands to be committed.
-pub(super) fn noticed_stall(shared: &Shared) -> bool {
-    let now = seam::now();
-    let last = std::mem::replace(&mut shared.soft().watched, now);
-    let stalled = now.since(last) > shared.limits.server_suspect;
-    if stalled {
-        crate::mark!("leader noticed its own stall");
-        restart_clocks(shared);
-    }
-    stalled
-}
-
-/// Measures all silences anew (rule B2).
-fn restart_clocks(shared: &Shared) {
-    shared.soft().restart_clocks();
-    shared.watches.restart_clocks();
 }
 
 async fn rounds(shared: Arc<Shared>) {
@@ -78,7 +66,7 @@ async fn rounds(shared: Arc<Shared>) {
     }
 }
 
-/// Records the other masters' addresses in the superblock, for a start with a damaged log ([`super::rejoin`]). Returns
+/// Records the other masters' addresses in the superblock, for a start with a damaged log ([`crate::master::node::rejoin`]). Returns
 /// `false` if that failed.
 async fn note_peers(shared: &Shared) -> bool {
     let me = shared.raft.node();
@@ -115,9 +103,9 @@ async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     if noticed_stall(shared) {
         return Ok(());
     }
-    servers::declare_dead(shared).await?;
+    chunkservers::declare_dead(shared).await?;
     sessions::expire(shared).await?;
-    missing::round(shared).map_err(|error| shared.broken(&error))?;
+    reports::round(shared).map_err(|error| shared.broken(&error))?;
     repair::round(shared).await?;
     garbage::round(shared).await?;
     punch::round(shared).await?;
@@ -128,12 +116,6 @@ async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
         confirm_lead(shared).await?;
         shared.soft().last_round = seam::now();
     }
-    Ok(())
-}
-
-/// Confirms that a majority follows this leader.
-pub(super) async fn confirm_lead(shared: &Shared) -> Result<(), Refusal> {
-    shared.raft.read_index().await.map_err(rpc::refusal)?;
     Ok(())
 }
 
@@ -167,7 +149,7 @@ async fn found_cluster(shared: &Shared) -> Result<(), Refusal> {
     });
     for kind in (!known).then_some(init).into_iter().chain([register]) {
         let (_, _, outcome) =
-            shared.raft.propose(pb::Proposal { kind: Some(kind) }).await.map_err(rpc::refusal)?;
+            shared.raft.propose(pb::Proposal { kind: Some(kind) }).await.map_err(refusal)?;
         Errno::check(outcome.errno).map_err(|errno| {
             Refusal::new(RefusalCode::Internal, format!("the cluster was not founded: {errno}"))
         })?;

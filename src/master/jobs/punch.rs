@@ -1,13 +1,14 @@
 //! Frees parts of chunks that are still in use. In the reverse index the leader finds the *dead* ranges of a chunk, to
 //! which no file refers. It commits them as holes, and then has every server of the chunk free their blocks (rule A6).
 
-use super::Shared;
-use super::repair::{self, claim_chunk};
-use super::rpc::refusal;
-use super::space;
 use crate::erasure::Layout;
 use crate::ids::{ChunkId, ServerId};
 use crate::limits::BLOCK_BYTES;
+use crate::master::Shared;
+use crate::master::chunks::claims::claim_chunk;
+use crate::master::chunks::{replicas, seals};
+use crate::master::leadership::refusal;
+use crate::master::mounts::space;
 use crate::namespace::tables::{Chunks, Garbage, Holes, Punching};
 use crate::namespace::{HOLES_MAX, dead_ranges, hole_unit};
 use crate::pb::{self, ChunkState, Hole};
@@ -25,12 +26,12 @@ const MAP_CHUNKS: usize = 8;
 const FREE_CHUNKS: usize = 16;
 
 /// Gives holes to some chunks with garbage, and has the servers of some chunks free theirs.
-pub(super) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
+pub(crate) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let fatal = |error: TableError| shared.broken(&error);
     for (chunk, garbage) in with_garbage(shared).map_err(fatal)? {
         if chunk.state() == ChunkState::Open {
             crate::mark!("open chunk sealed for its garbage");
-            repair::seal(shared, &chunk).await?;
+            seals::seal(shared, &chunk).await?;
             continue;
         }
         let command = map_holes(shared, &chunk, garbage).map_err(fatal)?;
@@ -174,10 +175,10 @@ async fn punch(
     replica: &pb::Replica,
     holes: Vec<Hole>,
 ) -> bool {
-    let address = repair::address(shared, ServerId(replica.server));
+    let address = replicas::address(shared, ServerId(replica.server));
     let Some(address) = address.filter(|_| shared.raft.is_leader_ready()) else { return false };
     let request = pb::PunchRequest {
-        replica: Some(repair::replica_id(chunk, replica)),
+        replica: Some(replicas::replica_id(chunk, replica)),
         term: shared.raft.term().get(),
         holes,
     };

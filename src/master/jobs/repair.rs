@@ -1,20 +1,25 @@
 //! Brings chunks back to full redundancy. The leader seals open chunks that have lost a server, and has chunkservers
 //! rebuild missing and bad replicas. A new replica becomes part of its chunk only after it was verified (rule A7).
 
-use super::Shared;
-use super::leader;
-use super::policies::{self, Policies};
-use super::rpc::refusal;
-use super::{servers, transfer};
-use crate::erasure::Layout;
+use super::audit::{self, Policies};
+use super::transfer;
 use crate::errno::Errno;
-use crate::ids::{ChunkId, Generation, ReplicaKey, ServerId, Term};
+use crate::ids::{ChunkId, Generation, ReplicaKey, ServerId};
+use crate::master::Shared;
+use crate::master::access::authority;
+use crate::master::chunks::bad_replicas::{forget_bad, found_bad, known_bad, recheck_bad};
+use crate::master::chunks::claims::{Claim, claim_chunk};
+use crate::master::chunks::replicas::{address, replica_id, shard_len};
+use crate::master::chunks::seals::{seal, send_seals};
+use crate::master::chunkservers;
+use crate::master::jobs;
+use crate::master::leadership::refusal;
 use crate::namespace::tables::{Chunks, Degraded, PendingReplicas, ServerChunks};
 use crate::pb;
 use crate::placement::{self, Health, Repair, ServerView};
 use crate::seam;
 use crate::tables::{Read, TableError};
-use crate::wire::{CallError, Refusal, RefusalCode, Role, calls};
+use crate::wire::{CallError, Refusal, calls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,73 +28,13 @@ use std::time::Duration;
 const SCAN_CHUNKS: usize = 128;
 /// Most chunks whose seal is sent again in one round.
 const RESEND_CHUNKS: usize = 32;
-/// Most chunks with a bad replica that are remembered, and most with an unsent seal. Servers report the others again.
-const BAD_MAX: usize = 16 << 10;
-/// Most chunks that tasks claim at the same time.
-const CLAIMS_MAX: usize = 256;
 /// Deadline of one command Rebuild. Over a slow link a rebuild takes several.
 const REBUILD_DEADLINE: Duration = Duration::from_secs(32);
-/// Deadline for a server to read a whole replica and verify it.
-const VERIFY_DEADLINE: Duration = Duration::from_secs(10);
-
-/// Length that each replica of the chunk must have on disk: exactly this if the chunk is sealed, at least this if it is
-/// open.
-pub(super) fn shard_len(chunk: &pb::Chunk) -> u64 {
-    let layout = chunk.layout.unwrap_or_default();
-    Layout::try_from(&layout).map_or(0, |l| l.shard_len(chunk.committed_len))
-}
-
-/// Remembers that a replica is bad: corrupt, too short or missing. The background rounds then rebuild it.
-pub(super) fn found_bad(shared: &Shared, replica: &pb::ReplicaId) {
-    let mut soft = shared.soft();
-    if soft.bad.len() < BAD_MAX || soft.bad.contains_key(&replica.chunk) {
-        tracing::warn!(
-            chunk = replica.chunk,
-            generation = replica.r#gen,
-            shard = replica.shard,
-            "bad replica, it is rebuilt elsewhere"
-        );
-        soft.bad.entry(replica.chunk).or_default().insert(replica.key());
-    }
-}
-
-/// The replica's id, by which calls name it.
-pub(super) fn replica_id(chunk: &pb::Chunk, replica: &pb::Replica) -> pb::ReplicaId {
-    pb::ReplicaId {
-        chunk: chunk.id,
-        r#gen: replica.r#gen,
-        shard: replica.shard,
-        data_shards: chunk.layout.unwrap_or_default().data,
-    }
-}
-
-/// Has a replica verified that a client could not read, and remembers it if it is bad.
-pub(super) fn check_reported(shared: &Arc<Shared>, chunk: &pb::Chunk, named: &pb::Replica) {
-    if let Some(replica) = named_by(chunk, named.r#gen, named.shard) {
-        verify(shared, chunk, replica, |shared, id, good| {
-            if !good {
-                found_bad(shared, id);
-            }
-        });
-    }
-}
-
-/// Has a replica verified again that is remembered as bad, and forgets it if it is good now.
-pub(super) fn recheck_bad(shared: &Arc<Shared>, chunk: &pb::Chunk, named: &pb::ReplicaId) {
-    if let Some(replica) = named_by(chunk, named.r#gen, named.shard) {
-        verify(shared, chunk, replica, |shared, id, good| {
-            if good {
-                crate::mark!("bad replica is good again");
-                forget_bad(shared, id.chunk, id.key());
-            }
-        });
-    }
-}
 
 /// Called when a round finds a chunk with too few good replicas to be repaired. About once per `server_dead` it has one
 /// of the bad replicas verified again, because their disks may have failed only for a moment.
 fn recheck_some_bad(shared: &Arc<Shared>, chunk: &pb::Chunk, bad: &BTreeSet<ReplicaKey>) {
-    let rounds = shared.limits.server_dead.as_millis() / leader::ROUND.as_millis();
+    let rounds = shared.limits.server_dead.as_millis() / jobs::ROUND.as_millis();
     let named: Vec<&pb::Replica> = chunk.stored().filter(|r| bad.contains(&r.key())).collect();
     let rounds = u64::try_from(rounds).unwrap_or(u64::MAX);
     if named.is_empty() || seam::rng::random_range(0, rounds) > 0 {
@@ -99,125 +44,10 @@ fn recheck_some_bad(shared: &Arc<Shared>, chunk: &pb::Chunk, bad: &BTreeSet<Repl
     recheck_bad(shared, chunk, &replica_id(chunk, named[at]));
 }
 
-/// The replica or copy of the chunk with this generation and shard.
-fn named_by(chunk: &pb::Chunk, generation: u64, shard: u32) -> Option<pb::Replica> {
-    chunk.stored().find(|r| r.r#gen == generation && r.shard == shard).copied()
-}
-
-/// Has a server read and verify its whole replica, and tells `judge` whether the replica is good. A good replica is not
-/// corrupt and holds at least the committed bytes of the chunk, even if the chunk is open. If the server does not
-/// answer, `judge` is not called.
-fn verify(
-    shared: &Arc<Shared>,
-    chunk: &pb::Chunk,
-    replica: pb::Replica,
-    judge: impl FnOnce(&Shared, &pb::ReplicaId, bool) + Send + 'static,
-) {
-    let Some(claim) = claim_chunk(shared, chunk.id) else { return };
-    let (id, wanted) = (replica_id(chunk, &replica), shard_len(chunk));
-    let (server, shared) = (ServerId(replica.server), shared.clone());
-    seam::spawn(async move {
-        let request = pb::StatRequest { replicas: vec![id], verify: true, holes: false };
-        if let Some(address) = address(&shared, server)
-            && let Ok((reply, _)) =
-                shared.pool.call::<calls::Stat>(&address, &request, vec![], VERIFY_DEADLINE).await
-            && let Some(state) = reply.states.first()
-        {
-            judge(&shared, &id, !state.corrupt && state.length >= wanted);
-        }
-        drop(claim);
-    });
-}
-
-/// Seals an open chunk at its committed length, and tells its servers to cut off the bytes beyond.
-pub(super) async fn seal(shared: &Arc<Shared>, chunk: &pb::Chunk) -> Result<(), Refusal> {
-    expect_seals(shared, &[ChunkId(chunk.id)]);
-    let command = pb::SealChunkCmd { chunk: chunk.id };
-    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::SealChunk(command)) };
-    let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
-    crate::mark!("chunk sealed by the master");
-    if let Some(pb::outcome::Kind::Chunk(sealed)) = outcome.kind {
-        send_seal(shared, &sealed);
-    }
-    Ok(())
-}
-
-/// Must be called before a command is proposed that seals these chunks. The task that proposes the command may end
-/// before it sends the seals to the servers; then the background rounds send them.
-pub(super) fn expect_seals(shared: &Shared, chunks: &[ChunkId]) {
-    chunks.iter().for_each(|id| send_seal_later(shared, id.get()));
-}
-
-/// Sends the seals of those of the chunks that are sealed. The background rounds look at the others again.
-pub(super) fn send_seals(shared: &Arc<Shared>, chunks: &[ChunkId]) {
-    let view = shared.raft.view();
-    for id in chunks {
-        // If a table can not be read, the next access that reports the error ends this master. The next leader learns
-        // from full reports which seals are missing.
-        let Ok(Some(chunk)) = view.get::<Chunks>(id) else { continue };
-        match chunk.state() {
-            pb::ChunkState::Open => send_seal_later(shared, chunk.id),
-            pb::ChunkState::Sealed => send_seal(shared, &chunk),
-            _ => {}
-        }
-    }
-}
-
-/// Tells the servers of a sealed chunk its final length. If one of them does not confirm it, the background rounds send
-/// the seal again. A new leader learns from full reports which servers have not received a seal.
-pub(super) fn send_seal(shared: &Arc<Shared>, chunk: &pb::Chunk) {
-    let Some(claim) = claim_chunk(shared, chunk.id) else {
-        send_seal_later(shared, chunk.id);
-        return;
-    };
-    shared.soft().unsent_seals.remove(&chunk.id);
-    let (shared, chunk) = (shared.clone(), chunk.clone());
-    seam::spawn(async move {
-        for replica in &chunk.replicas {
-            let server = ServerId(replica.server);
-            let Some(address) = address(&shared, server) else { continue };
-            if !shared.soft().alive(server, &shared.limits) {
-                send_seal_later(&shared, chunk.id);
-                continue;
-            }
-            let length = shard_len(&chunk);
-            let id = replica_id(&chunk, replica);
-            let request =
-                pb::SealRequest { replica: Some(id), length, term: shared.raft.term().get() };
-            let deadline = shared.limits.chunk_write_deadline;
-            match shared.pool.call::<calls::Seal>(&address, &request, vec![], deadline).await {
-                // The server's next full report shows this too (`servers::report`), but that may take ten minutes.
-                Ok((reply, _)) if reply.length < length => found_bad(&shared, &id),
-                Ok(_) => {}
-                // Masters of an earlier epoch have sealed the replica at a greater length.
-                Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::BadRequest => {}
-                Err(error) => {
-                    tracing::debug!(
-                        chunk = chunk.id,
-                        %error,
-                        "seal not delivered, sending it again later"
-                    );
-                    send_seal_later(&shared, chunk.id);
-                }
-            }
-        }
-        drop(claim);
-    });
-}
-
-fn send_seal_later(shared: &Shared, chunk: u64) {
-    let mut soft = shared.soft();
-    // A seal beyond the bound is sent when the full report of a server shows that it is missing there.
-    if soft.unsent_seals.len() < BAD_MAX {
-        crate::mark!("seal to be told again");
-        soft.unsent_seals.insert(chunk);
-    }
-}
-
 /// Repairs a bounded number of chunks, beginning with those that can lose the fewest further replicas.
-pub(super) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
+pub(crate) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let fatal = |error: TableError| shared.broken(&error);
-    let views = servers::views(shared).map_err(fatal)?;
+    let views = chunkservers::views(shared).map_err(fatal)?;
     let mut found: Vec<(Health, pb::Chunk)> = Vec::new();
     let policies = Policies::read(&shared.raft.view()).map_err(fatal)?;
     let mut ids = chunks_to_check(shared, &views).map_err(fatal)?;
@@ -245,8 +75,7 @@ pub(super) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
         let bad = known_bad(shared, &chunk);
         let regions = policies.of(chunk.class, &views);
         let step = regions.plan(&chunk, &bad, seam::rng::random_u64());
-        if matches!(step, Repair::Nothing | Repair::Blocked)
-            && !policies::is_watched(&regions, &chunk)
+        if matches!(step, Repair::Nothing | Repair::Blocked) && !audit::is_watched(&regions, &chunk)
         {
             shared.soft().due.remove(chunk.id, regions.is_unsettled(&chunk, &bad));
         }
@@ -326,10 +155,6 @@ fn change_copies(
     });
 }
 
-pub(super) fn known_bad(shared: &Shared, chunk: &pb::Chunk) -> BTreeSet<ReplicaKey> {
-    shared.soft().bad.get(&chunk.id).cloned().unwrap_or_default()
-}
-
 /// Chunks that may need repair: degraded ones, those on dead or draining servers, and those with a bad replica. Each
 /// of the three scans goes on where it stopped in the last round.
 fn chunks_to_check(
@@ -371,7 +196,7 @@ fn dropping(chunk: &pb::Chunk, replica: &pb::Replica) -> pb::proposal::Kind {
     })
 }
 
-pub(super) async fn drop_replica(
+pub(crate) async fn drop_replica(
     shared: &Shared,
     chunk: &pb::Chunk,
     replica: &pb::Replica,
@@ -380,25 +205,8 @@ pub(super) async fn drop_replica(
     shared.raft.propose(proposal).await.map_err(refusal).map(drop)
 }
 
-/// Whether this replica is remembered as bad.
-pub(super) fn is_bad(shared: &Shared, replica: &pb::ReplicaId) -> bool {
-    let soft = shared.soft();
-    soft.bad.get(&replica.chunk).is_some_and(|bad| bad.contains(&replica.key()))
-}
-
-/// Forgets that a replica is bad, because it is good again or has been replaced.
-pub(super) fn forget_bad(shared: &Shared, chunk: u64, replica: ReplicaKey) {
-    let mut soft = shared.soft();
-    if let Some(bad) = soft.bad.get_mut(&chunk) {
-        bad.remove(&replica);
-        if bad.is_empty() {
-            soft.bad.remove(&chunk);
-        }
-    }
-}
-
 /// A replica or copy to build.
-pub(super) struct Job {
+pub(crate) struct Job {
     pub chunk: pb::Chunk,
     pub shard: u32,
     /// The one that it replaces.
@@ -526,7 +334,7 @@ async fn allocate(shared: &Shared, job: &Job) -> Result<pb::Replica, String> {
 
 /// Sends the command Rebuild, and remembers the sources that turn out to be bad. The outer error says why it was not
 /// sent.
-pub(super) async fn ask_to_build(
+pub(crate) async fn ask_to_build(
     shared: &Shared,
     claim: &Claim,
     Job { chunk, sources, .. }: &Job,
@@ -541,8 +349,7 @@ pub(super) async fn ask_to_build(
         let (replica, server) = (Some(replica_id(chunk, source)), source.server);
         from.push(pb::RebuildSource { replica, address, server, ..Default::default() });
     }
-    super::authority::add_source_tickets(shared, target, &mut from)
-        .map_err(|error| error.to_string())?;
+    authority::add_source_tickets(shared, target, &mut from).map_err(|error| error.to_string())?;
     let request = pb::RebuildRequest {
         target: Some(replica_id(chunk, &replica)),
         layout: chunk.layout,
@@ -606,58 +413,4 @@ async fn rebuild(shared: &Shared, claim: &Claim, job: &Job) -> Result<(), String
         forget_bad(shared, chunk.id, ReplicaKey { generation: old, shard });
     }
     Ok(())
-}
-
-/// The address of an active or draining server. The master does not call a dead server before it has registered again.
-///
-/// After this call the connection pool accepts only this server at the address (rule A2). A machine that has lost its
-/// disk answers there as well, but as another server, which has no replicas.
-pub(super) fn address(shared: &Shared, server: ServerId) -> Option<String> {
-    let row = shared.raft.view().get::<crate::namespace::tables::Servers>(&server);
-    let row = row.ok().flatten()?;
-    if !matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining) {
-        return None;
-    }
-    shared.pool.expect(&row.address, Role::Chunkserver, server.get());
-    shared.pool.trust().learn_server(server.get(), &row.key);
-    shared.pool.trust().routes().learn_server(server.get(), &row.address, &row.others);
-    Some(row.address)
-}
-
-/// The claim of a task on a chunk: no other task works on the chunk meanwhile. The claim ends when it is dropped, or
-/// with the term, because claims are soft state.
-pub(super) struct Claim {
-    shared: Arc<Shared>,
-    chunk: u64,
-    term: Term,
-    /// Whether the task is a rebuild, which counts in `Soft::repairs`.
-    rebuilds: bool,
-    /// The region into which the task makes a copy, which counts in that region's link.
-    copies_into: Option<String>,
-}
-
-impl Claim {
-    /// Whether this master still leads in the term of the claim.
-    pub(super) fn holds(&self) -> bool {
-        self.shared.raft.is_leader() && self.shared.raft.term() == self.term
-    }
-}
-
-impl Drop for Claim {
-    fn drop(&mut self) {
-        let mut soft = self.shared.soft();
-        if soft.term == self.term {
-            soft.claimed.remove(&self.chunk);
-            soft.repairs -= usize::from(self.rebuilds);
-            self.copies_into.iter().for_each(|region| soft.link(region).copies -= 1);
-        }
-    }
-}
-
-/// Claims a chunk for one task; `None` while another task has it, or while too many chunks are claimed.
-pub(super) fn claim_chunk(shared: &Arc<Shared>, chunk: u64) -> Option<Claim> {
-    let mut soft = shared.soft();
-    let term = soft.term;
-    let free = soft.claimed.len() < CLAIMS_MAX && soft.claimed.insert(chunk);
-    free.then(|| Claim { shared: shared.clone(), chunk, term, rebuilds: false, copies_into: None })
 }

@@ -1,10 +1,13 @@
 //! Rebuilds between regions. The leader has them made slice by slice, so that it can limit their rate, and so that a
 //! slow link or a failure loses one slice only (rule R3).
 
-use super::repair::{self, Claim, Job};
-use super::{Shared, servers};
+use super::repair::{self, Job};
 use crate::ids::{ChunkId, ServerId};
 use crate::limits::BLOCK_BYTES;
+use crate::master::Shared;
+use crate::master::chunks::claims::Claim;
+use crate::master::chunks::{bad_replicas, replicas};
+use crate::master::chunkservers;
 use crate::namespace::tables::{Chunks, RegionSettings};
 use crate::pb::{self, region_of};
 use crate::placement::{self, ServerView};
@@ -27,7 +30,7 @@ const FAILURES_MAX: u32 = 3;
 #[derive(Default)]
 pub(crate) struct Link {
     /// Copies under way.
-    pub(super) copies: usize,
+    pub(crate) copies: usize,
     /// Length of the next slice; 0 before the first.
     slice: u64,
     /// When the region's limit allows the next slice.
@@ -65,15 +68,15 @@ fn region(servers: &Servers, server: u64) -> &str {
 }
 
 /// The region of the job's target, if that is a copy or reads from another region.
-pub(super) fn destination(servers: &Servers, job: &Job) -> Option<String> {
+pub(crate) fn destination(servers: &Servers, job: &Job) -> Option<String> {
     let to = region(servers, job.target.get());
     let crosses = job.sources.iter().any(|source| region(servers, source.server) != to);
     (crosses || job.is_copy).then(|| to.to_owned())
 }
 
 /// An unfinished replica of an earlier attempt, by this leader or another one, that does what the job wants.
-pub(super) fn begun(shared: &Shared, job: &Job, pending: &[pb::Replica]) -> Option<pb::Replica> {
-    let (to, servers) = (job.region.as_ref()?, servers::views(shared).ok()?);
+pub(crate) fn begun(shared: &Shared, job: &Job, pending: &[pb::Replica]) -> Option<pb::Replica> {
+    let (to, servers) = (job.region.as_ref()?, chunkservers::views(shared).ok()?);
     pending.iter().copied().find(|begun| {
         let id = ServerId(begun.server);
         let is_free =
@@ -84,13 +87,13 @@ pub(super) fn begun(shared: &Shared, job: &Job, pending: &[pb::Replica]) -> Opti
 }
 
 /// Has `replica` built in the region `to`. After an error its server keeps what it has, for the next attempt.
-pub(super) async fn build(
+pub(crate) async fn build(
     shared: &Shared,
     claim: &Claim,
     (job, to): (&Job, &str),
     replica: pb::Replica,
 ) -> Result<(), String> {
-    let (length, mut built, mut failures) = (repair::shard_len(&job.chunk), 0, 0);
+    let (length, mut built, mut failures) = (replicas::shard_len(&job.chunk), 0, 0);
     let has_twin = job.sources.iter().any(|source| source.shard == job.shard);
     let times = if has_twin { 1 } else { job.chunk.layout.unwrap_or_default().data.into() };
     while failures < FAILURES_MAX {
@@ -122,11 +125,12 @@ pub(super) async fn build(
 }
 
 /// Whether the job's chunk is as it was. A copy also gives way to the repair of the chunk's set.
-pub(super) fn is_current(shared: &Shared, job: &Job) -> bool {
+pub(crate) fn is_current(shared: &Shared, job: &Job) -> bool {
     let chunk = shared.raft.view().get::<Chunks>(&ChunkId(job.chunk.id)).ok().flatten();
     let is_whole = |chunk: &pb::Chunk| {
-        let bad = repair::known_bad(shared, chunk);
-        servers::views(shared).is_ok_and(|all| placement::health(chunk, &all, &bad).missing == 0)
+        let bad = bad_replicas::known_bad(shared, chunk);
+        chunkservers::views(shared)
+            .is_ok_and(|all| placement::health(chunk, &all, &bad).missing == 0)
     };
     chunk.is_some_and(|chunk| chunk.epoch == job.chunk.epoch && (!job.is_copy || is_whole(&chunk)))
 }

@@ -5,9 +5,9 @@
 //! the leader can mostly spare it the wait, because no other session has heard of the directory. Attributes of a
 //! directory count too, because they revalidate the names that a client has cached.
 
-use super::Shared;
 use crate::ids::{InodeId, SessionId, Term};
 use crate::limits::Limits;
+use crate::master::Shared;
 use crate::pb::{self, Attr, FileKind, op::Op, query_result::Result as Found};
 use crate::raft::{Applied, Taken};
 use crate::seam::{self, Mono, Mutex};
@@ -31,7 +31,7 @@ type Dirs = BTreeMap<InodeId, Hearers>;
 /// The leader's record of the sessions that have recently heard of each directory.
 ///
 /// No other lock may be taken while this one is held, because Raft reports each entry while it is being applied.
-pub(super) struct Told {
+pub(crate) struct Told {
     state: Mutex<State>,
     /// How long other mounts may use a name after they have asked for it.
     cached_for: Duration,
@@ -103,13 +103,13 @@ fn directory(attr: &Attr) -> Option<InodeId> {
 
 impl Told {
     /// An empty record.
-    pub(super) fn new(limits: &Limits) -> Told {
+    pub(crate) fn new(limits: &Limits) -> Told {
         Told { state: Mutex::default(), cached_for: limits.name_use_max() }
     }
 
     /// A follower is about to get a confirmed index, by which it answers queries that this record does not see. What
     /// mounts learn from them expires as if they had asked now.
-    pub(super) fn lose_track(&self) {
+    pub(crate) fn lose_track(&self) {
         if crate::guard!(UNTOLD, true) {
             self.state.lock().complete_since = seam::now();
         }
@@ -123,7 +123,7 @@ impl Told {
     }
 
     /// Records the directories whose attributes sessions receive in the results of this applied entry.
-    pub(super) fn applied(&self, applied: &Applied<'_>) {
+    pub(crate) fn applied(&self, applied: &Applied<'_>) {
         let Taken::Command(command, outcomes) = applied.what else { return };
         let told =
             command.proposals.iter().zip(outcomes).filter_map(|(proposal, outcome)| {
@@ -151,7 +151,7 @@ impl Told {
 /// Records the directories in query results; must be called before they are sent. Returns `false` if the queries must
 /// be run again on a newer view: since this view, another session may have got the lease of one of the directories,
 /// with the assurance that no other mount has cached its names.
-pub(super) fn tell(shared: &Shared, session: SessionId, results: &[pb::QueryResult]) -> bool {
+pub(crate) fn tell(shared: &Shared, session: SessionId, results: &[pb::QueryResult]) -> bool {
     shared.told.with(shared.raft.term(), |state, _| {
         let mut holds = true;
         let mut tell = |dir| holds &= state.tell(session, dir);
@@ -171,7 +171,7 @@ pub(super) fn tell(shared: &Shared, session: SessionId, results: &[pb::QueryResu
 }
 
 /// The directories that a batch asks to hold.
-pub(super) fn wanted(ops: &[pb::Op]) -> Vec<u64> {
+pub(crate) fn wanted(ops: &[pb::Op]) -> Vec<u64> {
     let hold = |op: &pb::Op| match &op.op {
         Some(Op::Hold(op)) => Some(op.inode),
         _ => None,
@@ -180,7 +180,7 @@ pub(super) fn wanted(ops: &[pb::Op]) -> Vec<u64> {
 }
 
 /// Returns those directories in `held` whose names only this session can have cached.
-pub(super) fn unknown_to_others(
+pub(crate) fn unknown_to_others(
     shared: &Shared,
     session: SessionId,
     mut held: Vec<u64>,

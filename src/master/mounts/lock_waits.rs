@@ -1,9 +1,9 @@
 //! Finds out whether programs on other mounts want a lock of a silent session. The leader ends such a session sooner
 //! than other silent ones (rule G3).
 
-use super::Shared;
 use crate::errno::Errno;
 use crate::ids::{InodeId, SessionId};
+use crate::master::Shared;
 use crate::namespace;
 use crate::pb::{self, op::Op};
 use crate::seam::{self, Mono, Mutex};
@@ -19,7 +19,7 @@ const FILES_MAX: usize = 4096;
 /// Files on which a non-blocking lock request was refused, with the time of the last refusal. Blocking requests need no
 /// entry here, because they are queued in the tables.
 #[derive(Default)]
-pub(super) struct Refused(Mutex<BTreeMap<InodeId, Mono>>);
+pub(crate) struct Refused(Mutex<BTreeMap<InodeId, Mono>>);
 
 impl Refused {
     fn add(&self, files: impl Iterator<Item = InodeId>) {
@@ -43,7 +43,7 @@ impl Refused {
 }
 
 /// The files that a batch locks, with the places of the operations in the batch.
-pub(super) fn wanted(ops: &[pb::Op]) -> Vec<(usize, InodeId)> {
+pub(crate) fn wanted(ops: &[pb::Op]) -> Vec<(usize, InodeId)> {
     let locked = |(place, op): (usize, &pb::Op)| match &op.op {
         Some(Op::Lock(op)) => Some((place, InodeId(op.lock?.inode))),
         _ => None,
@@ -52,7 +52,7 @@ pub(super) fn wanted(ops: &[pb::Op]) -> Vec<(usize, InodeId)> {
 }
 
 /// Remembers the files in `wanted` whose lock request was refused with EAGAIN.
-pub(super) fn note(shared: &Shared, wanted: &[(usize, InodeId)], results: &[pb::OpResult]) {
+pub(crate) fn note(shared: &Shared, wanted: &[(usize, InodeId)], results: &[pb::OpResult]) {
     let is_refused =
         |place: usize| results.get(place).is_some_and(|result| result.errno == Errno::EAGAIN.get());
     let files = wanted.iter().filter(|(place, _)| is_refused(*place)).map(|(_, file)| *file);
@@ -60,7 +60,7 @@ pub(super) fn note(shared: &Shared, wanted: &[(usize, InodeId)], results: &[pb::
 }
 
 /// Whether programs of other sessions want a lock that this session has.
-pub(super) fn is_in_the_way(shared: &Shared, session: SessionId) -> Result<bool, TableError> {
+pub(crate) fn is_in_the_way(shared: &Shared, session: SessionId) -> Result<bool, TableError> {
     let view = shared.raft.view();
     namespace::has_wanted_lock(&view, session, |file| shared.refused_locks.is_wanted(file))
 }

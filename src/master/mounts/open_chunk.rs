@@ -1,18 +1,20 @@
 //! Opens chunks for clients that write. If there is no room for a new chunk, the reply tells the client for how long it
 //! should repeat the request before it lets the write fail.
 
-use super::Shared;
-use super::leader::confirm_lead;
-use super::rpc::{Answer, must_lead, refusal};
-use super::{authority, gate, policies, servers, space};
+use super::space;
 use crate::errno::Errno;
 use crate::ids::{ChunkId, ServerId};
+use crate::master::Shared;
+use crate::master::access::{authority, gate};
+use crate::master::chunkservers;
+use crate::master::leadership::{Answer, confirm_lead, must_lead, refusal};
 use crate::namespace;
 use crate::namespace::tables::Classes;
 use crate::pb;
+use crate::pb::Policy;
 use crate::placement::{Domains, NoRoom, Regions, ServerView};
 use crate::seam::{self, Mono};
-use crate::tables::Read;
+use crate::tables::{Read, TableError};
 use crate::trust::ticket::Right;
 use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +23,7 @@ use std::time::Duration;
 /// Shortest time between two log lines that say that there is no room.
 const WARN_AGAIN: Duration = Duration::from_secs(10);
 
-pub(super) async fn open_chunk(
+pub(crate) async fn open_chunk(
     shared: &Shared,
     pass: &gate::Pass,
     request: pb::OpenChunkRequest,
@@ -86,7 +88,7 @@ pub(super) async fn open_chunk(
         reply.seal_after_ms =
             u32::try_from(shared.limits.copy_seal.as_millis()).unwrap_or(u32::MAX);
     }
-    policies::opened(shared, &chunk, &policy).map_err(|error| shared.broken(&error))?;
+    opened(shared, &chunk, &policy).map_err(|error| shared.broken(&error))?;
     let soft = shared.soft();
     for server in reply.chunk.iter_mut().flat_map(|c| &mut c.servers) {
         let id = ServerId(server.server);
@@ -103,7 +105,7 @@ fn choose(
     request: &pb::OpenChunkRequest,
     policy: &pb::Policy,
 ) -> Result<Result<Vec<ServerId>, NoRoom>, Refusal> {
-    let views = servers::views(shared).map_err(|error| shared.broken(&error))?;
+    let views = chunkservers::views(shared).map_err(|error| shared.broken(&error))?;
     let regions = Regions { policy, servers: &views, domains: &Domains::of(&views) };
     let layout = request.layout.unwrap_or_default();
     let avoid: Vec<ServerId> = request.avoid.iter().map(|s| ServerId(*s)).collect();
@@ -152,7 +154,7 @@ fn refuse(errno: Errno, patience: Duration) -> Answer {
 /// - Servers are missing for copies: 2 × `server_suspect`. In this time a slow server answers again.
 /// - Servers are missing for k+m: the whole `operation_deadline`, because such a chunk needs all its shards.
 fn patience(shared: &Shared, layout: &pb::Layout, no_room: NoRoom) -> Result<Duration, Refusal> {
-    let views = servers::views(shared).map_err(|error| shared.broken(&error))?;
+    let views = chunkservers::views(shared).map_err(|error| shared.broken(&error))?;
     let active = |view: &&ServerView| view.state == pb::ServerState::Active;
     let (alive, silent): (Vec<_>, Vec<_>) =
         views.values().filter(active).partition(|view| view.alive);
@@ -164,4 +166,15 @@ fn patience(shared: &Shared, layout: &pb::Layout, no_room: NoRoom) -> Result<Dur
         (true, 1) => limits.server_suspect * 2,
         (true, _) => limits.operation_deadline,
     })
+}
+
+/// Makes a new chunk due if its class has a policy, or if it is crowded because servers were silent or full.
+fn opened(shared: &Shared, chunk: &pb::Chunk, policy: &Policy) -> Result<(), TableError> {
+    // The servers are read after the commit. An audit for a change before it may have missed the chunk.
+    let servers = &chunkservers::views(shared)?;
+    let regions = Regions { policy, servers, domains: &Domains::of(servers) };
+    if *policy != Policy::default() || regions.is_below_policy(chunk) {
+        shared.soft().due.add(chunk.id);
+    }
+    Ok(())
 }

@@ -1,8 +1,11 @@
 //! Answers the queries of mounts: the leader from the present state, a follower from one of known age (rule L3).
 
-use super::rpc::{Answer, refusal};
-use super::{Shared, authority, gate, recall, statfs, told};
+use super::{directory_readers, recall, statfs};
 use crate::ids::{LogIndex, ServerId, SessionId, Term};
+use crate::master::Shared;
+use crate::master::access::{authority, gate};
+use crate::master::leadership::{Answer, refusal};
+use crate::master::node::alone;
 use crate::namespace;
 use crate::pb;
 use crate::trust::ticket::Right;
@@ -14,7 +17,7 @@ use std::time::Duration;
 const QUERIES_MAX: usize = 1024;
 
 /// Answers queries from one view.
-pub(super) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryRequest) -> Answer {
+pub(crate) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryRequest) -> Answer {
     if request.queries.len() > QUERIES_MAX {
         return Err(Refusal::new(
             RefusalCode::BadRequest,
@@ -22,7 +25,7 @@ pub(super) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryReques
         ));
     }
     let at_least = request.at_least.unwrap_or_default();
-    super::alone::vet_epoch(shared, at_least.epoch)?;
+    alone::vet_epoch(shared, at_least.epoch)?;
     // Only the leader knows how much space the chunkservers have.
     let needs_leader = || request.queries.iter().any(statfs::asks);
     // An index of an earlier epoch means nothing in this one.
@@ -48,7 +51,7 @@ pub(super) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryReques
     let session = SessionId(request.session);
     let (reply, held) = loop {
         let (reply, held) = answer(shared, &pass, session, &request.queries)?;
-        if told::tell(shared, session, &reply.results) {
+        if directory_readers::tell(shared, session, &reply.results) {
             break (reply, held);
         }
         crate::mark!("query answered anew, because of a new lease");
@@ -103,7 +106,7 @@ fn answer(
 
 /// Marks the servers that are alive, so that the client reads from those first. A follower gets no heartbeats, and
 /// knows only which servers were declared dead.
-pub(super) fn mark_alive(shared: &Shared, result: &mut pb::QueryResult) {
+pub(crate) fn mark_alive(shared: &Shared, result: &mut pb::QueryResult) {
     let chunks @ [_, ..] = chunks_in(result) else { return };
     if !shared.raft.is_leader() {
         return;

@@ -6,11 +6,12 @@
 //!
 //! [`Watches`]: super::watch::Watches
 
-use super::Shared;
-use super::rpc::must_lead;
 use super::sessions;
 use crate::errno::Errno;
 use crate::ids::{InodeId, SessionId};
+use crate::master::Shared;
+use crate::master::access::gate;
+use crate::master::leadership::must_lead;
 use crate::namespace;
 use crate::namespace::tables::{Counters, Inodes};
 use crate::pb;
@@ -27,7 +28,7 @@ const RECALLED_MAX: usize = 4096;
 /// Longest wait of a call until the inodes are given back. Then the client repeats its operation, and the call.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// The leader repeats a recall after this time if the holder has not given the inode back.
-pub(super) const TELL_AGAIN: Duration = Duration::from_millis(250);
+pub(crate) const TELL_AGAIN: Duration = Duration::from_millis(250);
 /// A client that waits for an inode calls again within this time.
 const ASKS_WITHIN: Duration = Duration::from_secs(2);
 /// Longest wait of one call of a mount without lease support until all leases are given back.
@@ -37,7 +38,7 @@ const ANSWER_TIME: Duration = Duration::from_millis(100);
 
 /// The inodes that one session holds and others want.
 #[derive(Default)]
-pub(super) struct Recalled {
+pub(crate) struct Recalled {
     inodes: BTreeMap<InodeId, Wanted>,
     /// Whether an inode was added since the last answer to the holder.
     is_news: bool,
@@ -52,7 +53,7 @@ struct Wanted {
 
 impl Recalled {
     /// Another session asks for this inode.
-    pub(super) fn want(&mut self, inode: InodeId, now: Mono) {
+    pub(crate) fn want(&mut self, inode: InodeId, now: Mono) {
         if let Some(wanted) = self.inodes.get_mut(&inode) {
             wanted.asked = now;
         } else if self.inodes.len() < RECALLED_MAX {
@@ -62,40 +63,40 @@ impl Recalled {
     }
 
     /// The session does not hold the inode any more.
-    pub(super) fn given_back(&mut self, inode: InodeId) {
+    pub(crate) fn given_back(&mut self, inode: InodeId) {
         self.inodes.remove(&inode);
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.inodes.is_empty()
     }
 
-    pub(super) fn is_news(&self) -> bool {
+    pub(crate) fn is_news(&self) -> bool {
         self.is_news
     }
 
     /// All of them, for an answer to the session.
-    pub(super) fn tell(&mut self) -> Vec<InodeId> {
+    pub(crate) fn tell(&mut self) -> Vec<InodeId> {
         self.is_news = false;
         self.inodes.keys().copied().collect()
     }
 
     /// For how long another session has been waiting for one of the inodes; `None` if none waits any more.
-    pub(super) fn wanted_for(&self, now: Mono) -> Option<Duration> {
+    pub(crate) fn wanted_for(&self, now: Mono) -> Option<Duration> {
         let waits = |wanted: &&Wanted| now.since(wanted.asked) <= ASKS_WITHIN;
         self.inodes.values().filter(waits).map(|wanted| now.since(wanted.since)).max()
     }
 
     /// Restarts the waiting time of each recalled inode (rule B2).
-    pub(super) fn restart_clocks(&mut self, now: Mono) {
+    pub(crate) fn restart_clocks(&mut self, now: Mono) {
         self.inodes.values_mut().for_each(|wanted| wanted.since = now);
     }
 }
 
 /// Answers when other sessions have given these inodes back, and at the latest after [`WAIT_MAX`].
-pub(super) async fn recall(
+pub(crate) async fn recall(
     shared: &Shared,
-    pass: &super::gate::Pass,
+    pass: &gate::Pass,
     mut request: pb::RecallRequest,
     deadline: Mono,
 ) -> Result<Outgoing, Refusal> {
@@ -120,7 +121,7 @@ pub(super) async fn recall(
 
 /// Recalls the inodes and waits until no session other than `asker` holds one of them. Returns `false` if `until` comes
 /// first.
-pub(super) async fn wait(
+pub(crate) async fn wait(
     shared: &Shared,
     asker: SessionId,
     inodes: &[u64],
@@ -140,7 +141,7 @@ pub(super) async fn wait(
 }
 
 /// Tells the holders that `asker` wants these inodes. Returns whether another session holds one of them.
-pub(super) fn begin(shared: &Shared, asker: SessionId, inodes: &[u64]) -> Result<bool, Refusal> {
+pub(crate) fn begin(shared: &Shared, asker: SessionId, inodes: &[u64]) -> Result<bool, Refusal> {
     if inodes.is_empty() {
         return Ok(false);
     }
@@ -169,7 +170,7 @@ fn held_by_others(
 
 /// The inodes to recall in an answer to the session: other sessions want them, and this one still holds them. A lease
 /// can also end without a Release, for example when the holder removes the file.
-pub(super) fn to_tell(shared: &Shared, session: SessionId) -> Result<Vec<u64>, Refusal> {
+pub(crate) fn to_tell(shared: &Shared, session: SessionId) -> Result<Vec<u64>, Refusal> {
     let recalled = shared.watches.recalled(session);
     if recalled.is_empty() {
         return Ok(Vec::new());
@@ -214,7 +215,7 @@ impl Cleared {
 /// Recalls all leases of all sessions, for a mount without lease support (rule G5). That mount's session must be open
 /// already, because then the masters give leases only for new inodes in held directories. Refuses as Busy after
 /// [`CLEAR_MAX`] or shortly before `deadline`; the next call resumes the search.
-pub(super) async fn clear(shared: &Shared, deadline: Mono) -> Result<(), Refusal> {
+pub(crate) async fn clear(shared: &Shared, deadline: Mono) -> Result<(), Refusal> {
     let until = (seam::now() + CLEAR_MAX).min(deadline - ANSWER_TIME);
     loop {
         let (held, found) = search(shared).map_err(|error| shared.broken(&error))?;

@@ -1,14 +1,13 @@
 //! Client sessions: the leader opens them, keeps them alive, and commits the expiry of silent ones (rule B2).
 
-use super::Shared;
-use super::leader;
-use super::locked;
-use super::recall;
-use super::repair;
-use super::rpc::{must_lead, refusal};
-use super::soft::clock;
+use super::{lock_waits, recall};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, SessionId, Term};
+use crate::master::Shared;
+use crate::master::access::gate;
+use crate::master::chunks::seals;
+use crate::master::leadership::{self, clock, must_lead, refusal};
+use crate::master::node::alone;
 use crate::namespace::tables::{OpenChunks, Sessions};
 use crate::pb;
 use crate::seam::Mono;
@@ -23,16 +22,16 @@ const HOST_BYTES_MAX: usize = 255;
 const RELEASE_MAX: Duration = Duration::from_secs(90);
 
 /// Starts the session's time to live anew, because the leader has just heard from its client.
-pub(super) fn renew(shared: &Shared, session: SessionId) {
+pub(crate) fn renew(shared: &Shared, session: SessionId) {
     let now = clock();
     if let Some(last) = shared.soft().sessions.get_mut(&session) {
         *last = now;
     }
 }
 
-pub(super) async fn open(
+pub(crate) async fn open(
     shared: &Shared,
-    pass: super::gate::Pass,
+    pass: gate::Pass,
     request: pb::OpenSessionRequest,
     deadline: Mono,
 ) -> Result<Outgoing, Refusal> {
@@ -42,7 +41,7 @@ pub(super) async fn open(
             "a session needs a nonce and a host name of at most 255 bytes",
         ));
     }
-    super::alone::vet_epoch(shared, request.epoch)?;
+    alone::vet_epoch(shared, request.epoch)?;
     // Such a session would take the leases of all other mounts away (rule G5).
     if !request.leases && !pass.export.is_empty() {
         return Err(Refusal::new(
@@ -73,7 +72,7 @@ pub(super) async fn open(
     Ok(Outgoing::new::<calls::OpenSession>(&reply))
 }
 
-pub(super) async fn keepalive(
+pub(crate) async fn keepalive(
     shared: &Shared,
     request: pb::KeepaliveRequest,
 ) -> Result<Outgoing, Refusal> {
@@ -84,7 +83,7 @@ pub(super) async fn keepalive(
 /// Renews a session. Returns the leader's term, and the errno for the client: ESTALE if the session is over. The result
 /// comes only after a majority has confirmed the lead since this call began: a deposed leader must not make a client
 /// believe that its session is alive (rule B2).
-pub(super) async fn confirm(shared: &Shared, session: SessionId) -> Result<(Term, i32), Refusal> {
+pub(crate) async fn confirm(shared: &Shared, session: SessionId) -> Result<(Term, i32), Refusal> {
     let (term, _) = shared.raft.read_index().await.map_err(refusal)?;
     must_lead(shared)?;
     if !is_live(shared, session)? {
@@ -95,12 +94,12 @@ pub(super) async fn confirm(shared: &Shared, session: SessionId) -> Result<(Term
 }
 
 /// Whether the session has been opened and has not ended, as far as this master knows.
-pub(super) fn is_live(shared: &Shared, session: SessionId) -> Result<bool, Refusal> {
+pub(crate) fn is_live(shared: &Shared, session: SessionId) -> Result<bool, Refusal> {
     let row = shared.raft.view().get::<Sessions>(&session);
     Ok(row.map_err(|error| shared.broken(&error))?.is_some_and(|row| !row.ended))
 }
 
-pub(super) async fn close(
+pub(crate) async fn close(
     shared: &Arc<Shared>,
     request: pb::CloseSessionRequest,
 ) -> Result<Outgoing, Refusal> {
@@ -110,7 +109,7 @@ pub(super) async fn close(
 
 /// Commits the expiry of sessions that were silent for too long, or have kept what others want for too long (rules B2
 /// and G3).
-pub(super) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
+pub(crate) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let all: Vec<(SessionId, Mono)> =
         shared.soft().sessions.iter().map(|(session, last)| (*session, *last)).collect();
     let mut over = Vec::new();
@@ -120,7 +119,7 @@ pub(super) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
         }
     }
     for session in over {
-        if leader::noticed_stall(shared) {
+        if leadership::noticed_stall(shared) {
             return Ok(());
         }
         // While the leader ended the sessions before this one, it may have heard from this one again.
@@ -143,7 +142,7 @@ fn why_over(shared: &Shared, session: SessionId, last: Mono) -> Result<Option<St
         return Ok(Some(format!("has not given back for {RELEASE_MAX:?} what others want")));
     }
     let is_in_the_way = || {
-        let by_locks = || locked::is_in_the_way(shared, session);
+        let by_locks = || lock_waits::is_in_the_way(shared, session);
         if wanted.is_some() { Ok(true) } else { by_locks().map_err(|error| shared.broken(&error)) }
     };
     let shorter = limits.holder_silence_max();
@@ -153,7 +152,7 @@ fn why_over(shared: &Shared, session: SessionId, last: Mono) -> Result<Option<St
 }
 
 /// Called at the start of a term: a new leader gives every live session its whole time to live.
-pub(super) fn adopt(shared: &Shared) -> Result<(), TableError> {
+pub(crate) fn adopt(shared: &Shared) -> Result<(), TableError> {
     let view = shared.raft.view();
     let now = clock();
     let mut live = Vec::new();
@@ -176,17 +175,17 @@ async fn end(
     expired: bool,
 ) -> Result<pb::Outcome, Refusal> {
     let open = open_chunks(shared, session).map_err(|error| shared.broken(&error))?;
-    repair::expect_seals(shared, &open);
+    seals::expect_seals(shared, &open);
     let command = pb::EndSessionCmd { session: session.get(), expired };
     let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::EndSession(command)) };
     let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
     ended(shared, session);
-    repair::send_seals(shared, &open);
+    seals::send_seals(shared, &open);
     Ok(outcome)
 }
 
 /// The masters have ended the session: the leader forgets it.
-pub(super) fn ended(shared: &Shared, session: SessionId) {
+pub(crate) fn ended(shared: &Shared, session: SessionId) {
     shared.soft().sessions.remove(&session);
     shared.watches.end(session);
 }
@@ -200,6 +199,6 @@ fn open_chunks(shared: &Shared, session: SessionId) -> Result<Vec<ChunkId>, Tabl
 }
 
 /// Time to live of a session, milliseconds.
-pub(super) fn ttl_ms(shared: &Shared) -> u64 {
+pub(crate) fn ttl_ms(shared: &Shared) -> u64 {
     u64::try_from(shared.limits.session_ttl.as_millis()).unwrap_or(u64::MAX)
 }

@@ -9,11 +9,12 @@
 //! **Early answers.** A client that has told a program that an operation succeeded cannot take that back. So clients
 //! answer early only while there is room for twice what all of them may have in flight ([`is_roomy`]).
 
-use super::Shared;
-use super::soft::{Beat, clock};
 use super::statfs;
 use crate::errno::Errno;
 use crate::ids::ServerId;
+use crate::master::Shared;
+use crate::master::leadership::clock;
+use crate::master::soft::Beat;
 use crate::pb::{self, op};
 use crate::placement;
 use crate::posix;
@@ -37,7 +38,7 @@ pub(crate) struct Room(Option<(Mono, bool)>);
 
 /// Whether this master and the chunkservers have room for twice what all clients may have in flight: dirty bytes, and
 /// operations that they have answered early.
-pub(super) fn is_roomy(shared: &Shared) -> Result<bool, Refusal> {
+pub(crate) fn is_roomy(shared: &Shared) -> Result<bool, Refusal> {
     let (sessions, known) = {
         let soft = shared.soft();
         (soft.sessions.len() as u64, soft.room.0)
@@ -58,7 +59,7 @@ pub(super) fn is_roomy(shared: &Shared) -> Result<bool, Refusal> {
 }
 
 /// Whether any chunkserver is nearly full.
-pub(super) fn runs_full(shared: &Shared) -> bool {
+pub(crate) fn runs_full(shared: &Shared) -> bool {
     let chunk_bytes = shared.limits.chunk_bytes as u64;
     // A server whose disks have all failed has no free space either, but collecting garbage would free nothing on it.
     let works = |beat: &Beat| beat.disks.iter().any(|disk| !disk.failed);
@@ -67,14 +68,14 @@ pub(super) fn runs_full(shared: &Shared) -> bool {
 }
 
 /// Whether one of this chunk's servers has no room for new chunks.
-pub(super) fn has_full_server(shared: &Shared, chunk: &pb::Chunk) -> bool {
+pub(crate) fn has_full_server(shared: &Shared, chunk: &pb::Chunk) -> bool {
     let soft = shared.soft();
     let mut beats = chunk.replicas.iter().filter_map(|r| soft.servers.get(&ServerId(r.server)));
     beats.any(|beat| !placement::has_room(beat.room_bytes()))
 }
 
 /// Refuses an operation that grows the metadata while this master's disk is nearly full.
-pub(super) fn vet_growth(shared: &Shared) -> Result<(), Errno> {
+pub(crate) fn vet_growth(shared: &Shared) -> Result<(), Errno> {
     if shared.raft.space_is_low() {
         crate::mark!("master: growth refused");
         return Err(Errno::ENOSPC);
@@ -85,7 +86,7 @@ pub(super) fn vet_growth(shared: &Shared) -> Result<(), Errno> {
 /// While this master's disk is nearly full, replaces each operation of a batch that grows the metadata by a
 /// `RefusedOp`. That one keeps the sequence number, so that the session's stream goes on (rule B1). If the operation
 /// was applied earlier, the client still gets the remembered reply.
-pub(super) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) {
+pub(crate) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) {
     let grows = |op: &pb::Op| op.op.as_ref().is_some_and(|op| posix::describe(op).grows);
     if batch.ops.iter().any(grows) && vet_growth(shared).is_err() {
         let refused = pb::RefusedOp { errno: Errno::ENOSPC.get() };

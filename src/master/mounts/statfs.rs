@@ -1,7 +1,8 @@
 //! Space for statfs(2): how many bytes the files hold, and how many more fit.
 
-use super::{Shared, servers};
 use crate::ids::ServerId;
+use crate::master::Shared;
+use crate::master::chunkservers;
 use crate::namespace::tables::{Classes, Counters};
 use crate::pb;
 use crate::placement::{self, Candidate};
@@ -14,13 +15,13 @@ use std::time::Duration;
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// Whether a query asks for the space of the cluster.
-pub(super) fn asks(query: &pb::Query) -> bool {
+pub(crate) fn asks(query: &pb::Query) -> bool {
     matches!(query.query, Some(pb::query::Query::Statfs(_)))
 }
 
 /// Waits until every active chunkserver has sent this leader a heartbeat, or counts as silent. The leader learns the
 /// free space from heartbeats, not from the log. Without this wait a new leader would report a full cluster.
-pub(super) async fn await_heartbeats(shared: &Shared) -> Result<(), Refusal> {
+pub(crate) async fn await_heartbeats(shared: &Shared) -> Result<(), Refusal> {
     // A server counts as silent after `server_suspect`, but a new leader begins to count a little after its election.
     let give_up = seam::now() + shared.limits.server_suspect * 2;
     while !heard_all(shared)? && seam::now() < give_up {
@@ -30,7 +31,7 @@ pub(super) async fn await_heartbeats(shared: &Shared) -> Result<(), Refusal> {
 }
 
 fn heard_all(shared: &Shared) -> Result<bool, Refusal> {
-    let rows = servers::rows(shared).map_err(|error| shared.broken(&error))?;
+    let rows = chunkservers::rows(shared).map_err(|error| shared.broken(&error))?;
     let soft = shared.soft();
     let silent = soft.age() >= shared.limits.server_suspect;
     let active = rows.iter().filter(|row| row.state() == pb::ServerState::Active);
@@ -40,7 +41,7 @@ fn heard_all(shared: &Shared) -> Result<bool, Refusal> {
 
 /// Fills in the space. Free are the bytes that would fit in new files of the default class. The total is that and the
 /// bytes of all files.
-pub(super) fn fill(
+pub(crate) fn fill(
     shared: &Shared,
     view: &View,
     result: &mut pb::QueryResult,
@@ -53,10 +54,10 @@ pub(super) fn fill(
 }
 
 /// How many bytes would fit in new files of the default class.
-pub(super) fn free_bytes(shared: &Shared, view: &View) -> Result<u64, Refusal> {
+pub(crate) fn free_bytes(shared: &Shared, view: &View) -> Result<u64, Refusal> {
     let class = view.get::<Classes>(&0).map_err(|error| shared.broken(&error))?;
     let layout = class.and_then(|class| class.layout).unwrap_or_default();
-    let mut servers = servers::candidates(shared)?;
+    let mut servers = chunkservers::candidates(shared)?;
     // The free remains of full disks do not count, because such a server gets no new shards.
     servers.retain(|server| placement::has_room(server.room_bytes));
     Ok(room(&servers, layout))

@@ -6,14 +6,13 @@
 //! changes, the client asks about its earlier lock requests (rule F5). Dropped recalls come back, because clients that
 //! want an inode keep asking for it (see `recall`).
 
-use super::Shared;
+use super::directory_readers::Told;
 use super::recall::{self, Recalled, TELL_AGAIN};
-use super::rpc::must_lead;
-use super::soft::clock;
-use super::told::Told;
 use super::{sessions, space};
 use crate::ids::{InodeId, LogIndex, SessionId, Term};
 use crate::limits::WATCH_ANSWER_TIME;
+use crate::master::Shared;
+use crate::master::leadership::{clock, must_lead};
 use crate::pb;
 use crate::raft::{Applied, Observe, Taken};
 use crate::seam::{self, Mono, Mutex};
@@ -32,7 +31,7 @@ const UNHEARD_MAX: usize = 64 << 10;
 ///
 /// No other lock may be taken while this one is held, because Raft reports each entry while it is being applied.
 #[derive(Default)]
-pub(super) struct Watches(Mutex<State>);
+pub(crate) struct Watches(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -76,7 +75,7 @@ struct Begun {
 
 impl Watches {
     /// Returns an observer that passes each entry that this master applies to `self`, then to `told` and `other`.
-    pub(super) fn observing(
+    pub(crate) fn observing(
         self: &Arc<Watches>,
         told: Arc<Told>,
         other: Option<Observe>,
@@ -164,7 +163,7 @@ impl Watches {
     }
 
     /// The session is over.
-    pub(super) fn end(&self, session: SessionId) {
+    pub(crate) fn end(&self, session: SessionId) {
         let mut state = self.0.lock();
         state.sessions.remove(&session);
         state.askers.clear();
@@ -173,7 +172,7 @@ impl Watches {
     // ---- recalls ----
 
     /// Records that other sessions want these inodes, and wakes the Watch of each holder that has a new recall.
-    pub(super) fn recall(&self, held: &[(SessionId, InodeId)]) {
+    pub(crate) fn recall(&self, held: &[(SessionId, InodeId)]) {
         let now = clock();
         let mut state = self.0.lock();
         for (holder, inode) in held {
@@ -186,19 +185,19 @@ impl Watches {
     }
 
     /// The inodes that others want from this session, for an answer to it.
-    pub(super) fn recalled(&self, session: SessionId) -> Vec<InodeId> {
+    pub(crate) fn recalled(&self, session: SessionId) -> Vec<InodeId> {
         let mut state = self.0.lock();
         let entry = state.sessions.get_mut(&session);
         entry.map_or_else(Vec::new, |entry| entry.recalled.tell())
     }
 
     /// The session does not hold these inodes any more.
-    pub(super) fn given_back(&self, session: SessionId, inodes: &[u64]) {
+    pub(crate) fn given_back(&self, session: SessionId, inodes: &[u64]) {
         self.0.lock().given_back(session, inodes);
     }
 
     /// Returns a receiver that completes when any session next gives inodes back or ends.
-    pub(super) fn next_given_back(&self) -> oneshot::Receiver<()> {
+    pub(crate) fn next_given_back(&self) -> oneshot::Receiver<()> {
         let (asker, given_back) = oneshot::channel();
         let mut state = self.0.lock();
         state.askers.retain(|asker| !asker.is_closed());
@@ -207,13 +206,13 @@ impl Watches {
     }
 
     /// For how long another session has been waiting for something that this one holds; `None` if none waits.
-    pub(super) fn wanted_for(&self, session: SessionId) -> Option<Duration> {
+    pub(crate) fn wanted_for(&self, session: SessionId) -> Option<Duration> {
         let now = clock();
         self.0.lock().sessions.get(&session)?.recalled.wanted_for(now)
     }
 
     /// Restarts the waiting time of all pending recalls (rule B2).
-    pub(super) fn restart_clocks(&self) {
+    pub(crate) fn restart_clocks(&self) {
         let now = clock();
         for entry in self.0.lock().sessions.values_mut() {
             entry.recalled.restart_clocks(now);
@@ -221,7 +220,7 @@ impl Watches {
     }
 
     /// This master is stopping: all calls are answered at once.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         let mut state = self.0.lock();
         state.stopping = true;
         state.sessions.clear();
@@ -274,7 +273,7 @@ impl State {
 /// If the client dies during the wait, its session expires later by at most the length of the wait.
 ///
 /// [`Limits::keepalive`]: crate::limits::Limits::keepalive
-pub(super) async fn watch(
+pub(crate) async fn watch(
     shared: &Shared,
     request: pb::WatchRequest,
     deadline: Mono,

@@ -3,9 +3,10 @@
 //! It takes a new number and a new incarnation, and begins a new epoch as the only member of the group. The other
 //! masters have another history from then on. They stop as soon as they learn of the epoch, and do not start again.
 
-use super::identity::{self, IdentityError};
-use super::{MasterConfig, Shared, StartError, garbage, order};
-use crate::ids::{NodeId, ServerId, Uuid};
+use super::superblock::{self, IdentityError};
+use super::survey;
+use crate::ids::{NodeId, Uuid};
+use crate::master::{MasterConfig, Shared, StartError, enter, raft_config};
 use crate::namespace::tables::Masters;
 use crate::namespace::{self};
 use crate::pb;
@@ -81,13 +82,13 @@ pub async fn go_alone(
     disk: &Arc<dyn Disk>,
     lost: &[String],
 ) -> Result<Option<String>, AloneError> {
-    let _lock = identity::lock(disk)?;
-    let member = identity::load(disk, &MasterConfig { join: Vec::new(), ..config.clone() })?;
+    let _lock = superblock::lock(disk)?;
+    let member = superblock::load(disk, &MasterConfig { join: Vec::new(), ..config.clone() })?;
     let cluster =
         Uuid::from_bytes(&member.cluster).filter(|_| !member.set_aside).ok_or(AloneError::Empty)?;
-    let (pool, _keeping) = super::enter(config, disk, &member).await?;
-    let incarnation = identity::incarnation(disk, &member)?;
-    let raft_config = super::raft_config(config, &member, cluster, incarnation, disk);
+    let (pool, _keeping) = enter(config, disk, &member).await?;
+    let incarnation = superblock::incarnation(disk, &member)?;
+    let raft_config = raft_config(config, &member, cluster, incarnation, disk);
     let raft = RaftNode::start(raft_config, pool.clone()).await.map_err(StartError::Raft)?;
     let vetted = vet(config, &raft, &pool, lost).await;
     raft.shutdown().await;
@@ -103,7 +104,7 @@ pub async fn go_alone(
         address: member.address,
         ..Default::default()
     };
-    identity::store(disk, &alone)?;
+    superblock::store(disk, &alone)?;
     let own = pool.trust().credential();
     Ok(own.roster().enforced.then(|| trust::short(&own.key())))
 }
@@ -147,7 +148,7 @@ async fn vet(
         let last = raft.leader_reply().last_index;
         let others: Vec<Member> =
             here.into_iter().filter(|other| other.node != raft.node()).collect();
-        let answers = order::survey(pool, &others, deadline).await;
+        let answers = survey::survey(pool, &others, deadline).await;
         let longer = answers.iter().find(|(_, answer)| answer.last_index > last);
         let ahead =
             longer.map(|(node, answer)| format!(" ({node} has up to {})", answer.last_index));
@@ -163,36 +164,13 @@ fn region_name(raft: &RaftNode, node: NodeId) -> Result<String, TableError> {
     Ok(if region.is_empty() { node.to_string() } else { region })
 }
 
-/// Of a server's replicas whose chunks the tables lack, deletes those with the id of an earlier epoch. They belong to
-/// the other history: a leader has applied the beginning of its epoch, after which no chunk gets such an id.
-pub(super) fn delete_foreign(
-    shared: &Arc<Shared>,
-    server: ServerId,
-    mut unknown: Vec<pb::ReplicaId>,
-) {
-    unknown.retain(|id| id.chunk < namespace::first_id(shared.raft.epoch()));
-    if unknown.is_empty() || !shared.raft.is_leader_ready() {
-        return;
-    }
-    let shared = shared.clone();
-    seam::spawn(async move {
-        for id in unknown {
-            crate::mark!("replica of another history deleted");
-            // The next full report names the rest again.
-            if !garbage::delete_at(&shared, server, id).await {
-                return;
-            }
-        }
-    });
-}
-
 /// Sends a client elsewhere that knows of a later epoch than this master's.
-pub(super) fn vet_epoch(shared: &Shared, known: u64) -> Result<(), Refusal> {
+pub(crate) fn vet_epoch(shared: &Shared, known: u64) -> Result<(), Refusal> {
     if known > shared.raft.epoch() { Err(Refusal::new(RefusalCode::NotLeader, "")) } else { Ok(()) }
 }
 
 /// Ends this master if a master of a later epoch has refused it, or has shown it a roster.
-pub(super) async fn stop_if_superseded(shared: &Shared) {
+pub(crate) async fn stop_if_superseded(shared: &Shared) {
     let shown = shared.pool.trust().credential().roster().epoch();
     if crate::guard!(MERGER, shared.raft.is_superseded() || shown > shared.raft.epoch()) {
         give_way(shared).await;
@@ -200,7 +178,7 @@ pub(super) async fn stop_if_superseded(shared: &Shared) {
 }
 
 /// Ends this master for good, because another one has begun a later epoch.
-pub(super) async fn give_way(shared: &Shared) {
+pub(crate) async fn give_way(shared: &Shared) {
     crate::mark!("master of an earlier epoch stops");
     // Without the note the next start learns the same again.
     let _ = shared.superblock.note_superseded().await;

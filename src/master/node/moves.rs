@@ -4,9 +4,10 @@
 //! leader, so a group whose members have all moved can elect one. The callee accepts the new address if the caller
 //! answers there and no other process answers at the old one. The leader then commits it to the membership.
 
-use super::clones::{self, Answer};
-use super::{MasterConfig, Shared, StartError, identity};
+use super::probe::{self, Answer};
+use super::superblock;
 use crate::ids::NodeId;
+use crate::master::{MasterConfig, Shared, StartError};
 use crate::pb;
 use crate::raft::Member;
 use crate::seam::{self, Disk, Mono};
@@ -27,26 +28,26 @@ const HEARD_OF_MAX: usize = 32;
 /// The addresses of one master, and a random number that it draws whenever they change. Two copies of a data directory
 /// differ in that number, even if the whole memory of a machine was copied.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(super) struct Presence {
-    pub(super) addresses: Vec<String>,
+pub(crate) struct Presence {
+    pub(crate) addresses: Vec<String>,
     nonce: u64,
 }
 
 impl Presence {
-    pub(super) fn new(addresses: Vec<String>) -> Presence {
+    pub(crate) fn new(addresses: Vec<String>) -> Presence {
         Presence { addresses, nonce: seam::rng::random_u64() | 1 }
     }
 }
 
 /// Where this master is, and what the others have told it about themselves.
 #[derive(Default)]
-pub(super) struct Places {
-    pub(super) own: Presence,
-    pub(super) told: BTreeMap<NodeId, Presence>,
+pub(crate) struct Places {
+    pub(crate) own: Presence,
+    pub(crate) told: BTreeMap<NodeId, Presence>,
 }
 
 /// The addresses of `member` after its first one; `None` if it has not named them to this master.
-pub(super) fn others_of(shared: &Shared, member: &Member) -> Option<Vec<String>> {
+pub(crate) fn others_of(shared: &Shared, member: &Member) -> Option<Vec<String>> {
     let places = shared.places.lock();
     let is_own = member.node == shared.raft.node();
     let all = if is_own { &places.own } else { places.told.get(&member.node)? };
@@ -55,7 +56,7 @@ pub(super) fn others_of(shared: &Shared, member: &Member) -> Option<Vec<String>>
 
 /// The addresses of a master that the group has known at `known`; `peers` are those of other masters. A member of a
 /// group keeps its address while its machine has it. Empty while the machine has no network.
-pub(super) async fn look(
+pub(crate) async fn look(
     own: &mut Own,
     known: &str,
     in_group: bool,
@@ -78,7 +79,7 @@ fn is_master(peer: &Peer, node: u64, incarnation: &[u8]) -> bool {
         incarnation: incarnation.to_vec().into(),
         ..Default::default()
     };
-    let (meant, found) = (identity::on_the_wire(&directory), peer.identity);
+    let (meant, found) = (superblock::on_the_wire(&directory), peer.identity);
     (found.role, found.node, found.incarnation) == (meant.role, meant.node, meant.incarnation)
 }
 
@@ -92,7 +93,7 @@ fn copy_refused(node: u64, address: &str) -> String {
 }
 
 /// Fails if this master runs already at its last address. Call this before the port is bound.
-pub(super) async fn refuse_copy(
+pub(crate) async fn refuse_copy(
     config: &MasterConfig,
     disk: &Arc<dyn Disk>,
     member: &pb::MasterSuperblock,
@@ -104,7 +105,7 @@ pub(super) async fn refuse_copy(
     }
     let (limits, trust) = (&config.limits, pool.trust());
     let pool = Pool::with_trust(pool.identity(), limits.clone(), trust.clone());
-    match clones::who_is_at(&pool, &member.address, limits.connect_deadline).await {
+    match probe::who_is_at(&pool, &member.address, limits.connect_deadline).await {
         Answer::Process(peer)
             if is_master(&peer, member.node, &member.incarnation)
                 && (!trust.is_enforced() || peer.key() == trust.credential().key()) =>
@@ -112,7 +113,7 @@ pub(super) async fn refuse_copy(
             // Otherwise a supervisor would start this copy when the other master is away for a moment. A single master's
             // copy may be its backup.
             if !member.peers.is_empty() {
-                identity::store(disk, &pb::MasterSuperblock { is_copy: true, ..member.clone() })?;
+                superblock::store(disk, &pb::MasterSuperblock { is_copy: true, ..member.clone() })?;
             }
             Err(StartError::Copy(copy_refused(member.node, &member.address)))
         }
@@ -131,8 +132,8 @@ fn request(shared: &Shared, own: Presence) -> pb::MeetRequest {
 
 /// What the process says that answers as `member` at `address`. An older program says nothing, so its nonce is 0.
 async fn ask_at(shared: &Shared, member: &Member, address: &str) -> Option<pb::MeetReply> {
-    let (pool, time) = (clones::fresh_pool(shared), shared.limits.connect_deadline);
-    let Answer::Process(peer) = clones::who_is_at(&pool, address, time).await else { return None };
+    let (pool, time) = (probe::fresh_pool(shared), shared.limits.connect_deadline);
+    let Answer::Process(peer) = probe::who_is_at(&pool, address, time).await else { return None };
     if !is_master(&peer, member.node.get(), &member.incarnation.0) {
         return None;
     }
@@ -147,7 +148,7 @@ async fn ask_at(shared: &Shared, member: &Member, address: &str) -> Option<pb::M
 }
 
 /// Answers the call Meet.
-pub(super) async fn meet(
+pub(crate) async fn meet(
     shared: &Shared,
     peer: &Peer,
     request: pb::MeetRequest,
@@ -229,7 +230,7 @@ fn check_not_stale(shared: &Shared, node: NodeId, lacks_entries: bool) -> Result
 }
 
 /// The task that follows this master's addresses.
-pub(super) struct Follower {
+pub(crate) struct Follower {
     shared: Arc<Shared>,
     own: Own,
     /// Addresses of masters from the configuration.
@@ -241,12 +242,12 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub(super) fn new(shared: Arc<Shared>, own: Own, given: Vec<String>) -> Follower {
+    pub(crate) fn new(shared: Arc<Shared>, own: Own, given: Vec<String>) -> Follower {
         Follower { shared, own, given, heard_of: BTreeSet::new(), complain_at: None }
     }
 
     /// Runs for as long as the master does.
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         loop {
             self.step().await;
             tokio::time::sleep(PAUSE).await;

@@ -16,10 +16,10 @@
 //! otherwise it refuses to start. A single master always keeps its files, because there is no other master to get the
 //! state from.
 
-use super::MasterConfig;
-use super::identity::{self, IdentityError, KEPT};
+use super::superblock::{self, IdentityError, KEPT};
 use crate::ids::Uuid;
 use crate::limits::Limits;
+use crate::master::MasterConfig;
 use crate::pb;
 use crate::raft;
 use crate::seam::{self, Disk, OpenMode};
@@ -34,10 +34,10 @@ const ASIDE: &str = "damaged";
 /// The directory of the log.
 const LOG: &str = "wal";
 /// For how long a master that can not start with its files repeats its request to be admitted.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The other masters: those that the superblock names and those of `--join`.
-pub(super) fn peers(member: &pb::MasterSuperblock, config: &MasterConfig) -> Vec<String> {
+pub(crate) fn peers(member: &pb::MasterSuperblock, config: &MasterConfig) -> Vec<String> {
     let mut peers = member.peers.clone();
     peers.extend(config.join.iter().filter(|given| !member.peers.contains(given)).cloned());
     peers.retain(|address| *address != member.address);
@@ -47,7 +47,7 @@ pub(super) fn peers(member: &pb::MasterSuperblock, config: &MasterConfig) -> Vec
 /// Asks the group to admit this master under a new number, once and then again until `patience` is over. Returns `true`
 /// if the group agreed: the data directory then has the new number and an empty log. Otherwise the directory keeps its
 /// files and number.
-pub(super) async fn rejoin(
+pub(crate) async fn rejoin(
     disk: &Arc<dyn Disk>,
     member: &mut pb::MasterSuperblock,
     config: &MasterConfig,
@@ -65,7 +65,7 @@ pub(super) async fn rejoin(
         // Stored before the first request, so that a repeated request has the same incarnation and gets the same
         // number.
         member.successor = seam::rng::random_uuid().bytes();
-        identity::store(disk, member)?;
+        superblock::store(disk, member)?;
     }
     let successor = pb::MasterSuperblock {
         cluster: member.cluster.clone(),
@@ -77,10 +77,10 @@ pub(super) async fn rejoin(
         ..Default::default()
     };
     let pool =
-        Pool::with_trust(identity::on_the_wire(&successor), config.limits.clone(), trust.clone());
+        Pool::with_trust(superblock::on_the_wire(&successor), config.limits.clone(), trust.clone());
     let request = pb::JoinRequest {
         cluster: cluster.bytes(),
-        incarnation: identity::incarnation(disk, &successor)?.bytes(),
+        incarnation: superblock::incarnation(disk, &successor)?.bytes(),
         address: successor.address.clone(),
         observer: successor.observer,
     };
@@ -91,7 +91,7 @@ pub(super) async fn rejoin(
                 delete_aside(disk.as_ref())
                     .map_err(|error| IdentityError::Disk { dir: disk.describe(), error })?;
                 *member = pb::MasterSuperblock { node: node.get(), epoch, ..successor };
-                identity::store(disk, member)?;
+                superblock::store(disk, member)?;
                 break;
             }
             Err(error) => tracing::warn!("the group has not admitted this master anew: {error}"),
@@ -112,7 +112,7 @@ pub(super) async fn rejoin(
 
 /// Moves the old files aside and makes an empty log. If the master stops before the end, its next start calls this
 /// again.
-pub(super) fn start_empty(
+pub(crate) fn start_empty(
     disk: &Arc<dyn Disk>,
     member: &mut pb::MasterSuperblock,
     limits: &Limits,
@@ -126,9 +126,9 @@ pub(super) fn start_empty(
         );
         delete_aside(disk.as_ref()).map_err(failed)?;
     }
-    identity::prepare(disk, limits)?;
+    superblock::prepare(disk, limits)?;
     member.set_aside = false;
-    identity::store(disk, member)
+    superblock::store(disk, member)
 }
 
 /// Whether less space is free than the old files take. The state that the leader will send takes about as much.

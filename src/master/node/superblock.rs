@@ -1,15 +1,16 @@
 //! A master's data directory: its lock, its superblock, and the admission of a new master to the group (rule B4).
 
-use super::MasterConfig;
 use crate::codec;
 use crate::erasure::Layout;
 use crate::ids::{ServerId, Uuid};
 use crate::limits::Limits;
+use crate::master::MasterConfig;
 use crate::pb;
+use crate::pb::{Credential, NodeRole};
 use crate::raft;
-use crate::seam::Mutex;
-use crate::seam::{self, Disk, DiskLock};
+use crate::seam::{self, Disk, DiskLock, Mutex};
 use crate::trust::credential::{self, Place};
+use crate::trust::keys;
 use crate::wire::{Identity, Pool, Role};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,12 +21,12 @@ const LOCK: &str = "LOCK";
 /// file system's root directory has `lost+found`.
 const IGNORED_IN_EMPTY: [&str; 3] = [LOCK, "superblock.new", "lost+found"];
 /// Files that stay in place when a master moves its old files aside to rejoin its group.
-pub(super) const KEPT: [&str; 5] =
+pub(crate) const KEPT: [&str; 5] =
     [LOCK, SUPERBLOCK, credential::FILE, "superblock.new", "lost+found"];
 /// Node id of a cluster's first master. The others get theirs from the log.
 const FOUNDER: u64 = 1;
 /// For how long a new master asks to be admitted before its start fails.
-pub(super) const JOIN_DEADLINE: Duration = Duration::from_secs(60);
+pub(crate) const JOIN_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Why a data directory is refused: one line that names the directory and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -165,7 +166,7 @@ pub fn found(
     layout: Layout,
     limits: &Limits,
 ) -> Result<pb::Credential, IdentityError> {
-    let (master, administrator) = super::authority::draw(cluster, FOUNDER);
+    let (master, administrator) = draw(cluster, FOUNDER);
     format_with(disk, cluster, layout, limits, Some(&master)).map(|()| administrator)
 }
 
@@ -217,19 +218,19 @@ fn any_other_file(disk: &Arc<dyn Disk>) -> std::io::Result<Option<String>> {
 }
 
 /// The superblock of a running master.
-pub(super) struct Superblock {
+pub(crate) struct Superblock {
     /// The path of the data directory, as [`Disk::location`] gives it.
-    pub(super) directory: bytes::Bytes,
+    pub(crate) directory: bytes::Bytes,
     disk: Arc<dyn Disk>,
     member: Mutex<pb::MasterSuperblock>,
 }
 
 impl Superblock {
-    pub(super) fn new(disk: Arc<dyn Disk>, member: pb::MasterSuperblock) -> Arc<Superblock> {
+    pub(crate) fn new(disk: Arc<dyn Disk>, member: pb::MasterSuperblock) -> Arc<Superblock> {
         Arc::new(Superblock { directory: disk.location().into(), disk, member: Mutex::new(member) })
     }
 
-    pub(super) fn member(&self) -> pb::MasterSuperblock {
+    pub(crate) fn member(&self) -> pb::MasterSuperblock {
         self.member.lock().clone()
     }
 
@@ -245,7 +246,7 @@ impl Superblock {
 
     /// Records that log or tables are damaged, so that the next start rejoins the group. A single master records
     /// nothing, because there is no other master to get the state from.
-    pub(super) fn note_damage(&self, what: &str) {
+    pub(crate) fn note_damage(&self, what: &str) {
         if self.member().peers.is_empty() {
             return;
         }
@@ -258,7 +259,7 @@ impl Superblock {
     }
 
     /// Records the other masters' addresses, if they have changed.
-    pub(super) async fn note_peers(
+    pub(crate) async fn note_peers(
         self: &Arc<Superblock>,
         peers: Vec<String>,
     ) -> Result<(), IdentityError> {
@@ -270,7 +271,7 @@ impl Superblock {
     }
 
     /// Records the address at which the group knows this master.
-    pub(super) async fn note_address(
+    pub(crate) async fn note_address(
         self: &Arc<Superblock>,
         address: String,
     ) -> Result<(), IdentityError> {
@@ -279,25 +280,25 @@ impl Superblock {
     }
 
     /// Records that another master has begun a later epoch.
-    pub(super) async fn note_superseded(self: &Arc<Superblock>) -> Result<(), IdentityError> {
+    pub(crate) async fn note_superseded(self: &Arc<Superblock>) -> Result<(), IdentityError> {
         let superblock = self.clone();
         seam::blocking(move || superblock.change(|member| member.superseded = true)).await
     }
 
     /// Records that this master runs on another copy of the directory.
-    pub(super) async fn note_copy(self: &Arc<Superblock>) -> Result<(), IdentityError> {
+    pub(crate) async fn note_copy(self: &Arc<Superblock>) -> Result<(), IdentityError> {
         let superblock = self.clone();
         seam::blocking(move || superblock.change(|member| member.is_copy = true)).await
     }
 
     /// The reason for which this master stops when another has begun a later epoch.
-    pub(super) fn superseded(&self) -> IdentityError {
+    pub(crate) fn superseded(&self) -> IdentityError {
         IdentityError::Superseded { dir: self.disk.describe() }
     }
 
     /// Records which apply rules the tables follow, so that a program that does not know them refuses to start here
     /// (rule V3).
-    pub(super) async fn note_rules(
+    pub(crate) async fn note_rules(
         self: &Arc<Superblock>,
         rules: u32,
     ) -> Result<(), IdentityError> {
@@ -311,13 +312,13 @@ impl Superblock {
 
 /// Makes the empty log. This must come before the node's number is stored. Then a master that has a number but no log
 /// must have lost it, and does not start (rule B4).
-pub(super) fn prepare(disk: &Arc<dyn Disk>, limits: &Limits) -> Result<(), IdentityError> {
+pub(crate) fn prepare(disk: &Arc<dyn Disk>, limits: &Limits) -> Result<(), IdentityError> {
     raft::prepare(disk, limits)
         .map_err(|error| IdentityError::Log { dir: disk.describe(), what: error.to_string() })
 }
 
 /// Locks the directory for this process.
-pub(super) fn lock(disk: &Arc<dyn Disk>) -> Result<Box<dyn DiskLock>, IdentityError> {
+pub(crate) fn lock(disk: &Arc<dyn Disk>) -> Result<Box<dyn DiskLock>, IdentityError> {
     disk.lock(LOCK).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => chunkservers_error(disk)
             .unwrap_or_else(|| IdentityError::InUse { dir: disk.describe() }),
@@ -337,7 +338,7 @@ fn chunkservers_error(disk: &Arc<dyn Disk>) -> Option<IdentityError> {
 }
 
 /// Reads the superblock. An empty directory gets one without a number if there are masters to join.
-pub(super) fn load(
+pub(crate) fn load(
     disk: &Arc<dyn Disk>,
     config: &MasterConfig,
 ) -> Result<pb::MasterSuperblock, IdentityError> {
@@ -397,7 +398,7 @@ fn unreadable(dir: &str, error: codec::CodecError) -> IdentityError {
 }
 
 /// Writes the superblock durably.
-pub(super) fn store(
+pub(crate) fn store(
     disk: &Arc<dyn Disk>,
     member: &pb::MasterSuperblock,
 ) -> Result<(), IdentityError> {
@@ -408,7 +409,7 @@ pub(super) fn store(
 }
 
 /// How this master introduces itself in the handshake. Its number is 0 until it is admitted.
-pub(super) fn on_the_wire(member: &pb::MasterSuperblock) -> Identity {
+pub(crate) fn on_the_wire(member: &pb::MasterSuperblock) -> Identity {
     Identity {
         cluster: Uuid::from_bytes(&member.cluster),
         role: Role::Master,
@@ -418,7 +419,7 @@ pub(super) fn on_the_wire(member: &pb::MasterSuperblock) -> Identity {
 }
 
 /// The random number that this data directory was given when it was made.
-pub(super) fn incarnation(
+pub(crate) fn incarnation(
     disk: &Arc<dyn Disk>,
     member: &pb::MasterSuperblock,
 ) -> Result<Uuid, IdentityError> {
@@ -430,7 +431,7 @@ pub(super) fn incarnation(
 
 /// Asks the group for a node id until this master is admitted, then stores the id. A lost reply does no harm: a
 /// repeated request has the same incarnation, and gets the same id.
-pub(super) async fn join(
+pub(crate) async fn join(
     disk: &Arc<dyn Disk>,
     member: &mut pb::MasterSuperblock,
     config: &MasterConfig,
@@ -545,4 +546,24 @@ mod tests {
         assert!(matches!(load(&disk, &config), Err(IdentityError::NotEmpty { .. })));
         assert_eq!(recording.take_calls(), [""; 0]);
     }
+}
+
+/// Draws the identity of a new cluster. Returns the credentials of its first master and of its administrator.
+fn draw(cluster: Uuid, node: u64) -> (Credential, Credential) {
+    let (root, master) = (keys::new_root(), Credential::draw(NodeRole::Master));
+    let first = pb::RosterMaster { node, key: master.key(), voter: true, ..Default::default() };
+    let roster = pb::Roster {
+        cluster: cluster.bytes(),
+        version: 1,
+        root: root.certificate.clone(),
+        masters: vec![first],
+        enforced: true,
+    };
+    let sign = |new: Credential| {
+        let certificate = keys::sign(&root.secret, &new.public_key(), new.role());
+        new.signed(certificate.expect("both keys were just drawn"), roster.clone())
+    };
+    let (master, administrator) = (sign(master), sign(Credential::draw(NodeRole::Tool)));
+    let founding = pb::Founding { root: Some(root), administrator: administrator.key() };
+    (Credential { founding: Some(founding), ..master }, administrator)
 }

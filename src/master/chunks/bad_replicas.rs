@@ -1,0 +1,105 @@
+//! Replicas that are corrupt, too short or missing. The leader remembers them until repair has replaced them.
+
+use super::claims::claim_chunk;
+use super::replicas::{address, replica_id, shard_len};
+use crate::ids::{ReplicaKey, ServerId};
+use crate::master::Shared;
+use crate::pb;
+use crate::seam;
+use crate::wire::calls;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Most chunks with a bad replica that are remembered. Servers report the others again.
+const BAD_MAX: usize = 16 << 10;
+/// Deadline for a server to read a whole replica and verify it.
+const VERIFY_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Remembers that a replica is bad: corrupt, too short or missing. The background rounds then rebuild it.
+pub(crate) fn found_bad(shared: &Shared, replica: &pb::ReplicaId) {
+    let mut soft = shared.soft();
+    if soft.bad.len() < BAD_MAX || soft.bad.contains_key(&replica.chunk) {
+        tracing::warn!(
+            chunk = replica.chunk,
+            generation = replica.r#gen,
+            shard = replica.shard,
+            "bad replica, it is rebuilt elsewhere"
+        );
+        soft.bad.entry(replica.chunk).or_default().insert(replica.key());
+    }
+}
+
+pub(crate) fn known_bad(shared: &Shared, chunk: &pb::Chunk) -> BTreeSet<ReplicaKey> {
+    shared.soft().bad.get(&chunk.id).cloned().unwrap_or_default()
+}
+
+/// Whether this replica is remembered as bad.
+pub(crate) fn is_bad(shared: &Shared, replica: &pb::ReplicaId) -> bool {
+    let soft = shared.soft();
+    soft.bad.get(&replica.chunk).is_some_and(|bad| bad.contains(&replica.key()))
+}
+
+/// Forgets that a replica is bad, because it is good again or has been replaced.
+pub(crate) fn forget_bad(shared: &Shared, chunk: u64, replica: ReplicaKey) {
+    let mut soft = shared.soft();
+    if let Some(bad) = soft.bad.get_mut(&chunk) {
+        bad.remove(&replica);
+        if bad.is_empty() {
+            soft.bad.remove(&chunk);
+        }
+    }
+}
+
+/// Has a replica verified that a client could not read, and remembers it if it is bad.
+pub(crate) fn check_reported(shared: &Arc<Shared>, chunk: &pb::Chunk, named: &pb::Replica) {
+    if let Some(replica) = named_by(chunk, named.r#gen, named.shard) {
+        verify(shared, chunk, replica, |shared, id, good| {
+            if !good {
+                found_bad(shared, id);
+            }
+        });
+    }
+}
+
+/// Has a replica verified again that is remembered as bad, and forgets it if it is good now.
+pub(crate) fn recheck_bad(shared: &Arc<Shared>, chunk: &pb::Chunk, named: &pb::ReplicaId) {
+    if let Some(replica) = named_by(chunk, named.r#gen, named.shard) {
+        verify(shared, chunk, replica, |shared, id, good| {
+            if good {
+                crate::mark!("bad replica is good again");
+                forget_bad(shared, id.chunk, id.key());
+            }
+        });
+    }
+}
+
+/// The replica or copy of the chunk with this generation and shard.
+fn named_by(chunk: &pb::Chunk, generation: u64, shard: u32) -> Option<pb::Replica> {
+    chunk.stored().find(|r| r.r#gen == generation && r.shard == shard).copied()
+}
+
+/// Has a server read and verify its whole replica, and tells `judge` whether the replica is good. A good replica is not
+/// corrupt and holds at least the committed bytes of the chunk, even if the chunk is open. If the server does not
+/// answer, `judge` is not called.
+fn verify(
+    shared: &Arc<Shared>,
+    chunk: &pb::Chunk,
+    replica: pb::Replica,
+    judge: impl FnOnce(&Shared, &pb::ReplicaId, bool) + Send + 'static,
+) {
+    let Some(claim) = claim_chunk(shared, chunk.id) else { return };
+    let (id, wanted) = (replica_id(chunk, &replica), shard_len(chunk));
+    let (server, shared) = (ServerId(replica.server), shared.clone());
+    seam::spawn(async move {
+        let request = pb::StatRequest { replicas: vec![id], verify: true, holes: false };
+        if let Some(address) = address(&shared, server)
+            && let Ok((reply, _)) =
+                shared.pool.call::<calls::Stat>(&address, &request, vec![], VERIFY_DEADLINE).await
+            && let Some(state) = reply.states.first()
+        {
+            judge(&shared, &id, !state.corrupt && state.length >= wanted);
+        }
+        drop(claim);
+    });
+}

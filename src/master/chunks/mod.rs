@@ -1,0 +1,6 @@
+//! What the leader knows and does about single chunks, on behalf of mounts, chunkservers and jobs alike.
+
+pub(super) mod bad_replicas;
+pub(super) mod claims;
+pub(super) mod replicas;
+pub(super) mod seals;

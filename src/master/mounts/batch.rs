@@ -1,0 +1,73 @@
+//! The call SubmitBatch: proposes a session's operations, and does what their results ask of the leader.
+
+use super::{directory_readers, lock_waits, recall, sessions, space};
+use crate::errno::Errno;
+use crate::ids::{ChunkId, SessionId};
+use crate::master::Shared;
+use crate::master::chunks::seals;
+use crate::master::leadership::{Answer, refusal};
+use crate::pb;
+use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
+use std::sync::Arc;
+
+/// Proposes a batch of a session's operations.
+pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer {
+    if batch.ops.len() > shared.limits.batch_ops_max {
+        return Err(Refusal::new(
+            RefusalCode::BadRequest,
+            format!(
+                "{} operations in a batch, at most {}",
+                batch.ops.len(),
+                shared.limits.batch_ops_max
+            ),
+        ));
+    }
+    space::refuse_growth(shared, &mut batch);
+    refuse_unknown(shared, &mut batch);
+    let session = SessionId(batch.session);
+    let sealing: Vec<ChunkId> = batch.ops.iter().filter_map(sealed_by).collect();
+    seals::expect_seals(shared, &sealing);
+    let (wanted, locks) = (directory_readers::wanted(&batch.ops), lock_waits::wanted(&batch.ops));
+    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::Batch(batch)) };
+    let (term, index, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
+    let Some(pb::outcome::Kind::Batch(mut reply)) = outcome.kind else {
+        return Err(Refusal::new(RefusalCode::Internal, "the outcome of a batch is not a batch"));
+    };
+    if reply.index == 0 {
+        (reply.term, reply.index) = (term.get(), index.get());
+    }
+    if reply.errno == 0 {
+        sessions::renew(shared, session);
+        seals::send_seals(shared, &sealing);
+    } else if reply.errno == Errno::ESTALE.get() {
+        // Perhaps an operation of this batch has ended the session (rule G4), and so sealed its chunks.
+        sessions::ended(shared, session);
+        let sealed: Vec<ChunkId> = outcome.sealed.into_iter().map(ChunkId).collect();
+        seals::send_seals(shared, &sealed);
+    }
+    reply.unseen = directory_readers::unknown_to_others(shared, session, wanted);
+    lock_waits::note(shared, &locks, &reply.results);
+    let held = reply.results.iter().map(|result| result.held).filter(|inode| *inode != 0);
+    recall::begin(shared, session, &held.collect::<Vec<_>>())?;
+    Ok(Outgoing::new::<calls::SubmitBatch>(&reply))
+}
+
+/// Refuses operations on locks and leases while masters of version 0.1.0 may be in the group. Those do not know such
+/// operations, and would remember another errno in their tables than this master (rule V1).
+fn refuse_unknown(shared: &Shared, batch: &mut pb::Batch) {
+    use pb::op::Op;
+    let rules = shared.raft.rules();
+    let is_known = |op: &Op| crate::posix::describe(op).rules.is_some_and(|since| rules >= since);
+    let is_unknown = |op: &&mut pb::Op| op.op.as_ref().is_some_and(|op| !is_known(op));
+    for op in batch.ops.iter_mut().filter(is_unknown) {
+        op.op = Some(Op::Refused(pb::RefusedOp { errno: Errno::EOPNOTSUPP.get() }));
+    }
+}
+
+/// The chunk that its writer seals by this operation.
+fn sealed_by(op: &pb::Op) -> Option<ChunkId> {
+    match &op.op {
+        Some(pb::op::Op::SealOwn(op)) => Some(ChunkId(op.chunk)),
+        _ => None,
+    }
+}

@@ -1,0 +1,12 @@
+//! The calls of mounts, and what the leader remembers about their sessions.
+
+pub(super) mod batch;
+pub(super) mod directory_readers;
+pub(super) mod lock_waits;
+pub(super) mod open_chunk;
+pub(super) mod queries;
+pub(super) mod recall;
+pub(super) mod sessions;
+pub(super) mod space;
+mod statfs;
+pub(super) mod watch;
