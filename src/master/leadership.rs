@@ -5,6 +5,23 @@ use crate::raft::ProposeError;
 use crate::seam::{self, Mono};
 use crate::wire::{Outgoing, Refusal, RefusalCode};
 
+/// When this leader last knew that it runs, and that a majority follows it. After a gap in either, the silence of
+/// servers and sessions proves nothing.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Stalls {
+    /// When a background round last began or ended with a majority behind this leader.
+    last_round: Mono,
+    /// When this process last checked whether it had stood still.
+    watched: Mono,
+}
+
+impl Stalls {
+    /// Records that a majority follows this leader at `now`. Returns the time that was recorded before.
+    pub(super) fn confirmed(&mut self, now: Mono) -> Mono {
+        std::mem::replace(&mut self.last_round, now)
+    }
+}
+
 pub(super) type Answer = Result<Outgoing, Refusal>;
 
 /// The refusal that tells the caller why a proposal or a read failed.
@@ -40,7 +57,7 @@ pub(super) async fn confirm_lead(shared: &Shared) -> Result<(), Refusal> {
 /// it waited for the last of these commands to be committed.
 pub(super) fn noticed_stall(shared: &Shared) -> bool {
     let now = seam::now();
-    let last = std::mem::replace(&mut shared.soft().watched, now);
+    let last = std::mem::replace(&mut shared.leader_state().stalls.watched, now);
     let stalled = now.since(last) > shared.limits.server_suspect;
     if stalled {
         crate::mark!("leader noticed its own stall");
@@ -51,7 +68,7 @@ pub(super) fn noticed_stall(shared: &Shared) -> bool {
 
 /// Measures all silences anew (rule B2).
 pub(super) fn restart_clocks(shared: &Shared) {
-    shared.soft().restart_clocks();
+    shared.leader_state().restart_clocks(clock());
     shared.watches.restart_clocks();
 }
 

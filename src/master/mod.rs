@@ -3,6 +3,7 @@
 //!
 //! Each part imports only from those before it in this list. All use `Shared` and the leader's state of this file.
 //!
+//! - `cursor`: where a scan goes on.
 //! - `leadership`: whether this master may act as the leader.
 //! - `node`: this master's data directory and addresses, and how it recovers.
 //! - `chunks`: claims, seals and bad replicas.
@@ -17,12 +18,13 @@ mod access;
 pub mod admin;
 mod chunks;
 mod chunkservers;
+mod cursor;
 mod jobs;
 mod leadership;
 mod mounts;
 mod node;
 mod rpc;
-mod soft;
+
 #[cfg(all(test, not(feature = "sim")))]
 mod testing;
 
@@ -30,22 +32,21 @@ pub use node::alone::{AloneError, go_alone};
 pub use node::superblock::{IdentityError, format, found};
 
 use crate::admission::{Admission, Keeper, Keeping, Process};
-use crate::ids::{NodeId, Uuid};
+use crate::ids::{NodeId, Term, Uuid};
 use crate::limits::Limits;
 use crate::namespace::Namespace;
 use crate::pb;
-use crate::raft::{FatalHook, Observe, RaftConfig, RaftNode};
-use crate::seam::{self, Disk, Mutex, MutexGuard};
+use crate::raft::{Done, FatalHook, Observe, ProposeError, RaftConfig, RaftNode};
+use crate::seam::{self, Disk, Mono, Mutex, MutexGuard};
 use crate::tables::TableError;
 use crate::trust::credential::Place;
 use crate::wire::{Pool, Refusal, RefusalCode, Server, address};
 use access::authority;
-use mounts::directory_readers::Told;
+use mounts::directory_readers::DirectoryReaders;
 use mounts::lock_waits::Refused;
 use mounts::watch::Watches;
 use node::superblock::{self, Superblock};
 use node::{moves, rejoin, survey};
-use soft::Soft;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -121,10 +122,62 @@ pub(crate) struct Shared {
     places: Mutex<moves::Places>,
     superblock: Arc<Superblock>,
     fatal: FatalHook,
-    soft: Mutex<Soft>,
+    leader_state: Mutex<LeaderState>,
     watches: Arc<Watches>,
-    told: Arc<Told>,
+    readers: Arc<DirectoryReaders>,
     refused_locks: Refused,
+}
+
+/// What the leader knows beyond the log: when it last heard from each chunkserver and session, and what its jobs have
+/// found out. Each part belongs to the file that declares its type.
+///
+/// A new term begins with an empty state. All times to live then start anew, so that a new leader does not expire a
+/// session that the old one has just kept alive (rule B2).
+#[derive(Default)]
+struct LeaderState {
+    /// Raft term in which this state was collected; it is discarded when the term changes.
+    term: Term,
+    stalls: leadership::Stalls,
+    bad: chunks::bad_replicas::BadReplicas,
+    claims: chunks::claims::Claims,
+    due: chunks::due::Due,
+    unsent_seals: chunks::seals::UnsentSeals,
+    newest_key: access::authority::NewestKey,
+    signed: access::gate::Signed,
+    beats: chunkservers::beats::Beats,
+    holders: chunkservers::clones::Holders,
+    reports: chunkservers::reports::Reports,
+    silent_regions: chunkservers::silent_regions::SilentRegions,
+    sessions: mounts::sessions::LiveSessions,
+    cleared: mounts::recall::Cleared,
+    room: mounts::space::Room,
+    /// As of the last audit.
+    lag: jobs::audit::Lag,
+    repair: jobs::repair::RepairState,
+    links: jobs::transfer::Links,
+    garbage: jobs::garbage::GarbageState,
+    punch: jobs::punch::PunchState,
+    waiting: admin::Waiting,
+}
+
+impl LeaderState {
+    /// Replaces the state of an earlier term by that of a new one.
+    fn begin(&mut self, term: Term) {
+        let now = leadership::clock();
+        // This leader may have answered calls before its first background round. Seals that those calls have left to
+        // the background work must not get lost.
+        let unsent_seals = self.unsent_seals.carry_over();
+        let (stalls, newest_key) = (self.stalls, self.newest_key);
+        *self = LeaderState { term, stalls, unsent_seals, newest_key, ..LeaderState::default() };
+        self.stalls.confirmed(now);
+        self.restart_clocks(now);
+    }
+
+    /// Starts the times to live of all servers and sessions anew (rule B2).
+    fn restart_clocks(&mut self, now: Mono) {
+        self.beats.restart_clocks(now);
+        self.sessions.restart_clocks(now);
+    }
 }
 
 impl Shared {
@@ -147,16 +200,16 @@ impl Shared {
         let running = Arc::new(OnceLock::new());
         let fatal = noting_damage(config.fatal.clone(), superblock.clone(), running.clone());
         let watches = Arc::new(Watches::default());
-        let told = Arc::new(Told::new(&config.limits));
+        let readers = Arc::new(DirectoryReaders::new(&config.limits));
         let raft_config = RaftConfig {
             fatal: fatal.clone(),
-            observe: Some(watches.observing(told.clone(), config.observe.clone())),
+            observe: Some(watches.observing(readers.clone(), config.observe.clone())),
             ..raft_config(config, member, cluster, incarnation, disk)
         };
         let raft = RaftNode::start(raft_config, pool.clone()).await?;
         _ = running.set(Arc::downgrade(&raft));
         let (pool, limits) = (pool.clone(), config.limits.clone());
-        let soft = Mutex::new(Soft::default());
+
         Ok(Arc::new(Shared {
             raft,
             pool,
@@ -167,15 +220,23 @@ impl Shared {
             places: Mutex::default(),
             superblock,
             fatal,
-            soft,
+            leader_state: Mutex::default(),
             watches,
-            told,
+            readers,
             refused_locks: Refused::default(),
         }))
     }
 
-    pub(crate) fn soft(&self) -> MutexGuard<'_, Soft> {
-        self.soft.lock()
+    fn leader_state(&self) -> MutexGuard<'_, LeaderState> {
+        self.leader_state.lock()
+    }
+
+    /// Commits a command, and waits until this master has applied it. Returns the entry's term and index, and the outcome.
+    fn propose(
+        &self,
+        kind: pb::proposal::Kind,
+    ) -> impl Future<Output = Result<Done, ProposeError>> {
+        self.raft.propose(pb::Proposal { kind: Some(kind) })
     }
 
     /// Ends this master because its tables could not be read. The error itself is never sent as a reply (rule C2).
@@ -265,7 +326,7 @@ impl Master {
 
     /// On the leader: how far the copies in each region were behind a short while ago.
     pub fn copies_behind(&self) -> Vec<pb::RegionStatus> {
-        self.shared.soft().due.lag.0.values().cloned().collect()
+        self.shared.leader_state().lag.regions()
     }
 
     /// The administration of the cluster through this master.

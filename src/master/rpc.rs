@@ -98,7 +98,7 @@ async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answe
         _ => gate::raft(&shared, &peer)?,
     }
     if request.method == calls::Committed::METHOD {
-        shared.told.lose_track();
+        shared.readers.lose_track();
     }
     shared.raft.handle(peer, request).await
 }

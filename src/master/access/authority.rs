@@ -3,7 +3,7 @@
 //! into its credential.
 
 use crate::errno::Errno;
-use crate::ids::{ServerId, SessionId};
+use crate::ids::ServerId;
 use crate::master::Shared;
 use crate::master::chunks::replicas;
 use crate::master::leadership::{must_lead, refusal};
@@ -17,28 +17,13 @@ use crate::trust::ticket::Right;
 use crate::trust::{Stage, keys};
 use crate::wire::{Refusal, RefusalCode};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What the leader knows about identities beyond its tables.
-#[derive(Default)]
-pub(crate) struct Soft {
-    /// The epoch of the newest ticket key, and when this master first saw it, also as a follower.
-    pub(crate) newest_key: (u64, Mono),
-    /// The version of the roster and the newest ticket key that each chunkserver has.
-    pub(crate) servers: BTreeMap<ServerId, (u64, u64)>,
-    /// Sessions whose mounts have shown a certificate, while calls in clear are allowed too.
-    pub(crate) signed: BTreeSet<SessionId>,
-    /// Processes that wait for an administrator, by their codes, with the time of their last request.
-    pub(crate) waiting: BTreeMap<String, (pb::PartyRow, Mono)>,
-}
-
-impl crate::master::soft::Soft {
-    pub(crate) fn note_signed(&mut self, session: SessionId) {
-        if self.sessions.contains_key(&session) && self.access.signed.insert(session) {
-            self.access.signed.retain(|session| self.sessions.contains_key(session));
-        }
-    }
+/// The newest ticket key, and when this master first saw it, also as a follower.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct NewestKey {
+    epoch: u64,
+    since: Mono,
 }
 
 /// The row that every call needs; `None` while the cluster has no identity.
@@ -78,8 +63,8 @@ pub(crate) fn ticket_secret() -> Bytes {
 
 /// Commits a command, and returns its outcome.
 pub(crate) async fn propose(shared: &Shared, kind: Kind) -> Result<pb::Outcome, Refusal> {
-    let kind = Some(pb::proposal::Kind::Access(pb::AccessCmd { kind: Some(kind) }));
-    let (_, _, outcome) = shared.raft.propose(pb::Proposal { kind }).await.map_err(refusal)?;
+    let kind = pb::proposal::Kind::Access(pb::AccessCmd { kind: Some(kind) });
+    let (_, _, outcome) = shared.propose(kind).await.map_err(refusal)?;
     follow(shared)?;
     Ok(outcome)
 }
@@ -242,37 +227,16 @@ pub(crate) fn members(shared: &Shared) -> Result<Vec<pb::RosterMaster>, Refusal>
     listed.collect()
 }
 
-/// Waits until every chunkserver that is alive has the present roster and ticket keys, at most for `server_suspect`.
-pub(crate) async fn await_servers(shared: &Shared) -> Result<(), Refusal> {
-    let Some(gate) = gate(shared, &shared.raft.view())? else { return Ok(()) };
-    let epoch = gate.ticket_keys.last().map_or(0, |key| key.epoch);
-    let lags = || {
-        let soft = shared.soft();
-        let mut alive = soft.servers.keys().filter(|server| soft.alive(**server, &shared.limits));
-        alive.any(|server| {
-            soft.access
-                .servers
-                .get(server)
-                .is_none_or(|has| has.0 < gate.roster_version || has.1 < epoch)
-        })
-    };
-    let give_up = seam::now() + shared.limits.server_suspect;
-    while lags() && seam::now() < give_up {
-        tokio::time::sleep(shared.limits.retry_pause).await;
-    }
-    Ok(())
-}
-
 // ---- tickets ----
 
 /// For how long this master has known the newest ticket key.
 fn key_age(shared: &Shared, gate: &pb::GateRow) -> Duration {
     let (epoch, now) = (gate.ticket_keys.last().map_or(0, |key| key.epoch), seam::now());
-    let seen = &mut shared.soft().access.newest_key;
-    if seen.0 < epoch {
-        *seen = (epoch, now);
+    let seen = &mut shared.leader_state().newest_key;
+    if seen.epoch < epoch {
+        *seen = NewestKey { epoch, since: now };
     }
-    now.since(seen.1)
+    now.since(seen.since)
 }
 
 /// The key that tickets are made with: the newest one as soon as the chunkservers can have it.

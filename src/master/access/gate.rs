@@ -11,6 +11,24 @@ use crate::tables::{Read, Table, View};
 use crate::trust::{self, Stage};
 use crate::wire::{Peer, Refusal, RefusalCode, Role, address};
 use bytes::Bytes;
+use std::collections::BTreeSet;
+
+/// Sessions whose mounts have shown a certificate, while calls in clear are allowed too.
+#[derive(Clone, Default)]
+pub(crate) struct Signed(BTreeSet<SessionId>);
+
+impl Signed {
+    /// Whether the session's mount has shown this leader a certificate.
+    pub(crate) fn contains(&self, session: SessionId) -> bool {
+        self.0.contains(&session)
+    }
+
+    fn note(&mut self, session: SessionId, is_live: impl Fn(SessionId) -> bool) {
+        if is_live(session) && self.0.insert(session) {
+            self.0.retain(|session| is_live(*session));
+        }
+    }
+}
 
 /// What the tables say about a caller.
 pub(crate) enum Standing {
@@ -159,7 +177,8 @@ pub(crate) async fn mount(shared: &Shared, peer: &Peer, session: u64) -> Result<
     })
     .await?;
     if peer.proof.is_some() && !shared.pool.trust().is_enforced() {
-        shared.soft().note_signed(SessionId(session));
+        let leader = &mut *shared.leader_state();
+        leader.signed.note(SessionId(session), |session| leader.sessions.contains(session));
     }
     Ok(pass)
 }

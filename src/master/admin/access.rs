@@ -120,7 +120,7 @@ pub(super) async fn settle_roster(shared: &Shared, why: Change) -> Result<(), Fa
     if !authority::change_roster(shared, why).await? {
         return Err(Failure::new(Code::Unavailable, "the group of masters is changing: ask again"));
     }
-    Ok(authority::await_servers(shared).await?)
+    Ok(chunkservers::await_servers(shared).await?)
 }
 
 async fn token(shared: &Shared, request: pb::TokenRequest) -> Result<AccessReply, Failure> {
@@ -207,9 +207,9 @@ pub(super) fn describe(
             format!("chunkserver s{} at {}", server.id, server.address.escape_debug())
         }),
     );
-    let signed = shared.soft().access.signed.clone();
+    let signed = shared.leader_state().signed.clone();
     let sessions = rows::<Sessions>(shared, view, &SessionId(0))?.into_iter();
-    let sessions = sessions.filter(|row| !row.ended && !signed.contains(&SessionId(row.id)));
+    let sessions = sessions.filter(|row| !row.ended && !signed.contains(SessionId(row.id)));
     status
         .in_clear
         .extend(sessions.map(|row| format!("mount x{} on {}", row.id, row.host.escape_debug())));

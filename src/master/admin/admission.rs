@@ -11,10 +11,12 @@ use crate::namespace::tables::{
 use crate::pb::{self, NodeRole, access_cmd::Kind, admin_answer::Answer, admin_call::Call};
 use crate::posix::RULES_GUARDS;
 use crate::seam;
+use crate::seam::Mono;
 use crate::tables::{Read, TableError, View};
 use crate::trust::{self, fingerprint, keys};
 use crate::wire::{Incoming, Outgoing, Peer, Refusal, RefusalCode, address, calls};
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Code;
@@ -26,6 +28,10 @@ const REQUEST_BYTES_MAX: usize = 1024;
 const WAITING_MAX: usize = 1024;
 /// A process that waits repeats its request several times within this time.
 const WAITING_SILENCE: Duration = Duration::from_secs(10);
+
+/// Processes that wait for an administrator, by their codes, with the time of their last request.
+#[derive(Default)]
+pub(crate) struct Waiting(BTreeMap<String, (pb::PartyRow, Mono)>);
 
 fn refused(why: impl Into<String>) -> Failure {
     Failure::new(Code::PermissionDenied, why)
@@ -240,7 +246,7 @@ async fn admit(shared: &Shared, party: pb::PartyRow) -> Result<(), Failure> {
 }
 
 fn note_waiting(shared: &Shared, code: String, party: pb::PartyRow) {
-    let waiting = &mut shared.soft().access.waiting;
+    let waiting = &mut shared.leader_state().waiting.0;
     waiting.insert(code, (party, seam::now()));
     if waiting.len() > WAITING_MAX
         && let Some((oldest, _)) = waiting.iter().min_by_key(|(_, (_, at))| *at)
@@ -255,7 +261,7 @@ pub(super) async fn admit_by_code(
     request: pb::AdmitRequest,
 ) -> Result<pb::AccessReply, Failure> {
     let view = linearizable_view(shared).await?;
-    let found = shared.soft().access.waiting.get(&request.code).cloned();
+    let found = shared.leader_state().waiting.0.get(&request.code).cloned();
     let Some((party, _)) = found.filter(|(_, at)| seam::now().since(*at) < WAITING_SILENCE) else {
         let text = "no process waits under this code: compare it with the last one that the \
          process printed; if they are equal, the process talks to another cluster";

@@ -7,6 +7,7 @@ use crate::ids::{ChunkId, InodeId, ROOT, SessionId};
 use crate::master::Shared;
 use crate::master::access::authority;
 use crate::master::chunks::seals;
+use crate::master::chunkservers;
 use crate::master::mounts::sessions;
 use crate::namespace::tables::{Exports, Volumes};
 use crate::pb::{self, AccessReply, access_cmd::Kind, op::Op};
@@ -205,7 +206,7 @@ pub(super) async fn remove(
             Kind::TicketKey(pb::TicketKeyCmd { secret: authority::ticket_secret(), alone: true }),
         )
         .await?;
-        authority::await_servers(shared).await?;
+        chunkservers::await_servers(shared).await?;
     }
     removed.map(|()| AccessReply { exports, ..Default::default() })
 }
@@ -213,7 +214,7 @@ pub(super) async fn remove(
 /// Commits a change of an export, and tells the mounts and chunkservers of the sessions that it has ended.
 async fn change(shared: &Arc<Shared>, name: &str, command: Kind) -> Result<(), Failure> {
     let outcome = authority::propose(shared, command).await?;
-    let known: Vec<SessionId> = shared.soft().sessions.keys().copied().collect();
+    let known: Vec<SessionId> = shared.leader_state().sessions.ids().collect();
     for session in known {
         if !sessions::is_live(shared, session)? {
             sessions::ended(shared, session);

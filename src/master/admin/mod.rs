@@ -20,7 +20,7 @@ mod unreadable;
 #[cfg(not(feature = "sim"))]
 pub use grpc::AdminServer;
 
-pub(super) use admission::enrol;
+pub(super) use admission::{Waiting, enrol};
 
 use crate::errno::Errno;
 use crate::ids::ServerId;

@@ -65,11 +65,6 @@ pub(super) async fn linearizable_view(shared: &Shared) -> Result<View, Failure> 
     Ok(shared.raft.view())
 }
 
-pub(super) async fn propose(shared: &Shared, kind: proposal::Kind) -> Result<pb::Outcome, Failure> {
-    let (_, _, outcome) = shared.raft.propose(pb::Proposal { kind: Some(kind) }).await?;
-    Ok(outcome)
-}
-
 /// Lets the master that has joined at `address` vote, and waits until it does.
 async fn add_master(shared: &Shared, address: &str) -> Result<u64, Failure> {
     let give_up = seam::now() + ADMISSION_DEADLINE;
@@ -97,7 +92,7 @@ async fn add_master(shared: &Shared, address: &str) -> Result<u64, Failure> {
         match found {
             Some(member) if member.voter => {
                 // A chunkserver that knows only the earlier voters is locked out if these are lost (rule H2).
-                authority::await_servers(shared).await?;
+                chunkservers::await_servers(shared).await?;
                 return Ok(member.node.get());
             }
             _ if seam::now() < give_up && shared.raft.is_leader() => {}
@@ -226,7 +221,7 @@ async fn create_class(shared: &Shared, request: pb::CreateClassRequest) -> Resul
     space::vet_growth(shared).map_err(|errno| Failure::errno(&what, errno))?;
     let command =
         pb::PutClassCmd { name: request.name, layout: Some(layout), policy: request.policy };
-    let outcome = propose(shared, proposal::Kind::PutClass(command)).await?;
+    let (_, _, outcome) = shared.propose(proposal::Kind::PutClass(command)).await?;
     match outcome.kind {
         Some(outcome::Kind::Id(id)) if outcome.errno == 0 => Ok(id),
         _ => Err(Failure::errno(&what, Errno::new(outcome.errno))),
@@ -407,7 +402,7 @@ pub(super) async fn one_operation(
         leases: true,
         ..Default::default()
     };
-    let opened = propose(shared, proposal::Kind::OpenSession(open)).await?;
+    let (_, _, opened) = shared.propose(proposal::Kind::OpenSession(open)).await?;
     let Some(outcome::Kind::Session(session)) = opened.kind else {
         return Err(Failure::errno("session", Errno::new(opened.errno)));
     };
@@ -416,11 +411,11 @@ pub(super) async fn one_operation(
     }
     let id = SessionId(session.session);
     // If this call is dropped before it ends the session, the session expires like any other.
-    shared.soft().sessions.insert(id, seam::now());
+    shared.leader_state().sessions.heard(id);
     let errno = in_session(shared, id, op).await?;
     let end = pb::EndSessionCmd { session: id.get(), expired: false };
-    propose(shared, proposal::Kind::EndSession(end)).await?;
-    shared.soft().sessions.remove(&id);
+    shared.propose(proposal::Kind::EndSession(end)).await?;
+    shared.leader_state().sessions.forget(id);
     Errno::check(errno).map_err(|errno| Failure::errno(what, errno))
 }
 
@@ -438,7 +433,7 @@ async fn in_session(shared: &Shared, session: SessionId, op: pb::op::Op) -> Resu
             acked_seq: seq - 1,
             ops: vec![pb::Op { op: Some(op.clone()), ..pb::Op::default() }],
         };
-        let outcome = propose(shared, proposal::Kind::Batch(batch)).await?;
+        let (_, _, outcome) = shared.propose(proposal::Kind::Batch(batch)).await?;
         let Some(outcome::Kind::Batch(reply)) = outcome.kind else {
             return Ok(Errno::new(outcome.errno).get());
         };

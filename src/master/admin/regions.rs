@@ -1,6 +1,6 @@
 //! The administrator's calls about regions.
 
-use super::ops::{linearizable_view, propose};
+use super::ops::linearizable_view;
 use super::{Failure, access, status, unreadable};
 use crate::ids::{NodeId, ServerId};
 use crate::master::Shared;
@@ -126,9 +126,10 @@ pub(super) async fn lose(
         vet_region(&there, &request.home)?;
     }
     there.retain(|_, view| region_of(&view.labels) == region && view.counts());
-    let heard = || there.keys().find(|server| shared.soft().alive(**server, &shared.limits));
+    let heard =
+        || there.keys().find(|server| shared.leader_state().beats.alive(**server, &shared.limits));
     // A new leader takes every server for alive until it has been silent for a while.
-    let is_new = || shared.soft().age() < shared.limits.server_suspect * 2;
+    let is_new = || shared.leader_state().beats.age() < shared.limits.server_suspect * 2;
     while heard().is_some() && is_new() {
         tokio::time::sleep(shared.limits.heartbeat).await;
     }
@@ -138,7 +139,7 @@ pub(super) async fn lose(
         )));
     }
     for command in new_homes(shared, &view, &request)? {
-        propose(shared, pb::proposal::Kind::PutClass(command)).await?;
+        shared.propose(pb::proposal::Kind::PutClass(command)).await?;
     }
     let bury = |server| chunkservers::set_state(shared, server, pb::ServerState::Dead);
     futures_util::future::try_join_all(there.into_keys().map(bury)).await?;
@@ -216,6 +217,6 @@ fn has_limit(shared: &Shared, region: &str) -> Result<bool, Failure> {
 
 async fn change(shared: &Shared, kind: Kind) -> Result<u64, Failure> {
     vet_rules(shared, RULES_COPIES)?;
-    propose(shared, pb::proposal::Kind::Regions(pb::RegionsCmd { kind: Some(kind) })).await?;
+    shared.propose(pb::proposal::Kind::Regions(pb::RegionsCmd { kind: Some(kind) })).await?;
     Ok(0)
 }

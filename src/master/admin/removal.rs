@@ -1,7 +1,7 @@
 //! Removes a chunkserver that will never come back.
 
 use super::Failure;
-use super::ops::{each_chunk_on, linearizable_view, propose};
+use super::ops::{each_chunk_on, linearizable_view};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, InodeId, ServerId};
 use crate::master::Shared;
@@ -36,7 +36,7 @@ pub(super) async fn remove(shared: &Shared, server: ServerId) -> Result<u64, Fai
             }
         }
         let step = pb::RemoveServerCmd { server: server.get() };
-        let outcome = propose(shared, proposal::Kind::RemoveServer(step)).await?;
+        let (_, _, outcome) = shared.propose(proposal::Kind::RemoveServer(step)).await?;
         view = shared.raft.view();
         if Errno::new(outcome.errno) == Errno::EBUSY {
             return refused(needed(shared, &view, server).await.map_err(broken)?);
@@ -53,7 +53,7 @@ fn was_known(view: &View, server: ServerId) -> Result<bool, TableError> {
 /// Why a server can not be removed that is not dead.
 fn in_use(shared: &Shared, server: ServerId) -> String {
     let dead = shared.limits.server_dead.as_secs();
-    if shared.soft().alive(server, &shared.limits) {
+    if shared.leader_state().beats.alive(server, &shared.limits) {
         return format!(
             "chunkserver {server} is alive: `mooseng chunkserver drain {server}`, stop it when it \
              is empty, and remove it {dead} s later"
@@ -64,7 +64,7 @@ fn in_use(shared: &Shared, server: ServerId) -> String {
 
 /// Why a dead server can not be removed yet: which chunks still need its replicas, and what the administrator can do.
 async fn needed(shared: &Shared, view: &View, server: ServerId) -> Result<String, TableError> {
-    let (servers, bad) = (chunkservers::views(shared)?, shared.soft().bad.clone());
+    let (servers, bad) = (chunkservers::views(shared)?, shared.leader_state().bad.all());
     let (mut waiting, mut lost, none) = (0, Vec::new(), BTreeSet::new());
     each_chunk_on(view, server, |chunk| {
         let bad = bad.get(&chunk.id).unwrap_or(&none);

@@ -21,7 +21,7 @@ pub(super) async fn of_cluster(shared: &Shared) -> Result<pb::StatusReply, Failu
     super::access::describe(shared, &view, &mut status)?;
     status.servers = server_list(shared).map_err(broken)?;
     let views = chunkservers::views(shared).map_err(broken)?;
-    let bad = shared.soft().bad.clone();
+    let bad = shared.leader_state().bad.all();
     let none = BTreeSet::new();
     let policies = Policies::read(&view).map_err(broken)?;
     let mut lag = Lag::new(&policies);
@@ -53,7 +53,7 @@ pub(super) async fn of_cluster(shared: &Shared) -> Result<pb::StatusReply, Failu
     {
         lag.of(&region).bytes_per_second = limit;
     }
-    status.regions = lag.0.into_values().collect();
+    status.regions = lag.regions();
     let warning = too_late(shared, &status.regions).or_else(|| too_far(shared, &status.masters));
     status.warning = warning.unwrap_or_default();
     if shared.raft.space_is_low() {
@@ -151,15 +151,16 @@ pub(super) fn masters(shared: &Shared, view: &View) -> Result<Vec<pb::MasterStat
 
 fn server_list(shared: &Shared) -> Result<Vec<pb::ServerStatus>, TableError> {
     let rows = chunkservers::rows(shared)?;
-    let soft = shared.soft();
+    let leader = shared.leader_state();
     let server = |row: pb::ServerRow| {
         let id = ServerId(row.id);
-        let beat = soft.servers.get(&id);
-        let disks = beat.map(|beat| beat.disks.clone()).unwrap_or_default();
+        let beat = leader.beats.get(id);
+        let disks = beat.map(|beat| beat.disks().to_vec()).unwrap_or_default();
         pb::ServerStatus {
             server: row.id,
-            alive: beat.is_some() && soft.alive(id, &shared.limits),
-            starting: soft.starting(id) && soft.silence(id) < shared.limits.server_suspect,
+            alive: beat.is_some() && leader.beats.alive(id, &shared.limits),
+            starting: leader.beats.starting(id)
+                && leader.beats.silence(id) < shared.limits.server_suspect,
             replicas: disks.iter().map(|disk| disk.replicas).sum(),
             state: row.state,
             address: row.address,
@@ -200,9 +201,9 @@ pub(super) fn unreported(shared: &Shared) -> Vec<ServerId> {
     // If a table can not be read, the next access that reports the error ends this master.
     let rows = chunkservers::rows(shared).unwrap_or_default().into_iter();
     let active = rows.filter(|row| row.state() == pb::ServerState::Active);
-    let soft = shared.soft();
+    let leader = shared.leader_state();
     let is_compared = |id: ServerId| {
-        soft.servers.get(&id).is_some_and(|beat| soft.reports.is_compared(id, beat.incarnation))
+        leader.beats.get(id).is_some_and(|beat| leader.reports.is_compared(id, beat.incarnation()))
     };
     active.map(|row| ServerId(row.id)).filter(|id| !is_compared(*id)).collect()
 }

@@ -38,8 +38,11 @@ pub(super) async fn list(shared: &Shared) -> Result<pb::LoseRegionReply, Failure
     let until = seam::now() + PATIENCE;
     linearizable_view(shared).await?;
     // A new leader learns from the full reports which replicas are missing.
-    let is_informed =
-        || status::unreported(shared).iter().all(|id| !shared.soft().alive(*id, &shared.limits));
+    let is_informed = || {
+        status::unreported(shared)
+            .iter()
+            .all(|id| !shared.leader_state().beats.alive(*id, &shared.limits))
+    };
     while !is_informed() && seam::now() < until {
         tokio::time::sleep(shared.limits.heartbeat).await;
     }
@@ -61,7 +64,7 @@ async fn lost_ranges(
     until: Mono,
 ) -> Result<(Lost, bool), TableError> {
     let (servers, bad, none) =
-        (chunkservers::views(shared)?, shared.soft().bad.clone(), BTreeSet::new());
+        (chunkservers::views(shared)?, shared.leader_state().bad.all(), BTreeSet::new());
     let (mut lost, first_own) = (Lost::new(), namespace::first_id(shared.raft.epoch()));
     let mut older: BTreeMap<ServerId, Vec<pb::ReplicaId>> = BTreeMap::new();
     each_row::<Chunks>(view, ChunkId(0), |id, chunk| {

@@ -4,10 +4,11 @@ use super::claims::claim_chunk;
 use super::replicas::{address, replica_id, shard_len};
 use crate::ids::{ReplicaKey, ServerId};
 use crate::master::Shared;
+use crate::master::cursor::Cursor;
 use crate::pb;
 use crate::seam;
 use crate::wire::calls;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,37 +17,62 @@ const BAD_MAX: usize = 16 << 10;
 /// Deadline for a server to read a whole replica and verify it.
 const VERIFY_DEADLINE: Duration = Duration::from_secs(10);
 
+/// Bad replicas that are not replaced yet.
+#[derive(Default)]
+pub(crate) struct BadReplicas {
+    by_chunk: BTreeMap<u64, BTreeSet<ReplicaKey>>,
+    next: Cursor<u64>,
+}
+
+impl BadReplicas {
+    /// At most `most` chunks with a bad replica. Each call goes on where the last one stopped, so that chunks beyond
+    /// repair do not hold up the others.
+    pub(crate) fn some(&mut self, most: usize) -> Vec<u64> {
+        self.next.next_ids(most, |ids| self.by_chunk.range(ids).map(|(id, _)| id))
+    }
+
+    /// A copy of all of them by chunk, for a scan during which other tasks run.
+    pub(crate) fn all(&self) -> BTreeMap<u64, BTreeSet<ReplicaKey>> {
+        self.by_chunk.clone()
+    }
+
+    /// Forgets the bad replicas of a chunk that no longer exists.
+    pub(crate) fn forget_chunk(&mut self, chunk: u64) {
+        self.by_chunk.remove(&chunk);
+    }
+}
+
 /// Remembers that a replica is bad: corrupt, too short or missing. The background rounds then rebuild it.
 pub(crate) fn found_bad(shared: &Shared, replica: &pb::ReplicaId) {
-    let mut soft = shared.soft();
-    if soft.bad.len() < BAD_MAX || soft.bad.contains_key(&replica.chunk) {
+    let mut leader = shared.leader_state();
+    if leader.bad.by_chunk.len() < BAD_MAX || leader.bad.by_chunk.contains_key(&replica.chunk) {
         tracing::warn!(
             chunk = replica.chunk,
             generation = replica.r#gen,
             shard = replica.shard,
             "bad replica, it is rebuilt elsewhere"
         );
-        soft.bad.entry(replica.chunk).or_default().insert(replica.key());
+        leader.bad.by_chunk.entry(replica.chunk).or_default().insert(replica.key());
     }
 }
 
 pub(crate) fn known_bad(shared: &Shared, chunk: &pb::Chunk) -> BTreeSet<ReplicaKey> {
-    shared.soft().bad.get(&chunk.id).cloned().unwrap_or_default()
+    shared.leader_state().bad.by_chunk.get(&chunk.id).cloned().unwrap_or_default()
 }
 
 /// Whether this replica is remembered as bad.
 pub(crate) fn is_bad(shared: &Shared, replica: &pb::ReplicaId) -> bool {
-    let soft = shared.soft();
-    soft.bad.get(&replica.chunk).is_some_and(|bad| bad.contains(&replica.key()))
+    let leader = shared.leader_state();
+    leader.bad.by_chunk.get(&replica.chunk).is_some_and(|bad| bad.contains(&replica.key()))
 }
 
 /// Forgets that a replica is bad, because it is good again or has been replaced.
 pub(crate) fn forget_bad(shared: &Shared, chunk: u64, replica: ReplicaKey) {
-    let mut soft = shared.soft();
-    if let Some(bad) = soft.bad.get_mut(&chunk) {
+    let mut leader = shared.leader_state();
+    if let Some(bad) = leader.bad.by_chunk.get_mut(&chunk) {
         bad.remove(&replica);
         if bad.is_empty() {
-            soft.bad.remove(&chunk);
+            leader.bad.by_chunk.remove(&chunk);
         }
     }
 }
@@ -102,4 +128,26 @@ fn verify(
         }
         drop(claim);
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use crate::ids::Generation;
+
+    #[test]
+    fn chunks_with_bad_replicas_take_turns() {
+        let mut bad = BadReplicas::default();
+        for chunk in 1..=5 {
+            bad.by_chunk
+                .entry(chunk)
+                .or_default()
+                .insert(ReplicaKey { generation: Generation(chunk), shard: 0 });
+        }
+        assert_eq!(bad.some(2), [1, 2]);
+        assert_eq!(bad.some(2), [3, 4], "each call goes on where the last one stopped");
+        assert_eq!(bad.some(2), [5]);
+        assert_eq!(bad.some(9), [1, 2, 3, 4, 5]);
+    }
 }

@@ -42,7 +42,8 @@ pub(crate) fn address(shared: &Shared, server: ServerId) -> Option<String> {
 
 /// Asks a server to delete the replica with this id. Returns whether the replica is gone for certain.
 pub(crate) async fn delete_at(shared: &Shared, server: ServerId, id: pb::ReplicaId) -> bool {
-    if !shared.soft().alive(server, &shared.limits) || !shared.raft.is_leader_ready() {
+    if !shared.leader_state().beats.alive(server, &shared.limits) || !shared.raft.is_leader_ready()
+    {
         return false;
     }
     let Some(address) = address(shared, server) else { return false };

@@ -5,23 +5,48 @@ use super::claims::claim_chunk;
 use super::replicas::{address, replica_id, shard_len};
 use crate::ids::{ChunkId, ServerId};
 use crate::master::Shared;
+use crate::master::cursor::Cursor;
 use crate::master::leadership::refusal;
 use crate::namespace::tables::Chunks;
 use crate::pb;
 use crate::seam;
 use crate::tables::Read;
 use crate::wire::{CallError, Refusal, RefusalCode, calls};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Most chunks with an unsent seal that are remembered.
 const UNSENT_MAX: usize = 16 << 10;
 
+/// Chunks whose servers may not have heard that the chunk is sealed.
+#[derive(Default)]
+pub(crate) struct UnsentSeals {
+    chunks: BTreeSet<u64>,
+    next: Cursor<u64>,
+}
+
+impl UnsentSeals {
+    /// Takes out at most `most` chunks whose seal is to be sent again. Each call goes on where the last one stopped.
+    pub(crate) fn take_some(&mut self, most: usize) -> Vec<u64> {
+        let found = self.next.next_ids(most, |ids| self.chunks.range(ids));
+        for id in &found {
+            self.chunks.remove(id);
+        }
+        found
+    }
+
+    /// Hands the chunks to the state of a new term, whose rounds begin with the first one.
+    pub(crate) fn carry_over(&mut self) -> UnsentSeals {
+        UnsentSeals { chunks: std::mem::take(&mut self.chunks), next: Cursor::default() }
+    }
+}
+
 /// Seals an open chunk at its committed length, and tells its servers to cut off the bytes beyond.
 pub(crate) async fn seal(shared: &Arc<Shared>, chunk: &pb::Chunk) -> Result<(), Refusal> {
     expect_seals(shared, &[ChunkId(chunk.id)]);
     let command = pb::SealChunkCmd { chunk: chunk.id };
-    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::SealChunk(command)) };
-    let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
+    let (_, _, outcome) =
+        shared.propose(pb::proposal::Kind::SealChunk(command)).await.map_err(refusal)?;
     crate::mark!("chunk sealed by the master");
     if let Some(pb::outcome::Kind::Chunk(sealed)) = outcome.kind {
         send_seal(shared, &sealed);
@@ -57,13 +82,13 @@ pub(crate) fn send_seal(shared: &Arc<Shared>, chunk: &pb::Chunk) {
         send_seal_later(shared, chunk.id);
         return;
     };
-    shared.soft().unsent_seals.remove(&chunk.id);
+    shared.leader_state().unsent_seals.chunks.remove(&chunk.id);
     let (shared, chunk) = (shared.clone(), chunk.clone());
     seam::spawn(async move {
         for replica in &chunk.replicas {
             let server = ServerId(replica.server);
             let Some(address) = address(&shared, server) else { continue };
-            if !shared.soft().alive(server, &shared.limits) {
+            if !shared.leader_state().beats.alive(server, &shared.limits) {
                 send_seal_later(&shared, chunk.id);
                 continue;
             }
@@ -93,10 +118,10 @@ pub(crate) fn send_seal(shared: &Arc<Shared>, chunk: &pb::Chunk) {
 }
 
 fn send_seal_later(shared: &Shared, chunk: u64) {
-    let mut soft = shared.soft();
+    let mut leader = shared.leader_state();
     // A seal beyond the bound is sent when the full report of a server shows that it is missing there.
-    if soft.unsent_seals.len() < UNSENT_MAX {
+    if leader.unsent_seals.chunks.len() < UNSENT_MAX {
         crate::mark!("seal to be told again");
-        soft.unsent_seals.insert(chunk);
+        leader.unsent_seals.chunks.insert(chunk);
     }
 }

@@ -30,7 +30,7 @@ fn is_good(state: &pb::ReplicaState, length: u64) -> bool {
 
 /// Commits that the reporting server holds those replicas of the page which their former server has lost. If it has
 /// adopted a disk, also has it delete the replicas that no chunk needs any more.
-pub(crate) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Result<(), Refusal> {
+pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Result<(), Refusal> {
     if shared.raft.rules() < RULES_ADOPTION {
         return Ok(());
     }
@@ -59,7 +59,7 @@ pub(crate) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
                     bad_replicas::forget_bad(shared, one.id.chunk, one.id.key());
                 }
                 // The chunk may be crowded now, or have two shards on this server.
-                shared.soft().due.add(one.id.chunk);
+                shared.leader_state().due.add(one.id.chunk);
             }
         }
     }
@@ -81,7 +81,7 @@ async fn lost_by<'a>(
     let request = pb::StatRequest { replicas, verify: false, holes: false };
     // The reporting server waits twice as long for the answer to its page.
     let deadline = shared.limits.server_heartbeat;
-    let is_alive = shared.soft().alive(from, &shared.limits);
+    let is_alive = shared.leader_state().beats.alive(from, &shared.limits);
     let mut states = Vec::new();
     if is_alive
         && let Ok((reply, _)) =
@@ -105,8 +105,8 @@ async fn commit(
         return Ok(());
     }
     let command = pb::AdoptReplicasCmd { from, to, replicas };
-    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::AdoptReplicas(command)) };
-    let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
+    let (_, _, outcome) =
+        shared.propose(pb::proposal::Kind::AdoptReplicas(command)).await.map_err(refusal)?;
     let Some(pb::outcome::Kind::Id(count @ 1..)) = outcome.kind else { return Ok(()) };
     let (server, former) = (ServerId(to), ServerId(from));
     if from == 0 {

@@ -30,7 +30,7 @@ impl Holders {
     }
 
     /// Takes a heartbeat. `false` if another process is the server, so that this one must register.
-    pub(crate) fn serves(&mut self, server: ServerId, incarnation: u64) -> bool {
+    pub(super) fn serves(&mut self, server: ServerId, incarnation: u64) -> bool {
         let is_holder = self.holder(server).is_none_or(|holder| holder == incarnation);
         if is_holder {
             self.register(server, incarnation);
@@ -39,7 +39,7 @@ impl Holders {
     }
 
     /// Takes the heartbeat of a process that is opening its disks. `false` if another process still serves.
-    pub(crate) fn starts(&mut self, server: ServerId, incarnation: u64, limits: &Limits) -> bool {
+    pub(super) fn starts(&mut self, server: ServerId, incarnation: u64, limits: &Limits) -> bool {
         let now = clock();
         self.starting.insert(server, (incarnation, now));
         self.serving.get(&server).is_none_or(|(_, at)| now.since(*at) > limits.server_heartbeat * 2)
@@ -58,7 +58,7 @@ impl Holders {
 }
 
 /// What the leader finds at the registered addresses of the server in `row`. A process counts only if it is that server.
-pub(crate) async fn at_its_address(shared: &Shared, row: &pb::ServerRow) -> Answer {
+pub(super) async fn at_its_address(shared: &Shared, row: &pb::ServerRow) -> Answer {
     let pool = fresh_pool(shared);
     pool.trust().routes().learn_server(row.id, &row.address, &row.others);
     let is_server = |peer: &Peer| {
@@ -81,7 +81,7 @@ pub(crate) async fn refusal(
 ) -> Result<Option<String>, Refusal> {
     let (server, own) = (ServerId(row.id), request.incarnation);
     let stays = row.address == request.address;
-    if stays && shared.soft().holders.holder(server) == Some(own) {
+    if stays && shared.leader_state().holders.holder(server) == Some(own) {
         return Ok(None);
     }
     let shares_a_disk = request.disks.iter().any(|one| row.disks.contains(&one.disk));
@@ -101,14 +101,15 @@ pub(crate) async fn refusal(
             tracing::warn!(from = request.address, "{why}");
             return Ok(Some(why));
         }
-        Answer::Process(_) => shared.soft().holders.holder(server) != Some(own),
+        Answer::Process(_) => shared.leader_state().holders.holder(server) != Some(own),
         // The server's own machine has closed the old port.
         Answer::Failed => address::ip_of(&row.address)
             .is_some_and(|ip| Some(ip) == address::ip_of(&request.address)),
         Answer::Silence => false,
     };
-    let soft = shared.soft();
-    let is_silent = soft.holders.silence(server, own, soft.since) >= shared.limits.server_suspect;
+    let leader = shared.leader_state();
+    let is_silent =
+        leader.holders.silence(server, own, leader.beats.since()) >= shared.limits.server_suspect;
     let keeps_address = stays || request.others.contains(&row.address);
     if is_free || keeps_address || is_silent || row.state() == pb::ServerState::Dead {
         return Ok(None);

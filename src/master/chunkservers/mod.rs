@@ -2,9 +2,10 @@
 //! a committed command.
 
 mod adoption;
+pub(super) mod beats;
 pub(super) mod clones;
 pub(super) mod reports;
-mod silent_regions;
+pub(super) mod silent_regions;
 
 use crate::errno::Errno;
 use crate::ids::{ChunkId, ServerId, Uuid};
@@ -12,13 +13,13 @@ use crate::master::Shared;
 use crate::master::access::authority;
 use crate::master::access::gate::{self, was_removed};
 use crate::master::chunks::{bad_replicas, seals};
-use crate::master::leadership::{self, clock, must_lead, refusal};
+use crate::master::leadership::{self, must_lead, refusal};
 use crate::master::node::probe;
-use crate::master::soft::Beat;
 use crate::namespace;
 use crate::namespace::tables::{Chunks, ServerUuids, Servers};
 use crate::pb;
 use crate::placement::{Candidate, ServerView};
+use crate::seam;
 use crate::tables::{Read, TableError};
 use crate::wire::address::{self, ADDRESS_BYTES_MAX, ADDRESSES_MAX};
 use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
@@ -40,8 +41,8 @@ pub(crate) fn rows(shared: &Shared) -> Result<Vec<pb::ServerRow>, TableError> {
 /// Every committed server with what placement and repair need to know of it.
 pub(crate) fn views(shared: &Shared) -> Result<BTreeMap<ServerId, ServerView>, TableError> {
     let rows = rows(shared)?;
-    let soft = shared.soft();
-    Ok(rows.iter().map(|row| (ServerId(row.id), soft.view(row, &shared.limits))).collect())
+    let leader = shared.leader_state();
+    Ok(rows.iter().map(|row| (ServerId(row.id), leader.beats.view(row, &shared.limits))).collect())
 }
 
 /// All servers, as candidates for the replicas of a new chunk.
@@ -92,8 +93,8 @@ pub(crate) async fn register(
             disks,
             key,
         };
-        let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::RegisterServer(command)) };
-        let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
+        let (_, _, outcome) =
+            shared.propose(pb::proposal::Kind::RegisterServer(command)).await.map_err(refusal)?;
         let Some(pb::outcome::Kind::Id(id)) = outcome.kind else {
             let error = format!("registration refused: {}", Errno::new(outcome.errno));
             return registered(shared, ServerId(0), Some(error));
@@ -103,10 +104,8 @@ pub(crate) async fn register(
     if known.is_some_and(|row| row.state() == pb::ServerState::Dead) {
         crate::mark!("dead chunkserver returned");
     }
-    let (incarnation, disks) = (request.incarnation, request.disks);
-    let beat = Beat { at: clock(), incarnation, disks, starting: None };
-    shared.soft().servers.insert(server, beat);
-    shared.soft().holders.register(server, incarnation);
+    shared.leader_state().beats.take_beat(server, request.incarnation, request.disks);
+    shared.leader_state().holders.register(server, request.incarnation);
     registered(shared, server, None)
 }
 
@@ -143,8 +142,8 @@ async fn refuse(
 pub(crate) fn sample(shared: &Shared) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
     let rows = rows(shared).map_err(|error| shared.broken(&error))?;
-    let soft = shared.soft();
-    let alive = rows.into_iter().filter(|row| soft.view(row, &shared.limits).alive);
+    let leader = shared.leader_state();
+    let alive = rows.into_iter().filter(|row| leader.beats.view(row, &shared.limits).alive);
     let named = alive.take(SAMPLE_MAX).map(|pb::ServerRow { id, address, others, .. }| {
         pb::ServerAddr { server: id, address, others, alive: true, ..Default::default() }
     });
@@ -288,25 +287,23 @@ pub(crate) fn heartbeat(
             })
     });
     let is_holder =
-        || request.starting || shared.soft().holders.serves(server, request.incarnation);
+        || request.starting || shared.leader_state().holders.serves(server, request.incarnation);
     if !active || request.disks.len() > DISKS_MAX || !is_holder() {
         reply.errno = Errno::ESTALE.get();
         return Ok(Outgoing::new::<calls::Heartbeat>(&reply));
     }
     if request.starting {
-        let mut soft = shared.soft();
-        if soft.holders.starts(server, request.incarnation, &shared.limits) {
-            soft.take_starting_beat(server, request.incarnation, &shared.limits);
+        let mut leader = shared.leader_state();
+        if leader.holders.starts(server, request.incarnation, &shared.limits) {
+            leader.beats.take_starting_beat(server, request.incarnation, &shared.limits);
         }
         return Ok(Outgoing::new::<calls::Heartbeat>(&reply));
     }
-    let (incarnation, disks) = (request.incarnation, request.disks);
-    let beat = Beat { at: clock(), incarnation, disks, starting: None };
     let reported = {
-        let mut soft = shared.soft();
-        soft.access.servers.insert(server, (request.roster_version, request.ticket_epoch));
-        soft.servers.insert(server, beat);
-        soft.reports.has_reported(server, incarnation)
+        let mut leader = shared.leader_state();
+        leader.beats.note_keys(server, request.roster_version, request.ticket_epoch);
+        leader.beats.take_beat(server, request.incarnation, request.disks);
+        leader.reports.has_reported(server, request.incarnation)
     };
     // Every reply asks for the report until the server has sent one since its last start, because replies may be lost.
     reply.send_report = !reported;
@@ -358,7 +355,7 @@ pub(crate) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
         if leadership::noticed_stall(shared) {
             return Ok(());
         }
-        let silence = shared.soft().silence(server);
+        let silence = shared.leader_state().beats.silence(server);
         let is_spared = crate::guard!(MASSGRAVE, spared.contains(pb::region_of(&row.labels)));
         if in_use && !is_spared && silence > shared.limits.server_dead {
             tracing::warn!(
@@ -381,8 +378,20 @@ pub(crate) async fn set_state(
     state: pb::ServerState,
 ) -> Result<(), Refusal> {
     let command = pb::ServerStateCmd { server: server.get(), state: state as i32 };
-    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::ServerState(command)) };
-    let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
+    let (_, _, outcome) =
+        shared.propose(pb::proposal::Kind::ServerState(command)).await.map_err(refusal)?;
     Errno::check(outcome.errno)
         .map_err(|errno| Refusal::new(RefusalCode::BadRequest, format!("server {server}: {errno}")))
+}
+
+/// Waits until every chunkserver that is alive has the present roster and ticket keys, at most for `server_suspect`.
+pub(crate) async fn await_servers(shared: &Shared) -> Result<(), Refusal> {
+    let Some(gate) = authority::gate(shared, &shared.raft.view())? else { return Ok(()) };
+    let epoch = gate.ticket_keys.last().map_or(0, |key| key.epoch);
+    let lags = || shared.leader_state().beats.lack_keys(gate.roster_version, epoch, &shared.limits);
+    let give_up = seam::now() + shared.limits.server_suspect;
+    while lags() && seam::now() < give_up {
+        tokio::time::sleep(shared.limits.retry_pause).await;
+    }
+    Ok(())
 }

@@ -1,5 +1,5 @@
-//! Finds replicas that a chunkserver should hold but did not name in its full report. A round compares a bounded number
-//! of rows, because a server may hold millions of replicas, and the master has one thread.
+//! Takes the full reports of chunkservers, and finds replicas that a server should hold but did not name. A round compares
+//! a bounded number of rows, because a server may hold millions of replicas, and the master has one thread.
 //!
 //! Before such a replica counts as missing or too short, the leader asks the server for it. The server may have created
 //! or extended the replica after it had sent that page of the report which would name it.
@@ -9,14 +9,14 @@ use crate::ids::{ChunkId, ServerId};
 use crate::master::Shared;
 use crate::master::chunks::{bad_replicas, replicas, seals};
 use crate::master::leadership::must_lead;
-use crate::master::soft::{CompleteReport, NamedReplicas, PagePosition};
 use crate::namespace;
 use crate::namespace::tables::{Chunks, ServerChunks};
 use crate::pb;
 use crate::seam;
 use crate::tables::{Read, TableError};
 use crate::wire::{Outgoing, Refusal, calls};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,9 +25,115 @@ const ROWS: usize = 1024;
 /// Deadline of asking a server for the replicas that it did not name.
 const DEADLINE: Duration = Duration::from_secs(5);
 
+/// Full reports, in which chunkservers list the replicas that they hold.
+#[derive(Default)]
+pub(crate) struct Reports {
+    /// Reports that are still arriving, by server, with the replicas named so far.
+    arriving: BTreeMap<ServerId, (ReportId, NamedReplicas)>,
+    /// Complete reports that are being compared with the replicas that each server should hold.
+    complete: BTreeMap<ServerId, CompleteReport>,
+    /// The incarnation in which each server has sent its last complete report.
+    reported: BTreeMap<ServerId, u64>,
+    /// The server whose report was compared last.
+    last_compared: ServerId,
+}
+
+/// The replicas that a report names, each by chunk, generation and shard. The chunk alone is not enough: a server may
+/// hold a second replica of it that an unfinished repair left behind.
+type NamedReplicas = BTreeSet<(u64, u64, u32)>;
+
+/// Identifies a full report of a server: the server's incarnation, and the report's number.
+type ReportId = (u64, u64);
+
+/// Whether a page is the first or the last of its report; the only page of a short report is both.
+#[derive(Clone, Copy)]
+struct PagePosition {
+    first: bool,
+    last: bool,
+}
+
+/// The replicas that a complete report names, and how far it has been compared.
+#[derive(Clone)]
+struct CompleteReport {
+    named: Arc<NamedReplicas>,
+    /// The next chunk to compare.
+    next: ChunkId,
+    /// Whether a task is asking the server for replicas that it did not name. The comparison waits for the answer.
+    asking: bool,
+}
+
+impl Reports {
+    /// Adds one page of a report; the same page may arrive twice. Pages are ignored if the first page of their report
+    /// has not arrived. With the last page the report is complete and can be compared.
+    fn add_page(
+        &mut self,
+        server: ServerId,
+        report: ReportId,
+        position: PagePosition,
+        replicas: impl Iterator<Item = (u64, u64, u32)>,
+    ) {
+        let is_new = self.arriving.get(&server).is_none_or(|(current, _)| *current != report);
+        if position.first && is_new {
+            self.arriving.insert(server, (report, NamedReplicas::new()));
+        }
+        let Some((_, named)) =
+            self.arriving.get_mut(&server).filter(|(current, _)| *current == report)
+        else {
+            return;
+        };
+        named.extend(replicas);
+        if position.last {
+            self.reported.insert(server, report.0);
+            let arrived = self.arriving.remove(&server);
+            let named = Arc::new(arrived.map_or_else(NamedReplicas::new, |(_, named)| named));
+            self.complete.insert(server, CompleteReport { named, next: ChunkId(0), asking: false });
+        }
+    }
+
+    /// The next report to compare. Reports take turns, so that one whose server does not answer does not hold up the
+    /// others.
+    fn next_to_compare(&mut self) -> Option<(ServerId, CompleteReport)> {
+        let is_ready = |(_, report): &(&ServerId, &CompleteReport)| !report.asking;
+        let mut after =
+            self.complete.range((Bound::Excluded(self.last_compared), Bound::Unbounded));
+        let next = after.find(is_ready).or_else(|| self.complete.iter().find(is_ready));
+        let (server, report) = next.map(|(server, report)| (*server, report.clone()))?;
+        self.last_compared = server;
+        Some((server, report))
+    }
+
+    /// Replaces the state of the report that names these replicas, and with `None` removes the report. Does nothing if
+    /// a newer report has arrived meanwhile.
+    fn update(
+        &mut self,
+        server: ServerId,
+        now: Option<CompleteReport>,
+        named: &Arc<NamedReplicas>,
+    ) {
+        let is_same = |report: &&mut CompleteReport| Arc::ptr_eq(&report.named, named);
+        match (self.complete.get_mut(&server).filter(is_same), now) {
+            (Some(report), Some(now)) => *report = now,
+            (Some(_), None) => _ = self.complete.remove(&server),
+            (None, _) => {}
+        }
+    }
+
+    /// Whether the server has sent a complete report in this incarnation, and the report was compared to its end.
+    pub(crate) fn is_compared(&self, server: ServerId, incarnation: u64) -> bool {
+        self.has_reported(server, incarnation) && !self.complete.contains_key(&server)
+    }
+
+    /// Whether the server has sent a complete report in this incarnation.
+    pub(super) fn has_reported(&self, server: ServerId, incarnation: u64) -> bool {
+        self.reported.get(&server) == Some(&incarnation)
+    }
+}
+
 /// Compares a part of one report with the chunks' rows.
-pub(crate) fn round(shared: &Arc<Shared>) -> Result<(), TableError> {
-    let Some((server, report)) = shared.soft().reports.next_to_compare() else { return Ok(()) };
+pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
+    let Some((server, report)) = shared.leader_state().reports.next_to_compare() else {
+        return Ok(());
+    };
     let view = shared.raft.view();
     let (from, end) = ((server, report.next), (ServerId(server.get() + 1), ChunkId(0)));
     let (mut rows, mut next, mut lacking) = (0, report.next, Vec::new());
@@ -42,17 +148,17 @@ pub(crate) fn round(shared: &Arc<Shared>) -> Result<(), TableError> {
     // What is left to compare after this part; `None` at the end of the report.
     let rest = (rows == ROWS).then(|| CompleteReport { next, ..report.clone() });
     if lacking.is_empty() {
-        shared.soft().reports.update(server, rest, &named);
+        shared.leader_state().reports.update(server, rest, &named);
         return Ok(());
     }
     let asking = CompleteReport { asking: true, ..report.clone() };
-    shared.soft().reports.update(server, Some(asking), &named);
+    shared.leader_state().reports.update(server, Some(asking), &named);
     let shared = shared.clone();
     seam::spawn(async move {
         let answered = ask(&shared, server, lacking).await;
         // Without an answer a later round compares the same part again.
         let rest = if answered { rest } else { Some(report) };
-        shared.soft().reports.update(server, rest, &named);
+        shared.leader_state().reports.update(server, rest, &named);
     });
     Ok(())
 }
@@ -102,7 +208,7 @@ fn is_still_on(shared: &Shared, server: ServerId, id: &pb::ReplicaId) -> bool {
 }
 
 /// Takes one page of a server's full report, and handles the replicas that are corrupt, too short or not sealed yet.
-/// After the last page the background rounds look for missing replicas ([`round`]). Replicas that belong to no
+/// After the last page the background rounds look for missing replicas ([`step`]). Replicas that belong to no
 /// chunk are left alone: only a committed command deletes a replica (rule A2).
 ///
 /// A replica of an open chunk that is too short may have grown after the server wrote the page. It is treated as if the
@@ -143,13 +249,13 @@ pub(crate) async fn report(
     let named = request.replicas.iter().filter_map(|state| state.replica.as_ref());
     let named = named.map(|r| (r.chunk, r.r#gen, r.shard)).filter(|r| !too_short.contains(r));
     let position = PagePosition { first: request.first, last: request.last };
-    shared.soft().reports.add_page(server, report, position, named);
+    shared.leader_state().reports.add_page(server, report, position, named);
     Ok(Outgoing::new::<calls::Report>(&pb::ReportReply { errno: 0 }))
 }
 
 /// Of a server's replicas whose chunks the tables lack, deletes those with the id of an earlier epoch. They belong to
 /// the other history: a leader has applied the beginning of its epoch, after which no chunk gets such an id.
-pub(crate) fn delete_foreign(
+pub(super) fn delete_foreign(
     shared: &Arc<Shared>,
     server: ServerId,
     mut unknown: Vec<pb::ReplicaId>,
@@ -168,4 +274,42 @@ pub(crate) fn delete_foreign(
             }
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_take_turns() {
+        let mut reports = Reports::default();
+        let only = PagePosition { first: true, last: true };
+        for server in [1, 2, 3] {
+            reports.add_page(ServerId(server), (1, 1), only, [(5, server, 0)].into_iter());
+        }
+        let order: Vec<u64> = (0..4)
+            .filter_map(|_| reports.next_to_compare())
+            .map(|(server, _)| server.get())
+            .collect();
+        assert_eq!(
+            order,
+            [1, 2, 3, 1],
+            "none was compared to its end, so the first one follows the last"
+        );
+    }
+
+    #[test]
+    fn a_complete_report_has_the_replicas_of_all_its_pages() {
+        let (mut reports, server) = (Reports::default(), ServerId(1));
+        let page = |reports: &mut Reports, first, last, named: &[(u64, u64, u32)]| {
+            reports.add_page(server, (1, 1), PagePosition { first, last }, named.iter().copied())
+        };
+        page(&mut reports, true, false, &[(5, 9, 0)]);
+        assert!(reports.next_to_compare().is_none(), "the last page is missing");
+        page(&mut reports, true, false, &[(5, 9, 0)]);
+        page(&mut reports, false, true, &[(6, 7, 1)]);
+        let named = reports.next_to_compare().expect("the report is complete").1.named;
+        assert!(named.contains(&(6, 7, 1)) && named.contains(&(5, 9, 0)));
+        assert!(!named.contains(&(5, 7, 0)), "another generation of the same chunk");
+    }
 }

@@ -4,18 +4,23 @@ use crate::ids::ServerId;
 use crate::master::Shared;
 use crate::pb::{self, region_of};
 use crate::seam;
+use crate::seam::Mono;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// When each region was last silent as a whole.
+#[derive(Default)]
+pub(crate) struct SilentRegions(BTreeMap<String, Mono>);
 
 /// The regions whose servers the leader does not declare dead: those that are silent as a whole, or were a short while
 /// ago, because their servers do not all return in the same moment.
-pub(crate) fn spared(shared: &Shared, rows: &[pb::ServerRow]) -> BTreeSet<String> {
-    let (now, mut soft) = (seam::now(), shared.soft());
+pub(super) fn spared(shared: &Shared, rows: &[pb::ServerRow]) -> BTreeSet<String> {
+    let (now, mut leader) = (seam::now(), shared.leader_state());
     let mut silences: BTreeMap<&str, Vec<bool>> = BTreeMap::new();
     for row in rows
         .iter()
         .filter(|row| matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining))
     {
-        let is_silent = soft.silence(ServerId(row.id)) >= shared.limits.server_suspect;
+        let is_silent = leader.beats.silence(ServerId(row.id)) >= shared.limits.server_suspect;
         silences.entry(region_of(&row.labels)).or_default().push(is_silent);
     }
     for (region, servers) in &silences {
@@ -23,7 +28,7 @@ pub(crate) fn spared(shared: &Shared, rows: &[pb::ServerRow]) -> BTreeSet<String
         if is_one_of_several
             && servers.len() > 1
             && !servers.contains(&false)
-            && soft.silent_regions.insert((*region).to_owned(), now).is_none()
+            && leader.silent_regions.0.insert((*region).to_owned(), now).is_none()
         {
             tracing::warn!(
                 region,
@@ -31,6 +36,6 @@ pub(crate) fn spared(shared: &Shared, rows: &[pb::ServerRow]) -> BTreeSet<String
             );
         }
     }
-    soft.silent_regions.retain(|_, last| now.since(*last) <= shared.limits.server_dead);
-    soft.silent_regions.keys().cloned().collect()
+    leader.silent_regions.0.retain(|_, last| now.since(*last) <= shared.limits.server_dead);
+    leader.silent_regions.0.keys().cloned().collect()
 }

@@ -7,6 +7,7 @@
 use super::scan::each_row;
 use crate::ids::{ChunkId, ServerId};
 use crate::master::Shared;
+use crate::master::chunks::due::Due;
 use crate::master::chunkservers;
 use crate::namespace::tables::{self, Chunks, Classes};
 use crate::pb::{self, Policy};
@@ -16,10 +17,6 @@ use crate::tables::{Read, TableError, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Most chunks that are due. A later audit finds the others.
-const DUE_MAX: usize = 16 << 10;
-/// Due chunks that one round of repair looks at.
-const DUE_IN_ROUND: usize = 128;
 /// Shortest pause between two audits.
 const AUDIT_PAUSE: Duration = Duration::from_secs(1);
 /// The pause is this many times as long as the audit, which so takes 5 % of the leader's time at most.
@@ -56,7 +53,7 @@ impl Policies {
 
 /// How far the copies in each region are behind.
 #[derive(Clone, Default)]
-pub(crate) struct Lag(pub(crate) BTreeMap<String, pb::RegionStatus>);
+pub(crate) struct Lag(BTreeMap<String, pb::RegionStatus>);
 
 impl Lag {
     /// No region of these policies is behind yet.
@@ -75,6 +72,11 @@ impl Lag {
         self.0.entry(name.to_owned()).or_insert_with(new)
     }
 
+    /// The regions, by name.
+    pub(crate) fn regions(&self) -> Vec<pb::RegionStatus> {
+        self.0.values().cloned().collect()
+    }
+
     /// Counts a chunk that these regions lack.
     pub(crate) fn add<'a>(
         &mut self,
@@ -85,48 +87,13 @@ impl Lag {
         for region in regions {
             let age = match chunk.opened_ns {
                 // The chunk is older than the rules that record the time, and so than this leader's term.
-                0 => shared.soft().age(),
+                0 => shared.leader_state().beats.age(),
                 opened => Duration::from_nanos(shared.raft.clock_ns().saturating_sub(opened)),
             };
             let status = self.of(region);
             status.behind_bytes += chunk.committed_len;
             status.behind_ms = status.behind_ms.max(age.as_millis() as u64);
         }
-    }
-}
-
-/// The chunks that repair compares with their policies.
-#[derive(Default)]
-pub(crate) struct Due {
-    chunks: BTreeSet<u64>,
-    /// Where the next round goes on.
-    next: u64,
-    /// Whether all other chunks were settled at the last audit, and no chunk has become unsettled since.
-    is_all: bool,
-    /// As of the last audit.
-    pub(crate) lag: Lag,
-}
-
-impl Due {
-    pub(crate) fn add(&mut self, chunk: u64) {
-        if self.chunks.len() < DUE_MAX {
-            self.chunks.insert(chunk);
-        } else {
-            self.is_all = false;
-        }
-    }
-
-    /// Repair has nothing to do for this chunk now. If it is unsettled, an audit brings it back when that changes.
-    pub(crate) fn remove(&mut self, chunk: u64, is_unsettled: bool) {
-        self.chunks.remove(&chunk);
-        self.is_all &= !is_unsettled;
-    }
-
-    /// The chunks for one round.
-    pub(crate) fn some(&mut self) -> Vec<u64> {
-        let found: Vec<u64> = self.chunks.range(self.next..).take(DUE_IN_ROUND).copied().collect();
-        self.next = found.last().filter(|_| found.len() == DUE_IN_ROUND).map_or(0, |id| id + 1);
-        found
     }
 }
 
@@ -137,7 +104,8 @@ pub(crate) async fn run(shared: &Shared) {
         tokio::time::sleep(pause).await;
         let began = seam::now();
         if !shared.raft.is_leader_ready() {
-            shared.soft().due = Due::default();
+            let mut leader = shared.leader_state();
+            (leader.due, leader.lag) = (Due::default(), Lag::default());
         } else if let Err(error) = audit_if_needed(shared, &mut audited).await {
             shared.broken(&error);
         }
@@ -153,9 +121,9 @@ async fn audit_if_needed(shared: &Shared, audited: &mut Option<Assumed>) -> Resu
     let states = servers.values().map(|server| (server.state, server.labels.clone())).collect();
     let present = (Policies::read(&view)?, states);
     let is_due = {
-        let due = &mut shared.soft().due;
-        let lags = due.lag.0.values().any(|region| region.behind_bytes > 0);
-        !std::mem::replace(&mut due.is_all, true) || !due.chunks.is_empty() || lags
+        let mut leader = shared.leader_state();
+        let lags = leader.lag.0.values().any(|region| region.behind_bytes > 0);
+        leader.due.take_need_of_audit() || lags
     };
     // Copies may be left of a policy that was taken away, but only where servers have labels.
     let has_labels = servers.values().any(|server| !server.labels.is_empty());
@@ -173,28 +141,31 @@ async fn audit(
     policies: &Policies,
     servers: &Servers,
 ) -> Result<(), TableError> {
-    let (mut lag, bad, none) = (Lag::new(policies), shared.soft().bad.clone(), BTreeSet::new());
+    let (mut lag, bad, none) =
+        (Lag::new(policies), shared.leader_state().bad.all(), BTreeSet::new());
     each_row::<Chunks>(view, ChunkId(0), |_, chunk| {
         let (regions, bad) =
             (policies.of(chunk.class, servers), bad.get(&chunk.id).unwrap_or(&none));
         lag.add(shared, &chunk, regions.behind(&chunk, bad));
         if is_watched(&regions, &chunk) {
-            shared.soft().due.add(chunk.id);
+            shared.leader_state().due.add(chunk.id);
         } else if regions.is_unsettled(&chunk, bad) {
             // Chunks that must wait would leave no room for the others.
             match regions.plan(&chunk, bad, 0) {
-                Repair::Nothing | Repair::Blocked => shared.soft().due.remove(chunk.id, true),
-                _ => shared.soft().due.add(chunk.id),
+                Repair::Nothing | Repair::Blocked => {
+                    shared.leader_state().due.remove(chunk.id, true)
+                }
+                _ => shared.leader_state().due.add(chunk.id),
             }
         }
         ChunkId(chunk.id + 1)
     })
     .await?;
-    shared.soft().due.lag = lag;
+    shared.leader_state().lag = lag;
     Ok(())
 }
 
 /// Whether the chunk stays due although nothing is to be done, because its writer may commit bytes that need copies.
-pub(crate) fn is_watched(regions: &Regions<'_>, chunk: &pb::Chunk) -> bool {
+pub(super) fn is_watched(regions: &Regions<'_>, chunk: &pb::Chunk) -> bool {
     chunk.state() == pb::ChunkState::Open && !regions.policy.copies.is_empty()
 }

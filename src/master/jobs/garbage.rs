@@ -11,6 +11,7 @@ use crate::master::Shared;
 use crate::master::chunks::claims::claim_chunk;
 use crate::master::chunks::replicas::{self, delete_at};
 use crate::master::chunkservers;
+use crate::master::cursor::Cursor;
 use crate::master::leadership::refusal;
 use crate::master::mounts::space;
 use crate::namespace::tables::{
@@ -37,8 +38,21 @@ const LINGERING_MAX: usize = 1 << 18;
 /// Most proposals under way at once. Clients' operations wait in the same queue and must find room there.
 const PROPOSALS_AT_ONCE: usize = 256;
 
+/// What the collection of garbage remembers from round to round.
+#[derive(Default)]
+pub(crate) struct GarbageState {
+    /// Removed inodes that are not purged yet.
+    lingering: Lingering,
+    /// The next session whose pins are looked at.
+    pinning: Cursor<SessionId>,
+    /// The next chunk under deletion.
+    deleting: Cursor<ChunkId>,
+    /// The next replica that was taken out of its chunk and is to be deleted.
+    doomed: Cursor<(ServerId, ChunkId, Generation)>,
+}
+
 /// One step of each kind of cleaning: commits what may go, and then has the chunkservers delete replicas.
-pub(crate) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
+pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let fatal = |error: TableError| shared.broken(&error);
     let view = shared.raft.view();
     let mut proposals = Vec::new();
@@ -66,10 +80,8 @@ pub(crate) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     }
     let at_once = PROPOSALS_AT_ONCE.min(shared.limits.proposals_waiting_max / 4).max(1);
     for group in proposals.chunks(at_once) {
-        let proposed = group.iter().map(|kind| {
-            let proposal = pb::Proposal { kind: Some(kind.clone()) };
-            async { shared.raft.propose(proposal).await.map_err(refusal) }
-        });
+        let proposed =
+            group.iter().map(|kind| async { shared.propose(kind.clone()).await.map_err(refusal) });
         try_join_all(proposed).await?;
     }
     let (deleting, doomed) = (deleting(shared).map_err(fatal)?, doomed(shared).map_err(fatal)?);
@@ -82,9 +94,9 @@ pub(crate) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
 /// An inode that has lost its last name is kept for a few seconds: an application that has just looked up that name
 /// must still find the inode, and a mount that has just opened the file needs time to pin it.
 #[derive(Default)]
-pub(crate) struct Lingering {
+struct Lingering {
     /// The inode from which on the next round reads `Orphans`.
-    next: InodeId,
+    next: Cursor<InodeId>,
     seen: BTreeSet<InodeId>,
     /// The same inodes with the time at which this leader first saw them, oldest first.
     since: VecDeque<(Mono, InodeId)>,
@@ -114,13 +126,13 @@ impl Lingering {
 /// linger, for example truncated files. Each round goes on where the last one stopped.
 fn inodes_to_purge(shared: &Shared) -> Result<Vec<InodeId>, TableError> {
     let view = shared.raft.view();
-    let mut lingering = std::mem::take(&mut shared.soft().lingering);
-    let from = std::mem::take(&mut lingering.next);
+    let mut lingering = std::mem::take(&mut shared.leader_state().garbage.lingering);
+    let from = lingering.next.take();
     let mut found = Vec::new();
     for (looked, row) in view.range::<Orphans>(&from, None).enumerate() {
         let (inode, _) = row?;
         if looked == ORPHANS_READ_MAX || found.len() == PURGES_MAX {
-            lingering.next = inode;
+            lingering.next.set(inode);
             break;
         }
         if lingering.seen.contains(&inode) {
@@ -138,7 +150,7 @@ fn inodes_to_purge(shared: &Shared) -> Result<Vec<InodeId>, TableError> {
     {
         found.push(inode);
     }
-    shared.soft().lingering = lingering;
+    shared.leader_state().garbage.lingering = lingering;
     Ok(found)
 }
 
@@ -167,7 +179,7 @@ fn by_chunk(work: impl Iterator<Item = pb::Chunk>) -> Vec<pb::Chunk> {
 /// Ended sessions that still have pins or locks. Each round goes on where the last one stopped.
 fn ended_with_pins(shared: &Shared) -> Result<Vec<SessionId>, TableError> {
     let view = shared.raft.view();
-    let mut next = std::mem::take(&mut shared.soft().cursors.pinning);
+    let mut next = shared.leader_state().garbage.pinning.take();
     let mut found = Vec::new();
     for _ in 0..ROWS_MAX {
         let pin = view.range::<SessionPins>(&(next, InodeId(0)), None).next().transpose()?;
@@ -179,7 +191,7 @@ fn ended_with_pins(shared: &Shared) -> Result<Vec<SessionId>, TableError> {
         }
         next = SessionId(session.get() + 1);
     }
-    shared.soft().cursors.pinning = next;
+    shared.leader_state().garbage.pinning.set(next);
     Ok(found)
 }
 
@@ -187,11 +199,11 @@ fn ended_with_pins(shared: &Shared) -> Result<Vec<SessionId>, TableError> {
 /// Each round goes on where the last one stopped.
 fn doomed(shared: &Shared) -> Result<Vec<pb::Chunk>, TableError> {
     let view = shared.raft.view();
-    let from = std::mem::take(&mut shared.soft().cursors.doomed);
+    let from = shared.leader_state().garbage.doomed.take();
     let mut found = Vec::new();
     for row in view.range::<Doomed>(&from, None).take(ROWS_MAX) {
         let ((server, id, generation), row) = row?;
-        shared.soft().cursors.doomed = (server, id, Generation(generation.get() + 1));
+        shared.leader_state().garbage.doomed.set((server, id, Generation(generation.get() + 1)));
         found.push(pb::Chunk {
             id: id.get(),
             // A replica's id needs only the number of data shards. The chunk's row, which has the whole layout, may be
@@ -208,15 +220,15 @@ fn doomed(shared: &Shared) -> Result<Vec<pb::Chunk>, TableError> {
 /// stopped, and begins anew after the last chunk.
 fn deleting(shared: &Shared) -> Result<Vec<pb::Chunk>, TableError> {
     let view = shared.raft.view();
-    let from = ChunkId(shared.soft().cursors.deleting);
-    let mut next = 0;
+    let from = shared.leader_state().garbage.deleting.take();
+    let mut next = ChunkId(0);
     let mut chunks = Vec::new();
     for row in view.range::<Deleting>(&from, None).take(ROWS_MAX) {
         let (id, _) = row?;
-        next = id.get() + 1;
+        next = ChunkId(id.get() + 1);
         chunks.extend(view.get::<Chunks>(&id)?);
     }
-    shared.soft().cursors.deleting = next;
+    shared.leader_state().garbage.deleting.set(next);
     Ok(chunks)
 }
 
@@ -233,8 +245,7 @@ fn delete(shared: &Arc<Shared>, chunk: pb::Chunk) {
         }
         if !gone.is_empty() {
             let command = pb::ForgetReplicasCmd { chunk: chunk.id, gone };
-            let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::ForgetReplicas(command)) };
-            if let Err(error) = shared.raft.propose(proposal).await {
+            if let Err(error) = shared.propose(pb::proposal::Kind::ForgetReplicas(command)).await {
                 tracing::debug!(
                     chunk = chunk.id,
                     %error,

@@ -108,7 +108,7 @@ impl Watching {
         }
         for (server, view) in chunkservers::views(shared)? {
             let since = self.whole_since.entry(region_of(&view.labels).to_owned()).or_insert(now);
-            if view.counts() && !shared.soft().alive(server, &shared.limits) {
+            if view.counts() && !shared.leader_state().beats.alive(server, &shared.limits) {
                 *since = now;
             }
         }
@@ -127,10 +127,7 @@ async fn note_region(shared: &Shared, node: NodeId, region: &str) -> Result<(), 
         let master = pb::MasterRegion { node: node.get(), region: region.to_owned() };
         let command = pb::RegionsCmd { kind: Some(pb::regions_cmd::Kind::Master(master)) };
         // After an error the next survey tries again.
-        let _ = shared
-            .raft
-            .propose(pb::Proposal { kind: Some(pb::proposal::Kind::Regions(command)) })
-            .await;
+        let _ = shared.propose(pb::proposal::Kind::Regions(command)).await;
     }
     Ok(())
 }

@@ -4,8 +4,8 @@
 pub(super) mod audit;
 pub(super) mod garbage;
 mod leader_region;
-mod punch;
-mod repair;
+pub(super) mod punch;
+pub(super) mod repair;
 pub(super) mod scan;
 pub(super) mod transfer;
 
@@ -22,11 +22,34 @@ use crate::pb;
 use crate::seam;
 use crate::tables::Read;
 use crate::wire::{Refusal, RefusalCode};
+use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Pause between two rounds of background work.
-pub(crate) const ROUND: Duration = Duration::from_millis(200);
+const ROUND: Duration = Duration::from_millis(200);
+
+/// A kind of work that the leader does in each round. Its state is a field of `LeaderState`.
+struct Job {
+    name: &'static str,
+    /// Does a bounded amount of the work. An error ends the round.
+    step: for<'a> fn(&'a Arc<Shared>) -> BoxFuture<'a, Result<(), Refusal>>,
+}
+
+/// The jobs, in the order in which a round takes their steps.
+const JOBS: [Job; 6] = [
+    Job { name: "dead servers", step: |shared| Box::pin(chunkservers::declare_dead(shared)) },
+    Job { name: "silent sessions", step: |shared| Box::pin(sessions::expire(shared)) },
+    Job {
+        name: "full reports",
+        step: |shared| {
+            Box::pin(async { reports::step(shared).map_err(|error| shared.broken(&error)) })
+        },
+    },
+    Job { name: "repair", step: |shared| Box::pin(repair::step(shared)) },
+    Job { name: "garbage", step: |shared| Box::pin(garbage::step(shared)) },
+    Job { name: "holes", step: |shared| Box::pin(punch::step(shared)) },
+];
 
 /// Runs for as long as the master does. While the master does not lead, a round only brings its superblock up to date.
 pub(crate) async fn run(shared: Arc<Shared>) {
@@ -83,8 +106,8 @@ async fn note_peers(shared: &Shared) -> bool {
 
 async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let term = shared.raft.term();
-    if shared.soft().term != term {
-        shared.soft().begin(term);
+    if shared.leader_state().term != term {
+        shared.leader_state().begin(term);
         sessions::adopt(shared).map_err(|error| shared.broken(&error))?;
     }
     found_cluster(shared).await?;
@@ -92,7 +115,7 @@ async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     // A leader that is cut off from the majority must declare no server dead and expire no session.
     confirm_lead(shared).await?;
     let began = seam::now();
-    let last = std::mem::replace(&mut shared.soft().last_round, began);
+    let last = shared.leader_state().stalls.confirmed(began);
     // For a long time no majority has confirmed this leader. In that time it answered no keepalives, and perhaps no
     // server could reach it. So the silence of servers and sessions proves nothing.
     if began.since(last) > shared.limits.server_suspect {
@@ -103,18 +126,16 @@ async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     if noticed_stall(shared) {
         return Ok(());
     }
-    chunkservers::declare_dead(shared).await?;
-    sessions::expire(shared).await?;
-    reports::round(shared).map_err(|error| shared.broken(&error))?;
-    repair::round(shared).await?;
-    garbage::round(shared).await?;
-    punch::round(shared).await?;
+    for job in &JOBS {
+        tracing::trace!(job = job.name, "step of a job begins");
+        (job.step)(shared).await?;
+    }
     // The next round would take the time of this long one for time without a majority. So the leader confirms here that
     // it still has one, and records that.
     if seam::now().since(began) > shared.limits.server_suspect / 2 {
         crate::mark!("long round of background work");
         confirm_lead(shared).await?;
-        shared.soft().last_round = seam::now();
+        shared.leader_state().stalls.confirmed(seam::now());
     }
     Ok(())
 }
@@ -148,8 +169,7 @@ async fn found_cluster(shared: &Shared) -> Result<(), Refusal> {
         ..Default::default()
     });
     for kind in (!known).then_some(init).into_iter().chain([register]) {
-        let (_, _, outcome) =
-            shared.raft.propose(pb::Proposal { kind: Some(kind) }).await.map_err(refusal)?;
+        let (_, _, outcome) = shared.propose(kind).await.map_err(refusal)?;
         Errno::check(outcome.errno).map_err(|errno| {
             Refusal::new(RefusalCode::Internal, format!("the cluster was not founded: {errno}"))
         })?;

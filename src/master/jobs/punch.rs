@@ -7,6 +7,7 @@ use crate::limits::BLOCK_BYTES;
 use crate::master::Shared;
 use crate::master::chunks::claims::claim_chunk;
 use crate::master::chunks::{replicas, seals};
+use crate::master::cursor::Cursor;
 use crate::master::leadership::refusal;
 use crate::master::mounts::space;
 use crate::namespace::tables::{Chunks, Garbage, Holes, Punching};
@@ -25,8 +26,17 @@ const MAP_CHUNKS: usize = 8;
 /// Most chunks whose servers are asked to free holes in one round.
 const FREE_CHUNKS: usize = 16;
 
+/// Where the two scans go on.
+#[derive(Default)]
+pub(crate) struct PunchState {
+    /// The next chunk whose garbage is looked at.
+    garbage: Cursor<ChunkId>,
+    /// The next chunk whose servers are to free its holes.
+    punching: Cursor<ChunkId>,
+}
+
 /// Gives holes to some chunks with garbage, and has the servers of some chunks free theirs.
-pub(crate) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
+pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let fatal = |error: TableError| shared.broken(&error);
     for (chunk, garbage) in with_garbage(shared).map_err(fatal)? {
         if chunk.state() == ChunkState::Open {
@@ -35,8 +45,7 @@ pub(crate) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
             continue;
         }
         let command = map_holes(shared, &chunk, garbage).map_err(fatal)?;
-        let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::PunchChunk(command)) };
-        shared.raft.propose(proposal).await.map_err(refusal)?;
+        shared.propose(pb::proposal::Kind::PunchChunk(command)).await.map_err(refusal)?;
     }
     for (chunk, row) in with_unfreed_holes(shared).map_err(fatal)? {
         free_holes(shared, chunk, row);
@@ -57,12 +66,12 @@ fn threshold(shared: &Shared) -> u64 {
 fn with_garbage(shared: &Shared) -> Result<Vec<(pb::Chunk, u64)>, TableError> {
     let view = shared.raft.view();
     let worth = threshold(shared);
-    let from = ChunkId(std::mem::take(&mut shared.soft().cursors.garbage));
+    let from = shared.leader_state().punch.garbage.take();
     let mut found = Vec::new();
     for (seen, row) in view.range::<Garbage>(&from, None).enumerate() {
         let (id, row) = row?;
         if seen == SCAN_CHUNKS || found.len() == MAP_CHUNKS {
-            shared.soft().cursors.garbage = id.get();
+            shared.leader_state().punch.garbage.set(id);
             break;
         }
         let chunk = if row.bytes < worth { None } else { view.get::<Chunks>(&id)? };
@@ -109,12 +118,12 @@ fn largest(mut dead: Vec<Hole>, known: &[Hole]) -> Vec<Hole> {
 /// where the last one stopped.
 fn with_unfreed_holes(shared: &Shared) -> Result<Vec<(pb::Chunk, pb::HolesRow)>, TableError> {
     let view = shared.raft.view();
-    let from = ChunkId(std::mem::take(&mut shared.soft().cursors.punching));
+    let from = shared.leader_state().punch.punching.take();
     let mut found = Vec::new();
     for (seen, row) in view.range::<Punching>(&from, None).enumerate() {
         let (id, _) = row?;
         if seen == SCAN_CHUNKS || found.len() == FREE_CHUNKS {
-            shared.soft().cursors.punching = id.get();
+            shared.leader_state().punch.punching.set(id);
             break;
         }
         let row = view.get::<Holes>(&id)?.unwrap_or_default();
@@ -127,8 +136,8 @@ fn with_unfreed_holes(shared: &Shared) -> Result<Vec<(pb::Chunk, pb::HolesRow)>,
 }
 
 fn reachable(shared: &Shared, chunk: &pb::Chunk) -> bool {
-    let soft = shared.soft();
-    chunk.stored().all(|replica| soft.alive(ServerId(replica.server), &shared.limits))
+    let leader = shared.leader_state();
+    chunk.stored().all(|replica| leader.beats.alive(ServerId(replica.server), &shared.limits))
 }
 
 /// The holes as ranges of a shard. They are the same for every shard.
@@ -153,8 +162,7 @@ fn free_holes(shared: &Arc<Shared>, chunk: pb::Chunk, row: pb::HolesRow) {
         if all {
             let command =
                 pb::PunchedCmd { chunk: chunk.id, epoch: chunk.epoch, version: row.version };
-            let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::Punched(command)) };
-            if let Err(error) = shared.raft.propose(proposal).await {
+            if let Err(error) = shared.propose(pb::proposal::Kind::Punched(command)).await {
                 tracing::debug!(
                     chunk = chunk.id,
                     %error,

@@ -8,16 +8,18 @@ use crate::ids::{ChunkId, Generation, ReplicaKey, ServerId};
 use crate::master::Shared;
 use crate::master::access::authority;
 use crate::master::chunks::bad_replicas::{forget_bad, found_bad, known_bad, recheck_bad};
-use crate::master::chunks::claims::{Claim, claim_chunk};
+use crate::master::chunks::claims::{self, Build, Claim, claim_chunk};
 use crate::master::chunks::replicas::{address, replica_id, shard_len};
 use crate::master::chunks::seals::{seal, send_seals};
 use crate::master::chunkservers;
+use crate::master::cursor::Cursor;
 use crate::master::jobs;
-use crate::master::leadership::refusal;
+use crate::master::leadership::{clock, refusal};
 use crate::namespace::tables::{Chunks, Degraded, PendingReplicas, ServerChunks};
 use crate::pb;
 use crate::placement::{self, Health, Repair, ServerView};
 use crate::seam;
+use crate::seam::Mono;
 use crate::tables::{Read, TableError};
 use crate::wire::{CallError, Refusal, calls};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,8 +30,36 @@ use std::time::Duration;
 const SCAN_CHUNKS: usize = 128;
 /// Most chunks whose seal is sent again in one round.
 const RESEND_CHUNKS: usize = 32;
+/// Most incomplete open chunks that are remembered. Beyond that the oldest is dropped: most likely it is sealed by now.
+const INCOMPLETE_MAX: usize = 16 << 10;
 /// Deadline of one command Rebuild. Over a slow link a rebuild takes several.
 const REBUILD_DEADLINE: Duration = Duration::from_secs(32);
+
+/// What repair remembers from round to round.
+#[derive(Default)]
+pub(crate) struct RepairState {
+    /// Open chunks that have fewer copies than the cluster could hold, and when this leader first saw that.
+    incomplete: BTreeMap<u64, Mono>,
+    /// The next degraded chunk.
+    degraded: Cursor<ChunkId>,
+    /// For each dead or draining server, the next of the chunks whose replicas must move elsewhere.
+    leaving: BTreeMap<ServerId, Cursor<ChunkId>>,
+    /// The next unfinished repair replica.
+    pending: Cursor<(ChunkId, Generation)>,
+}
+
+impl RepairState {
+    /// For how long this leader has known that an open chunk has fewer copies than the cluster could hold. The first
+    /// call for a chunk starts the clock.
+    fn incomplete_for(&mut self, chunk: u64) -> Duration {
+        let now = clock();
+        let since = *self.incomplete.entry(chunk).or_insert(now);
+        if self.incomplete.len() > INCOMPLETE_MAX {
+            self.incomplete.pop_first();
+        }
+        now.since(since)
+    }
+}
 
 /// Called when a round finds a chunk with too few good replicas to be repaired. About once per `server_dead` it has one
 /// of the bad replicas verified again, because their disks may have failed only for a moment.
@@ -45,17 +75,17 @@ fn recheck_some_bad(shared: &Arc<Shared>, chunk: &pb::Chunk, bad: &BTreeSet<Repl
 }
 
 /// Repairs a bounded number of chunks, beginning with those that can lose the fewest further replicas.
-pub(crate) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
+pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let fatal = |error: TableError| shared.broken(&error);
     let views = chunkservers::views(shared).map_err(fatal)?;
     let mut found: Vec<(Health, pb::Chunk)> = Vec::new();
     let policies = Policies::read(&shared.raft.view()).map_err(fatal)?;
     let mut ids = chunks_to_check(shared, &views).map_err(fatal)?;
-    ids.extend(shared.soft().due.some());
+    ids.extend(shared.leader_state().due.some());
     for id in ids {
         let Some(chunk) = shared.raft.view().get::<Chunks>(&ChunkId(id)).map_err(fatal)? else {
-            shared.soft().bad.remove(&id);
-            shared.soft().due.remove(id, false);
+            shared.leader_state().bad.forget_chunk(id);
+            shared.leader_state().due.remove(id, false);
             continue;
         };
         let bad = known_bad(shared, &chunk);
@@ -77,13 +107,13 @@ pub(crate) async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
         let step = regions.plan(&chunk, &bad, seam::rng::random_u64());
         if matches!(step, Repair::Nothing | Repair::Blocked) && !audit::is_watched(&regions, &chunk)
         {
-            shared.soft().due.remove(chunk.id, regions.is_unsettled(&chunk, &bad));
+            shared.leader_state().due.remove(chunk.id, regions.is_unsettled(&chunk, &bad));
         }
         take_step(shared, &views, chunk, step).await?;
     }
     drop_unneeded(shared, &views, &policies).await?;
     // Seals come after the repairs, because a chunk can be claimed by one task only.
-    let unsent = shared.soft().take_unsent_seals(RESEND_CHUNKS);
+    let unsent = shared.leader_state().unsent_seals.take_some(RESEND_CHUNKS);
     send_seals(shared, &unsent.into_iter().map(ChunkId).collect::<Vec<_>>());
     Ok(())
 }
@@ -101,7 +131,9 @@ async fn take_step(
         Repair::SealInTime => {
             // After the seal the client opens another chunk, which should have all copies. But a client avoids a
             // failed server for 3 × `server_suspect`, so the leader waits for longer than that.
-            if shared.soft().incomplete_for(chunk.id) > shared.limits.server_suspect * 4 {
+            if shared.leader_state().repair.incomplete_for(chunk.id)
+                > shared.limits.server_suspect * 4
+            {
                 crate::mark!("open chunk with too few copies sealed in time");
                 seal(shared, &chunk).await?;
             }
@@ -112,14 +144,16 @@ async fn take_step(
         }
         Repair::SealToCopy => {
             // The writer has had its time. It is of an older version, or the class had no copies at the opening.
-            if shared.soft().incomplete_for(chunk.id) > shared.limits.copy_seal * 3 / 2 {
+            if shared.leader_state().repair.incomplete_for(chunk.id)
+                > shared.limits.copy_seal * 3 / 2
+            {
                 seal(shared, &chunk).await?;
             }
         }
         Repair::Rebuild { shard, old, target, sources }
         | Repair::Copy { shard, old, target, sources } => {
-            let job = Job { chunk, shard, old, target, sources, is_copy, region: None };
-            start_rebuild(shared, Job { region: transfer::destination(views, &job), ..job });
+            let work = Rebuild { chunk, shard, old, target, sources, is_copy, region: None };
+            start_rebuild(shared, Rebuild { region: transfer::destination(views, &work), ..work });
         }
         Repair::Promote(copy) => {
             crate::mark!("copy promoted");
@@ -146,11 +180,11 @@ fn change_copies(
     let Some(claim) = claim_chunk(shared, chunk) else { return };
     let shared = shared.clone();
     seam::spawn(async move {
-        let done = shared.raft.propose(pb::Proposal { kind: Some(kind) }).await;
+        let done = shared.propose(kind).await;
         if let Some(gone) = gone.filter(|_| done.is_ok_and(|(_, _, outcome)| outcome.errno == 0)) {
             forget_bad(&shared, chunk, gone);
         }
-        shared.soft().due.add(chunk);
+        shared.leader_state().due.add(chunk);
         drop(claim);
     });
 }
@@ -162,25 +196,24 @@ fn chunks_to_check(
     views: &BTreeMap<ServerId, ServerView>,
 ) -> Result<BTreeSet<u64>, TableError> {
     let view = shared.raft.view();
-    let mut soft = shared.soft();
-    let mut chunks: BTreeSet<u64> = soft.some_bad(SCAN_CHUNKS).into_iter().collect();
-    let from = soft.cursors.degraded;
-    soft.cursors.degraded = 0;
-    for row in view.range::<Degraded>(&ChunkId(from), None).take(SCAN_CHUNKS) {
+    let mut leader = shared.leader_state();
+    let mut chunks: BTreeSet<u64> = leader.bad.some(SCAN_CHUNKS).into_iter().collect();
+    let from = leader.repair.degraded.take();
+    for row in view.range::<Degraded>(&from, None).take(SCAN_CHUNKS) {
         let (id, _) = row?;
         chunks.insert(id.get());
-        soft.cursors.degraded = id.get() + 1;
+        leader.repair.degraded.set(ChunkId(id.get() + 1));
     }
     for (server, state) in views {
         if state.state == pb::ServerState::Active {
             continue;
         }
-        let from = soft.cursors.leaving.remove(server).unwrap_or(0);
-        let (from, end) = ((*server, ChunkId(from)), (ServerId(server.get() + 1), ChunkId(0)));
+        let next = leader.repair.leaving.entry(*server).or_default();
+        let (from, end) = ((*server, next.take()), (ServerId(server.get() + 1), ChunkId(0)));
         for row in view.range::<ServerChunks>(&from, Some(&end)).take(SCAN_CHUNKS) {
             let ((_, id), _) = row?;
             chunks.insert(id.get());
-            soft.cursors.leaving.insert(*server, id.get() + 1);
+            next.set(ChunkId(id.get() + 1));
         }
     }
     Ok(chunks)
@@ -196,17 +229,16 @@ fn dropping(chunk: &pb::Chunk, replica: &pb::Replica) -> pb::proposal::Kind {
     })
 }
 
-pub(crate) async fn drop_replica(
+pub(super) async fn drop_replica(
     shared: &Shared,
     chunk: &pb::Chunk,
     replica: &pb::Replica,
 ) -> Result<(), Refusal> {
-    let proposal = pb::Proposal { kind: Some(dropping(chunk, replica)) };
-    shared.raft.propose(proposal).await.map_err(refusal).map(drop)
+    shared.propose(dropping(chunk, replica)).await.map_err(refusal).map(drop)
 }
 
 /// A replica or copy to build.
-pub(crate) struct Job {
+pub(crate) struct Rebuild {
     pub chunk: pb::Chunk,
     pub shard: u32,
     /// The one that it replaces.
@@ -218,35 +250,22 @@ pub(crate) struct Job {
     pub region: Option<String>,
 }
 
-fn start_rebuild(shared: &Arc<Shared>, job: Job) {
-    // Copies have room of their own, so that they neither delay a repair nor one another's regions.
-    let (copies_into, most) =
-        (job.region.clone().filter(|_| job.is_copy), shared.limits.repairs_at_once);
-    let is_full = match &copies_into {
-        Some(region) => shared.soft().link(region).copies >= most * 2,
-        None => shared.soft().repairs >= most,
-    };
-    if is_full {
-        return;
-    }
-    let Some(mut claim) = claim_chunk(shared, job.chunk.id) else { return };
-    match &copies_into {
-        Some(region) => shared.soft().link(region).copies += 1,
-        None => shared.soft().repairs += 1,
-    }
-    (claim.rebuilds, claim.copies_into) = (!job.is_copy, copies_into);
+fn start_rebuild(shared: &Arc<Shared>, work: Rebuild) {
+    let copies_into = work.region.clone().filter(|_| work.is_copy);
+    let build = copies_into.map_or(Build::Repair, Build::CopyInto);
+    let Some(claim) = claims::claim_to_build(shared, work.chunk.id, build) else { return };
     let shared = shared.clone();
     seam::spawn(async move {
-        let (id, shard, target) = (job.chunk.id, job.shard, job.target);
-        match rebuild(&shared, &claim, &job).await {
-            Ok(()) if job.is_copy => tracing::debug!(chunk = id, shard, %target, "shard copied"),
+        let (id, shard, target) = (work.chunk.id, work.shard, work.target);
+        match carry_out(&shared, &claim, &work).await {
+            Ok(()) if work.is_copy => tracing::debug!(chunk = id, shard, %target, "shard copied"),
             Ok(()) => tracing::info!(chunk = id, shard, %target, "replica rebuilt"),
             Err(error) => {
                 tracing::warn!(chunk = id, shard, %target, error, "rebuild failed, trying again")
             }
         }
         // The new replica may lie against the policy, or copies may come next.
-        shared.soft().due.add(id);
+        shared.leader_state().due.add(id);
         drop(claim);
     });
 }
@@ -287,13 +306,13 @@ async fn drop_unneeded(
     let fatal = |error: TableError| shared.broken(&error);
     let view = shared.raft.view();
     let any_is_silent = views.values().any(|server| server.counts() && !server.alive);
-    let from = std::mem::take(&mut shared.soft().cursors.pending);
+    let from = shared.leader_state().repair.pending.take();
     let mut chunks = BTreeSet::new();
     for (at, row) in view.range::<PendingReplicas>(&from, None).take(SCAN_CHUNKS).enumerate() {
         let ((id, generation), _) = row.map_err(fatal)?;
         chunks.insert(id);
         if at + 1 == SCAN_CHUNKS {
-            shared.soft().cursors.pending = (id, Generation(generation.get() + 1));
+            shared.leader_state().repair.pending.set((id, Generation(generation.get() + 1)));
         }
     }
     for id in chunks {
@@ -311,12 +330,12 @@ async fn drop_unneeded(
     Ok(())
 }
 
-/// The unfinished replica that the job builds: one that was begun for it, or a new one. Drops all others.
-async fn allocate(shared: &Shared, job: &Job) -> Result<pb::Replica, String> {
+/// The unfinished replica that the rebuild builds: one that was begun for it, or a new one. Drops all others.
+async fn allocate(shared: &Shared, work: &Rebuild) -> Result<pb::Replica, String> {
     let text = |error: Refusal| error.to_string();
-    let (chunk, shard, server) = (&job.chunk, job.shard, job.target.get());
+    let (chunk, shard, server) = (&work.chunk, work.shard, work.target.get());
     let mut stale = pending(shared, chunk).map_err(text)?;
-    let begun = transfer::begun(shared, job, &stale);
+    let begun = transfer::begun(shared, work, &stale);
     stale.retain(|replica| Some(*replica) != begun);
     drop_pending(shared, chunk, &stale).await.map_err(text)?;
     if let Some(begun) = begun {
@@ -324,8 +343,11 @@ async fn allocate(shared: &Shared, job: &Job) -> Result<pb::Replica, String> {
         return Ok(begun);
     }
     let command = pb::AllocReplicaCmd { chunk: chunk.id, shard, server };
-    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::AllocReplica(command)) };
-    let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal).map_err(text)?;
+    let (_, _, outcome) = shared
+        .propose(pb::proposal::Kind::AllocReplica(command))
+        .await
+        .map_err(refusal)
+        .map_err(text)?;
     let Some(pb::outcome::Kind::Id(generation)) = outcome.kind else {
         return Err(format!("the new replica was refused: {}", Errno::new(outcome.errno)));
     };
@@ -334,10 +356,10 @@ async fn allocate(shared: &Shared, job: &Job) -> Result<pb::Replica, String> {
 
 /// Sends the command Rebuild, and remembers the sources that turn out to be bad. The outer error says why it was not
 /// sent.
-pub(crate) async fn ask_to_build(
+pub(super) async fn ask_to_build(
     shared: &Shared,
     claim: &Claim,
-    Job { chunk, sources, .. }: &Job,
+    Rebuild { chunk, sources, .. }: &Rebuild,
     replica: pb::Replica,
     slice_bytes: u64,
 ) -> Result<Result<pb::RebuildReply, CallError>, String> {
@@ -355,7 +377,7 @@ pub(crate) async fn ask_to_build(
         layout: chunk.layout,
         sealed_len: chunk.committed_len,
         sources: from,
-        term: claim.term.get(),
+        term: claim.term().get(),
         slice_bytes,
     };
     let to = address_of(target)?;
@@ -365,19 +387,19 @@ pub(crate) async fn ask_to_build(
     Ok(reply)
 }
 
-/// Has the job's replica built, and then commits it.
-async fn rebuild(shared: &Shared, claim: &Claim, job: &Job) -> Result<(), String> {
+/// Has the rebuild's replica built, and then commits it.
+async fn carry_out(shared: &Shared, claim: &Claim, work: &Rebuild) -> Result<(), String> {
     let text = |error: Refusal| error.to_string();
-    let (chunk, shard, old) = (&job.chunk, job.shard, job.old);
-    let replica = allocate(shared, job).await?;
-    if let Some(region) = &job.region {
-        transfer::build(shared, claim, (job, region), replica).await?;
+    let (chunk, shard, old) = (&work.chunk, work.shard, work.old);
+    let replica = allocate(shared, work).await?;
+    if let Some(region) = &work.region {
+        transfer::build(shared, claim, (work, region), replica).await?;
     } else {
         let mut built = 0;
         let reply = loop {
-            let reply = ask_to_build(shared, claim, job, replica, 0).await?;
+            let reply = ask_to_build(shared, claim, work, replica, 0).await?;
             let reply = reply.map_err(|error| error.to_string())?;
-            if reply.built <= built || !claim.holds() || !transfer::is_current(shared, job) {
+            if reply.built <= built || !claim.holds() || !transfer::is_current(shared, work) {
                 break reply;
             }
             built = reply.built;
@@ -402,10 +424,13 @@ async fn rebuild(shared: &Shared, claim: &Claim, job: &Job) -> Result<(), String
         epoch: chunk.epoch,
         old_gen: old.map_or(0, Generation::get),
         replica: Some(replica),
-        copy: job.is_copy,
+        copy: work.is_copy,
     };
-    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::ReplaceReplica(command)) };
-    let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal).map_err(text)?;
+    let (_, _, outcome) = shared
+        .propose(pb::proposal::Kind::ReplaceReplica(command))
+        .await
+        .map_err(refusal)
+        .map_err(text)?;
     Errno::check(outcome.errno)
         .map_err(|errno| format!("the chunk has changed since the rebuild began: {errno}"))?;
     crate::mark!("replica rebuilt");

@@ -1,7 +1,7 @@
 //! Rebuilds between regions. The leader has them made slice by slice, so that it can limit their rate, and so that a
 //! slow link or a failure loses one slice only (rule R3).
 
-use super::repair::{self, Job};
+use super::repair::{self, Rebuild};
 use crate::ids::{ChunkId, ServerId};
 use crate::limits::BLOCK_BYTES;
 use crate::master::Shared;
@@ -26,11 +26,19 @@ const SLICE_TIME: Duration = Duration::from_secs(2);
 /// Slices in a row that bring no progress, after which a rebuild gives its turn to other chunks.
 const FAILURES_MAX: u32 = 3;
 
+/// The way into each region.
+#[derive(Default)]
+pub(crate) struct Links(BTreeMap<String, Link>);
+
+impl Links {
+    fn to(&mut self, region: &str) -> &mut Link {
+        self.0.entry(region.to_owned()).or_default()
+    }
+}
+
 /// What the leader knows about the way into one region.
 #[derive(Default)]
-pub(crate) struct Link {
-    /// Copies under way.
-    pub(crate) copies: usize,
+struct Link {
     /// Length of the next slice; 0 before the first.
     slice: u64,
     /// When the region's limit allows the next slice.
@@ -67,70 +75,76 @@ fn region(servers: &Servers, server: u64) -> &str {
     servers.get(&ServerId(server)).map_or("", |view| region_of(&view.labels))
 }
 
-/// The region of the job's target, if that is a copy or reads from another region.
-pub(crate) fn destination(servers: &Servers, job: &Job) -> Option<String> {
-    let to = region(servers, job.target.get());
-    let crosses = job.sources.iter().any(|source| region(servers, source.server) != to);
-    (crosses || job.is_copy).then(|| to.to_owned())
+/// The region of the rebuild's target, if that is a copy or reads from another region.
+pub(super) fn destination(servers: &Servers, work: &Rebuild) -> Option<String> {
+    let to = region(servers, work.target.get());
+    let crosses = work.sources.iter().any(|source| region(servers, source.server) != to);
+    (crosses || work.is_copy).then(|| to.to_owned())
 }
 
-/// An unfinished replica of an earlier attempt, by this leader or another one, that does what the job wants.
-pub(crate) fn begun(shared: &Shared, job: &Job, pending: &[pb::Replica]) -> Option<pb::Replica> {
-    let (to, servers) = (job.region.as_ref()?, chunkservers::views(shared).ok()?);
+/// An unfinished replica of an earlier attempt, by this leader or another one, that does what the rebuild wants.
+pub(crate) fn begun(
+    shared: &Shared,
+    work: &Rebuild,
+    pending: &[pb::Replica],
+) -> Option<pb::Replica> {
+    let (to, servers) = (work.region.as_ref()?, chunkservers::views(shared).ok()?);
     pending.iter().copied().find(|begun| {
         let id = ServerId(begun.server);
         let is_free =
-            id == job.target || job.chunk.stored().all(|other| other.server != begun.server);
+            id == work.target || work.chunk.stored().all(|other| other.server != begun.server);
         let is_usable = servers.get(&id).is_some_and(|view| view.candidate(id).alive);
-        begun.shard == job.shard && region(&servers, begun.server) == to && is_free && is_usable
+        begun.shard == work.shard && region(&servers, begun.server) == to && is_free && is_usable
     })
 }
 
 /// Has `replica` built in the region `to`. After an error its server keeps what it has, for the next attempt.
-pub(crate) async fn build(
+pub(super) async fn build(
     shared: &Shared,
     claim: &Claim,
-    (job, to): (&Job, &str),
+    (work, to): (&Rebuild, &str),
     replica: pb::Replica,
 ) -> Result<(), String> {
-    let (length, mut built, mut failures) = (replicas::shard_len(&job.chunk), 0, 0);
-    let has_twin = job.sources.iter().any(|source| source.shard == job.shard);
-    let times = if has_twin { 1 } else { job.chunk.layout.unwrap_or_default().data.into() };
+    let (length, mut built, mut failures) = (replicas::shard_len(&work.chunk), 0, 0);
+    let has_twin = work.sources.iter().any(|source| source.shard == work.shard);
+    let times = if has_twin { 1 } else { work.chunk.layout.unwrap_or_default().data.into() };
     while failures < FAILURES_MAX {
         let settings = shared.raft.view().get::<RegionSettings>(&0);
         let settings = settings.map_err(|error| shared.broken(&error).to_string())?;
         let rate = settings.and_then(|settings| settings.limits.get(to).copied());
-        let (slice, begin) = shared.soft().link(to).reserve((length - built, times), rate);
+        let (slice, begin) =
+            shared.leader_state().links.to(to).reserve((length - built, times), rate);
         tokio::time::sleep(seam::now().until(begin)).await;
-        if !claim.holds() || !is_current(shared, job) {
+        if !claim.holds() || !is_current(shared, work) {
             return Err("the chunk or the leader has changed".to_owned());
         }
         let began = seam::now();
-        let reply = match repair::ask_to_build(shared, claim, job, replica, slice).await? {
+        let reply = match repair::ask_to_build(shared, claim, work, replica, slice).await? {
             Ok(reply) if reply.length >= length => return Ok(()),
             Ok(reply) if !reply.corrupt.is_empty() => return Err("a source is damaged".to_owned()),
             Ok(reply) => reply,
             Err(CallError::Refused(refusal)) if refusal.code != RefusalCode::Busy => {
                 // The next attempt must not come back to a disk that is full or has failed.
-                let _ = repair::drop_replica(shared, &job.chunk, &replica).await;
+                let _ = repair::drop_replica(shared, &work.chunk, &replica).await;
                 return Err(refusal.to_string());
             }
             Err(error) => return Err(error.to_string()),
         };
         let went_on = reply.built > built;
-        shared.soft().link(to).adapt(slice, went_on.then(|| seam::now().since(began)));
+        shared.leader_state().links.to(to).adapt(slice, went_on.then(|| seam::now().since(began)));
         (built, failures) = (reply.built.min(length), if went_on { 0 } else { failures + 1 });
     }
     Err(format!("the sources do not deliver; {built} of {length} bytes are built"))
 }
 
-/// Whether the job's chunk is as it was. A copy also gives way to the repair of the chunk's set.
-pub(crate) fn is_current(shared: &Shared, job: &Job) -> bool {
-    let chunk = shared.raft.view().get::<Chunks>(&ChunkId(job.chunk.id)).ok().flatten();
+/// Whether the rebuild's chunk is as it was. A copy also gives way to the repair of the chunk's set.
+pub(super) fn is_current(shared: &Shared, work: &Rebuild) -> bool {
+    let chunk = shared.raft.view().get::<Chunks>(&ChunkId(work.chunk.id)).ok().flatten();
     let is_whole = |chunk: &pb::Chunk| {
         let bad = bad_replicas::known_bad(shared, chunk);
         chunkservers::views(shared)
             .is_ok_and(|all| placement::health(chunk, &all, &bad).missing == 0)
     };
-    chunk.is_some_and(|chunk| chunk.epoch == job.chunk.epoch && (!job.is_copy || is_whole(&chunk)))
+    chunk
+        .is_some_and(|chunk| chunk.epoch == work.chunk.epoch && (!work.is_copy || is_whole(&chunk)))
 }

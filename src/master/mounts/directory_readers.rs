@@ -31,7 +31,7 @@ type Dirs = BTreeMap<InodeId, Hearers>;
 /// The leader's record of the sessions that have recently heard of each directory.
 ///
 /// No other lock may be taken while this one is held, because Raft reports each entry while it is being applied.
-pub(crate) struct Told {
+pub(crate) struct DirectoryReaders {
     state: Mutex<State>,
     /// How long other mounts may use a name after they have asked for it.
     cached_for: Duration,
@@ -101,10 +101,10 @@ fn directory(attr: &Attr) -> Option<InodeId> {
     (attr.kind() == FileKind::Directory).then_some(InodeId(attr.inode))
 }
 
-impl Told {
+impl DirectoryReaders {
     /// An empty record.
-    pub(crate) fn new(limits: &Limits) -> Told {
-        Told { state: Mutex::default(), cached_for: limits.name_use_max() }
+    pub(crate) fn new(limits: &Limits) -> DirectoryReaders {
+        DirectoryReaders { state: Mutex::default(), cached_for: limits.name_use_max() }
     }
 
     /// A follower is about to get a confirmed index, by which it answers queries that this record does not see. What
@@ -152,7 +152,7 @@ impl Told {
 /// be run again on a newer view: since this view, another session may have got the lease of one of the directories,
 /// with the assurance that no other mount has cached its names.
 pub(crate) fn tell(shared: &Shared, session: SessionId, results: &[pb::QueryResult]) -> bool {
-    shared.told.with(shared.raft.term(), |state, _| {
+    shared.readers.with(shared.raft.term(), |state, _| {
         let mut holds = true;
         let mut tell = |dir| holds &= state.tell(session, dir);
         for result in results {
@@ -180,14 +180,14 @@ pub(crate) fn wanted(ops: &[pb::Op]) -> Vec<u64> {
 }
 
 /// Returns those directories in `held` whose names only this session can have cached.
-pub(crate) fn unknown_to_others(
+pub(super) fn unknown_to_others(
     shared: &Shared,
     session: SessionId,
     mut held: Vec<u64>,
 ) -> Vec<u64> {
     if !held.is_empty() {
-        let cached_for = shared.told.cached_for;
-        shared.told.with(shared.raft.term(), |state, now| {
+        let cached_for = shared.readers.cached_for;
+        shared.readers.with(shared.raft.term(), |state, now| {
             held.retain(|dir| state.is_alone(session, InodeId(*dir), now, cached_for));
         });
     }

@@ -60,7 +60,7 @@ pub(crate) fn note(shared: &Shared, wanted: &[(usize, InodeId)], results: &[pb::
 }
 
 /// Whether programs of other sessions want a lock that this session has.
-pub(crate) fn is_in_the_way(shared: &Shared, session: SessionId) -> Result<bool, TableError> {
+pub(super) fn is_in_the_way(shared: &Shared, session: SessionId) -> Result<bool, TableError> {
     let view = shared.raft.view();
     namespace::has_wanted_lock(&view, session, |file| shared.refused_locks.is_wanted(file))
 }

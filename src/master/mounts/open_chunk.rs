@@ -66,8 +66,8 @@ pub(crate) async fn open_chunk(
         volume: if key.is_some() { request.volume } else { 0 },
         servers: chosen.iter().map(|s| s.get()).collect(),
     };
-    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::OpenChunk(command)) };
-    let (term, index, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
+    let (term, index, outcome) =
+        shared.propose(pb::proposal::Kind::OpenChunk(command)).await.map_err(refusal)?;
     let chunk = match outcome.kind {
         Some(pb::outcome::Kind::Chunk(chunk)) if outcome.errno == 0 => chunk,
         _ => return refuse(Errno::new(outcome.errno), Duration::ZERO),
@@ -89,13 +89,13 @@ pub(crate) async fn open_chunk(
             u32::try_from(shared.limits.copy_seal.as_millis()).unwrap_or(u32::MAX);
     }
     opened(shared, &chunk, &policy).map_err(|error| shared.broken(&error))?;
-    let soft = shared.soft();
+    let leader = shared.leader_state();
     for server in reply.chunk.iter_mut().flat_map(|c| &mut c.servers) {
         let id = ServerId(server.server);
-        server.alive = soft.alive(id, &shared.limits);
-        server.incarnation = soft.servers.get(&id).map_or(0, |beat| beat.incarnation);
+        server.alive = leader.beats.alive(id, &shared.limits);
+        server.incarnation = leader.beats.get(id).map_or(0, |beat| beat.incarnation());
     }
-    drop(soft);
+    drop(leader);
     Ok(Outgoing::new::<calls::OpenChunk>(&reply))
 }
 
@@ -117,8 +117,8 @@ fn choose(
         .or_else(|_| regions.choose(layout, &request.region, &[], seed));
     let is_misplaced =
         chosen.as_ref().is_ok_and(|chosen| regions.misplaced(chosen, layout.data).is_some());
-    let (term, soft) = (shared.raft.term(), shared.soft());
-    let is_new = soft.term != term || soft.age() < shared.limits.server_suspect;
+    let (term, leader) = (shared.raft.term(), shared.leader_state());
+    let is_new = leader.term != term || leader.beats.age() < shared.limits.server_suspect;
     if is_misplaced
         && is_new
         && views.values().any(|view| !view.alive && view.state == pb::ServerState::Active)
@@ -174,7 +174,7 @@ fn opened(shared: &Shared, chunk: &pb::Chunk, policy: &Policy) -> Result<(), Tab
     let servers = &chunkservers::views(shared)?;
     let regions = Regions { policy, servers, domains: &Domains::of(servers) };
     if *policy != Policy::default() || regions.is_below_policy(chunk) {
-        shared.soft().due.add(chunk.id);
+        shared.leader_state().due.add(chunk.id);
     }
     Ok(())
 }

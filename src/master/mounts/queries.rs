@@ -111,10 +111,10 @@ pub(crate) fn mark_alive(shared: &Shared, result: &mut pb::QueryResult) {
     if !shared.raft.is_leader() {
         return;
     }
-    let soft = shared.soft();
+    let leader = shared.leader_state();
     for info in chunks {
         for server in &mut info.servers {
-            server.alive = soft.alive(ServerId(server.server), &shared.limits);
+            server.alive = leader.beats.alive(ServerId(server.server), &shared.limits);
         }
     }
 }

@@ -28,7 +28,7 @@ const RECALLED_MAX: usize = 4096;
 /// Longest wait of a call until the inodes are given back. Then the client repeats its operation, and the call.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// The leader repeats a recall after this time if the holder has not given the inode back.
-pub(crate) const TELL_AGAIN: Duration = Duration::from_millis(250);
+pub(super) const TELL_AGAIN: Duration = Duration::from_millis(250);
 /// A client that waits for an inode calls again within this time.
 const ASKS_WITHIN: Duration = Duration::from_secs(2);
 /// Longest wait of one call of a mount without lease support until all leases are given back.
@@ -53,7 +53,7 @@ struct Wanted {
 
 impl Recalled {
     /// Another session asks for this inode.
-    pub(crate) fn want(&mut self, inode: InodeId, now: Mono) {
+    pub(super) fn want(&mut self, inode: InodeId, now: Mono) {
         if let Some(wanted) = self.inodes.get_mut(&inode) {
             wanted.asked = now;
         } else if self.inodes.len() < RECALLED_MAX {
@@ -63,7 +63,7 @@ impl Recalled {
     }
 
     /// The session does not hold the inode any more.
-    pub(crate) fn given_back(&mut self, inode: InodeId) {
+    pub(super) fn given_back(&mut self, inode: InodeId) {
         self.inodes.remove(&inode);
     }
 
@@ -71,7 +71,7 @@ impl Recalled {
         self.inodes.is_empty()
     }
 
-    pub(crate) fn is_news(&self) -> bool {
+    pub(super) fn is_news(&self) -> bool {
         self.is_news
     }
 
@@ -82,7 +82,7 @@ impl Recalled {
     }
 
     /// For how long another session has been waiting for one of the inodes; `None` if none waits any more.
-    pub(crate) fn wanted_for(&self, now: Mono) -> Option<Duration> {
+    pub(super) fn wanted_for(&self, now: Mono) -> Option<Duration> {
         let waits = |wanted: &&Wanted| now.since(wanted.asked) <= ASKS_WITHIN;
         self.inodes.values().filter(waits).map(|wanted| now.since(wanted.since)).max()
     }
@@ -170,7 +170,7 @@ fn held_by_others(
 
 /// The inodes to recall in an answer to the session: other sessions want them, and this one still holds them. A lease
 /// can also end without a Release, for example when the holder removes the file.
-pub(crate) fn to_tell(shared: &Shared, session: SessionId) -> Result<Vec<u64>, Refusal> {
+pub(super) fn to_tell(shared: &Shared, session: SessionId) -> Result<Vec<u64>, Refusal> {
     let recalled = shared.watches.recalled(session);
     if recalled.is_empty() {
         return Ok(Vec::new());
@@ -221,7 +221,7 @@ pub(crate) async fn clear(shared: &Shared, deadline: Mono) -> Result<(), Refusal
         let (held, found) = search(shared).map_err(|error| shared.broken(&error))?;
         let Some(found) = found else { return Ok(()) };
         if held.is_empty() || wait(shared, SessionId(0), &held, until).await? {
-            shared.soft().cleared = found;
+            shared.leader_state().cleared = found;
         }
         if seam::now() >= until {
             crate::mark!("older mount waits until leases are given back");
@@ -237,7 +237,7 @@ pub(crate) async fn clear(shared: &Shared, deadline: Mono) -> Result<(), Refusal
 fn search(shared: &Shared) -> Result<(Vec<u64>, Option<Cleared>), TableError> {
     let view = shared.raft.view();
     let given = view.get::<Counters>(&0)?.map_or(0, |row| row.holds);
-    let cleared = shared.soft().cleared;
+    let cleared = shared.leader_state().cleared;
     let Some((holds, from)) = cleared.continues(given) else { return Ok((Vec::new(), None)) };
     let (mut held, mut looked, mut next) = (Vec::new(), 0, None);
     for row in view.range::<Inodes>(&from, None) {

@@ -13,6 +13,7 @@ use crate::pb;
 use crate::seam::Mono;
 use crate::tables::{Read, TableError};
 use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,10 +22,41 @@ const HOST_BYTES_MAX: usize = 255;
 /// A living client has this long to give back what others want. A write-back that cannot succeed is given up before.
 const RELEASE_MAX: Duration = Duration::from_secs(90);
 
+/// Live sessions, and when the leader last heard from each.
+#[derive(Default)]
+pub(crate) struct LiveSessions(BTreeMap<SessionId, Mono>);
+
+impl LiveSessions {
+    /// The session is live, and its time to live starts now.
+    pub(crate) fn heard(&mut self, session: SessionId) {
+        self.0.insert(session, clock());
+    }
+
+    /// The session has ended.
+    pub(crate) fn forget(&mut self, session: SessionId) {
+        self.0.remove(&session);
+    }
+
+    /// Whether the leader watches this session.
+    pub(crate) fn contains(&self, session: SessionId) -> bool {
+        self.0.contains_key(&session)
+    }
+
+    /// All sessions that the leader watches.
+    pub(crate) fn ids(&self) -> impl ExactSizeIterator<Item = SessionId> {
+        self.0.keys().copied()
+    }
+
+    /// Starts the time to live of each session anew (rule B2).
+    pub(crate) fn restart_clocks(&mut self, now: Mono) {
+        self.0.values_mut().for_each(|last| *last = now);
+    }
+}
+
 /// Starts the session's time to live anew, because the leader has just heard from its client.
 pub(crate) fn renew(shared: &Shared, session: SessionId) {
     let now = clock();
-    if let Some(last) = shared.soft().sessions.get_mut(&session) {
+    if let Some(last) = shared.leader_state().sessions.0.get_mut(&session) {
         *last = now;
     }
 }
@@ -51,8 +83,8 @@ pub(crate) async fn open(
     }
     let (client_nonce, host, leases) = (request.client_nonce, request.host, request.leases);
     let command = pb::OpenSessionCmd { client_nonce, host, leases, export: pass.export };
-    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::OpenSession(command)) };
-    let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
+    let (_, _, outcome) =
+        shared.propose(pb::proposal::Kind::OpenSession(command)).await.map_err(refusal)?;
     // An earlier request with this nonce has opened a session, but its reply was lost. The session has expired since.
     if outcome.errno == Errno::ESTALE.get() {
         let reply = pb::OpenSessionReply { errno: outcome.errno, ..Default::default() };
@@ -64,7 +96,7 @@ pub(crate) async fn open(
             format!("the session was not opened: {}", Errno::new(outcome.errno)),
         ));
     };
-    shared.soft().sessions.insert(SessionId(reply.session), clock());
+    shared.leader_state().sessions.heard(SessionId(reply.session));
     if !leases {
         recall::clear(shared, deadline).await?;
     }
@@ -89,7 +121,7 @@ pub(crate) async fn confirm(shared: &Shared, session: SessionId) -> Result<(Term
     if !is_live(shared, session)? {
         return Ok((term, Errno::ESTALE.get()));
     }
-    shared.soft().sessions.insert(session, clock());
+    shared.leader_state().sessions.heard(session);
     Ok((term, 0))
 }
 
@@ -111,7 +143,7 @@ pub(crate) async fn close(
 /// and G3).
 pub(crate) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let all: Vec<(SessionId, Mono)> =
-        shared.soft().sessions.iter().map(|(session, last)| (*session, *last)).collect();
+        shared.leader_state().sessions.0.iter().map(|(session, last)| (*session, *last)).collect();
     let mut over = Vec::new();
     for (session, last) in all {
         if why_over(shared, session, last)?.is_some() {
@@ -123,7 +155,7 @@ pub(crate) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
             return Ok(());
         }
         // While the leader ended the sessions before this one, it may have heard from this one again.
-        let Some(last) = shared.soft().sessions.get(&session).copied() else { continue };
+        let Some(last) = shared.leader_state().sessions.0.get(&session).copied() else { continue };
         let Some(why) = why_over(shared, session, last)? else { continue };
         tracing::warn!(%session, "session expired: its client {why}; its open chunks are sealed");
         crate::mark!("session expired");
@@ -162,9 +194,9 @@ pub(crate) fn adopt(shared: &Shared) -> Result<(), TableError> {
             live.push(session);
         }
     }
-    let mut soft = shared.soft();
+    let mut leader = shared.leader_state();
     for session in live {
-        soft.sessions.entry(session).or_insert(now);
+        leader.sessions.0.entry(session).or_insert(now);
     }
     Ok(())
 }
@@ -177,8 +209,8 @@ async fn end(
     let open = open_chunks(shared, session).map_err(|error| shared.broken(&error))?;
     seals::expect_seals(shared, &open);
     let command = pb::EndSessionCmd { session: session.get(), expired };
-    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::EndSession(command)) };
-    let (_, _, outcome) = shared.raft.propose(proposal).await.map_err(refusal)?;
+    let (_, _, outcome) =
+        shared.propose(pb::proposal::Kind::EndSession(command)).await.map_err(refusal)?;
     ended(shared, session);
     seals::send_seals(shared, &open);
     Ok(outcome)
@@ -186,7 +218,7 @@ async fn end(
 
 /// The masters have ended the session: the leader forgets it.
 pub(crate) fn ended(shared: &Shared, session: SessionId) {
-    shared.soft().sessions.remove(&session);
+    shared.leader_state().sessions.forget(session);
     shared.watches.end(session);
 }
 
@@ -199,6 +231,6 @@ fn open_chunks(shared: &Shared, session: SessionId) -> Result<Vec<ChunkId>, Tabl
 }
 
 /// Time to live of a session, milliseconds.
-pub(crate) fn ttl_ms(shared: &Shared) -> u64 {
+pub(super) fn ttl_ms(shared: &Shared) -> u64 {
     u64::try_from(shared.limits.session_ttl.as_millis()).unwrap_or(u64::MAX)
 }

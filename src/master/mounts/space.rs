@@ -7,14 +7,14 @@
 //! **Disks of chunkservers.** While a chunkserver is nearly full, garbage is collected sooner and in smaller amounts.
 //!
 //! **Early answers.** A client that has told a program that an operation succeeded cannot take that back. So clients
-//! answer early only while there is room for twice what all of them may have in flight ([`is_roomy`]).
+//! answer early only while there is room for twice what all of them may have in flight ([`has_space`]).
 
 use super::statfs;
 use crate::errno::Errno;
 use crate::ids::ServerId;
 use crate::master::Shared;
+use crate::master::chunkservers::beats::Beat;
 use crate::master::leadership::clock;
-use crate::master::soft::Beat;
 use crate::pb::{self, op};
 use crate::placement;
 use crate::posix;
@@ -29,48 +29,48 @@ const FULL_CHUNKS: u64 = 4;
 const EARLY_OPS_MAX: u64 = 4096;
 /// Disk space that such an operation takes on a master at most, in the log and in the tables together.
 const OP_BYTES: u64 = 2048;
-/// How long the result of [`is_roomy`] is used again.
+/// How long the result of [`has_space`] is used again.
 const ROOM_KNOWN_FOR: Duration = Duration::from_millis(200);
 
-/// The last result of [`is_roomy`], and when it was found.
+/// The last result of [`has_space`], and when it was found.
 #[derive(Default)]
 pub(crate) struct Room(Option<(Mono, bool)>);
 
 /// Whether this master and the chunkservers have room for twice what all clients may have in flight: dirty bytes, and
 /// operations that they have answered early.
-pub(crate) fn is_roomy(shared: &Shared) -> Result<bool, Refusal> {
+pub(super) fn has_space(shared: &Shared) -> Result<bool, Refusal> {
     let (sessions, known) = {
-        let soft = shared.soft();
-        (soft.sessions.len() as u64, soft.room.0)
+        let leader = shared.leader_state();
+        (leader.sessions.ids().len() as u64, leader.room.0)
     };
     let now = clock();
-    if let Some((at, is_roomy)) = known
+    if let Some((at, has_space)) = known
         && now.since(at) < ROOM_KNOWN_FOR
     {
-        return Ok(is_roomy);
+        return Ok(has_space);
     }
     let (dirty, operations) = (shared.limits.dirty_bytes_max as u64, EARLY_OPS_MAX * OP_BYTES);
-    let is_roomy = !shared.raft.space_is_low()
+    let has_space = !shared.raft.space_is_low()
         && shared.raft.spare_disk_bytes() >= sessions * 2 * operations
         && statfs::free_bytes(shared, &shared.raft.view())? >= sessions * 2 * dirty;
-    crate::maybe!(!is_roomy, "no room for early answers");
-    shared.soft().room = Room(Some((now, is_roomy)));
-    Ok(is_roomy)
+    crate::maybe!(!has_space, "no room for early answers");
+    shared.leader_state().room = Room(Some((now, has_space)));
+    Ok(has_space)
 }
 
 /// Whether any chunkserver is nearly full.
 pub(crate) fn runs_full(shared: &Shared) -> bool {
     let chunk_bytes = shared.limits.chunk_bytes as u64;
     // A server whose disks have all failed has no free space either, but collecting garbage would free nothing on it.
-    let works = |beat: &Beat| beat.disks.iter().any(|disk| !disk.failed);
+    let works = |beat: &Beat| beat.disks().iter().any(|disk| !disk.failed);
     let is_low = |beat: &Beat| beat.chunks_that_fit(chunk_bytes) < FULL_CHUNKS;
-    shared.soft().servers.values().any(|beat| works(beat) && is_low(beat))
+    shared.leader_state().beats.all().any(|beat| works(beat) && is_low(beat))
 }
 
 /// Whether one of this chunk's servers has no room for new chunks.
 pub(crate) fn has_full_server(shared: &Shared, chunk: &pb::Chunk) -> bool {
-    let soft = shared.soft();
-    let mut beats = chunk.replicas.iter().filter_map(|r| soft.servers.get(&ServerId(r.server)));
+    let leader = shared.leader_state();
+    let mut beats = chunk.replicas.iter().filter_map(|r| leader.beats.get(ServerId(r.server)));
     beats.any(|beat| !placement::has_room(beat.room_bytes()))
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn vet_growth(shared: &Shared) -> Result<(), Errno> {
 /// While this master's disk is nearly full, replaces each operation of a batch that grows the metadata by a
 /// `RefusedOp`. That one keeps the sequence number, so that the session's stream goes on (rule B1). If the operation
 /// was applied earlier, the client still gets the remembered reply.
-pub(crate) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) {
+pub(super) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) {
     let grows = |op: &pb::Op| op.op.as_ref().is_some_and(|op| posix::describe(op).grows);
     if batch.ops.iter().any(grows) && vet_growth(shared).is_err() {
         let refused = pb::RefusedOp { errno: Errno::ENOSPC.get() };

@@ -15,13 +15,13 @@ use std::time::Duration;
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// Whether a query asks for the space of the cluster.
-pub(crate) fn asks(query: &pb::Query) -> bool {
+pub(super) fn asks(query: &pb::Query) -> bool {
     matches!(query.query, Some(pb::query::Query::Statfs(_)))
 }
 
 /// Waits until every active chunkserver has sent this leader a heartbeat, or counts as silent. The leader learns the
 /// free space from heartbeats, not from the log. Without this wait a new leader would report a full cluster.
-pub(crate) async fn await_heartbeats(shared: &Shared) -> Result<(), Refusal> {
+pub(super) async fn await_heartbeats(shared: &Shared) -> Result<(), Refusal> {
     // A server counts as silent after `server_suspect`, but a new leader begins to count a little after its election.
     let give_up = seam::now() + shared.limits.server_suspect * 2;
     while !heard_all(shared)? && seam::now() < give_up {
@@ -32,16 +32,16 @@ pub(crate) async fn await_heartbeats(shared: &Shared) -> Result<(), Refusal> {
 
 fn heard_all(shared: &Shared) -> Result<bool, Refusal> {
     let rows = chunkservers::rows(shared).map_err(|error| shared.broken(&error))?;
-    let soft = shared.soft();
-    let silent = soft.age() >= shared.limits.server_suspect;
+    let leader = shared.leader_state();
+    let silent = leader.beats.age() >= shared.limits.server_suspect;
     let active = rows.iter().filter(|row| row.state() == pb::ServerState::Active);
-    let all = active.map(|row| ServerId(row.id)).all(|id| soft.servers.contains_key(&id));
-    Ok(soft.term == shared.raft.term() && (all || silent))
+    let all = active.map(|row| ServerId(row.id)).all(|id| leader.beats.get(id).is_some());
+    Ok(leader.term == shared.raft.term() && (all || silent))
 }
 
 /// Fills in the space. Free are the bytes that would fit in new files of the default class. The total is that and the
 /// bytes of all files.
-pub(crate) fn fill(
+pub(super) fn fill(
     shared: &Shared,
     view: &View,
     result: &mut pb::QueryResult,

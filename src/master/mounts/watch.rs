@@ -6,7 +6,7 @@
 //! changes, the client asks about its earlier lock requests (rule F5). Dropped recalls come back, because clients that
 //! want an inode keep asking for it (see `recall`).
 
-use super::directory_readers::Told;
+use super::directory_readers::DirectoryReaders;
 use super::recall::{self, Recalled, TELL_AGAIN};
 use super::{sessions, space};
 use crate::ids::{InodeId, LogIndex, SessionId, Term};
@@ -74,24 +74,24 @@ struct Begun {
 }
 
 impl Watches {
-    /// Returns an observer that passes each entry that this master applies to `self`, then to `told` and `other`.
+    /// Returns an observer that passes each entry that this master applies to `self`, then to `readers` and `other`.
     pub(crate) fn observing(
         self: &Arc<Watches>,
-        told: Arc<Told>,
+        readers: Arc<DirectoryReaders>,
         other: Option<Observe>,
     ) -> Observe {
         let watches = self.clone();
         Arc::new(move |applied| {
             watches.applied(applied);
-            told.applied(applied);
+            readers.applied(applied);
             if let Some(observe) = &other {
                 observe(applied);
             }
         })
     }
 
-    /// Records the releases and grants of an entry. A new term or a snapshot first drops all news and wakes all calls,
-    /// because this master no longer leads in the term in which they were collected.
+    /// Records the releases and grants of an entry. A new term or a Raft snapshot first drops all news and wakes all
+    /// calls, because this master no longer leads in the term in which they were collected.
     fn applied(&self, applied: &Applied<'_>) {
         let (proposals, outcomes): (&[pb::Proposal], &[pb::Outcome]) = match applied.what {
             Taken::Command(command, outcomes) => (&command.proposals[..], outcomes),
@@ -185,19 +185,19 @@ impl Watches {
     }
 
     /// The inodes that others want from this session, for an answer to it.
-    pub(crate) fn recalled(&self, session: SessionId) -> Vec<InodeId> {
+    pub(super) fn recalled(&self, session: SessionId) -> Vec<InodeId> {
         let mut state = self.0.lock();
         let entry = state.sessions.get_mut(&session);
         entry.map_or_else(Vec::new, |entry| entry.recalled.tell())
     }
 
     /// The session does not hold these inodes any more.
-    pub(crate) fn given_back(&self, session: SessionId, inodes: &[u64]) {
+    pub(super) fn given_back(&self, session: SessionId, inodes: &[u64]) {
         self.0.lock().given_back(session, inodes);
     }
 
     /// Returns a receiver that completes when any session next gives inodes back or ends.
-    pub(crate) fn next_given_back(&self) -> oneshot::Receiver<()> {
+    pub(super) fn next_given_back(&self) -> oneshot::Receiver<()> {
         let (asker, given_back) = oneshot::channel();
         let mut state = self.0.lock();
         state.askers.retain(|asker| !asker.is_closed());
@@ -206,7 +206,7 @@ impl Watches {
     }
 
     /// For how long another session has been waiting for something that this one holds; `None` if none waits.
-    pub(crate) fn wanted_for(&self, session: SessionId) -> Option<Duration> {
+    pub(super) fn wanted_for(&self, session: SessionId) -> Option<Duration> {
         let now = clock();
         self.0.lock().sessions.get(&session)?.recalled.wanted_for(now)
     }
@@ -300,7 +300,7 @@ pub(crate) async fn watch(
         since: since.get(),
         granted,
         recalled: recall::to_tell(shared, session)?,
-        roomy: space::is_roomy(shared)?,
+        roomy: space::has_space(shared)?,
         roster_version: shared.pool.trust().credential().roster().version,
     };
     Ok(Outgoing::new::<calls::Watch>(&reply))

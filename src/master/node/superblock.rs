@@ -21,7 +21,7 @@ const LOCK: &str = "LOCK";
 /// file system's root directory has `lost+found`.
 const IGNORED_IN_EMPTY: [&str; 3] = [LOCK, "superblock.new", "lost+found"];
 /// Files that stay in place when a master moves its old files aside to rejoin its group.
-pub(crate) const KEPT: [&str; 5] =
+pub(super) const KEPT: [&str; 5] =
     [LOCK, SUPERBLOCK, credential::FILE, "superblock.new", "lost+found"];
 /// Node id of a cluster's first master. The others get theirs from the log.
 const FOUNDER: u64 = 1;
@@ -271,7 +271,7 @@ impl Superblock {
     }
 
     /// Records the address at which the group knows this master.
-    pub(crate) async fn note_address(
+    pub(super) async fn note_address(
         self: &Arc<Superblock>,
         address: String,
     ) -> Result<(), IdentityError> {
@@ -280,19 +280,19 @@ impl Superblock {
     }
 
     /// Records that another master has begun a later epoch.
-    pub(crate) async fn note_superseded(self: &Arc<Superblock>) -> Result<(), IdentityError> {
+    pub(super) async fn note_superseded(self: &Arc<Superblock>) -> Result<(), IdentityError> {
         let superblock = self.clone();
         seam::blocking(move || superblock.change(|member| member.superseded = true)).await
     }
 
     /// Records that this master runs on another copy of the directory.
-    pub(crate) async fn note_copy(self: &Arc<Superblock>) -> Result<(), IdentityError> {
+    pub(super) async fn note_copy(self: &Arc<Superblock>) -> Result<(), IdentityError> {
         let superblock = self.clone();
         seam::blocking(move || superblock.change(|member| member.is_copy = true)).await
     }
 
     /// The reason for which this master stops when another has begun a later epoch.
-    pub(crate) fn superseded(&self) -> IdentityError {
+    pub(super) fn superseded(&self) -> IdentityError {
         IdentityError::Superseded { dir: self.disk.describe() }
     }
 
@@ -312,7 +312,7 @@ impl Superblock {
 
 /// Makes the empty log. This must come before the node's number is stored. Then a master that has a number but no log
 /// must have lost it, and does not start (rule B4).
-pub(crate) fn prepare(disk: &Arc<dyn Disk>, limits: &Limits) -> Result<(), IdentityError> {
+pub(super) fn prepare(disk: &Arc<dyn Disk>, limits: &Limits) -> Result<(), IdentityError> {
     raft::prepare(disk, limits)
         .map_err(|error| IdentityError::Log { dir: disk.describe(), what: error.to_string() })
 }

@@ -1,0 +1,45 @@
+//! The chunks that may not be as their policy wants them. Openings, rebuilds and audits add them, and repair takes them.
+
+use crate::master::cursor::Cursor;
+use std::collections::BTreeSet;
+
+/// Most chunks that are due. A later audit finds the others.
+const DUE_MAX: usize = 16 << 10;
+/// Due chunks that one round of repair looks at.
+const DUE_IN_ROUND: usize = 128;
+
+/// The chunks that repair compares with their policies.
+#[derive(Default)]
+pub(crate) struct Due {
+    chunks: BTreeSet<u64>,
+    next: Cursor<u64>,
+    /// Whether all other chunks were settled at the last audit, and no chunk has become unsettled since.
+    is_all: bool,
+}
+
+impl Due {
+    pub(crate) fn add(&mut self, chunk: u64) {
+        if self.chunks.len() < DUE_MAX {
+            self.chunks.insert(chunk);
+        } else {
+            self.is_all = false;
+        }
+    }
+
+    /// Repair has nothing to do for this chunk now. If it is unsettled, an audit brings it back when that changes.
+    pub(crate) fn remove(&mut self, chunk: u64, is_unsettled: bool) {
+        self.chunks.remove(&chunk);
+        self.is_all &= !is_unsettled;
+    }
+
+    /// The chunks for one round.
+    pub(crate) fn some(&mut self) -> Vec<u64> {
+        self.next.next_ids(DUE_IN_ROUND, |ids| self.chunks.range(ids))
+    }
+
+    /// Whether chunks are due or may be unsettled. The caller must then audit, because from now on all other
+    /// chunks count as settled.
+    pub(crate) fn take_need_of_audit(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_all, true) || !self.chunks.is_empty()
+    }
+}

@@ -1,0 +1,204 @@
+//! The chunkservers' last heartbeats, from which the leader knows which servers are alive and how much room they have.
+
+use crate::ids::ServerId;
+use crate::limits::Limits;
+use crate::master::leadership::clock;
+use crate::pb;
+use crate::placement::ServerView;
+use crate::seam::Mono;
+use std::collections::BTreeMap;
+
+/// A chunkserver's last heartbeat.
+#[derive(Clone, Debug)]
+pub(crate) struct Beat {
+    at: Mono,
+    incarnation: u64,
+    disks: Vec<pb::DiskStatus>,
+    /// Since when the server has reported only that it is starting; `None` once it serves.
+    starting: Option<Mono>,
+}
+
+impl Beat {
+    /// The start of the server's process that has sent the heartbeat.
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.incarnation
+    }
+
+    /// The server's disks; none while it starts.
+    pub(crate) fn disks(&self) -> &[pb::DiskStatus] {
+        &self.disks
+    }
+
+    /// Free bytes on each working disk.
+    fn free(&self) -> impl Iterator<Item = u64> {
+        self.disks.iter().filter(|d| !d.failed).map(|d| d.free_bytes)
+    }
+
+    /// Free bytes on all working disks together.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.free().sum()
+    }
+
+    /// Free bytes on the emptiest working disk. A shard lies on one disk, so it must fit there.
+    pub(crate) fn room_bytes(&self) -> u64 {
+        self.free().max().unwrap_or(0)
+    }
+
+    /// How many chunks of `chunk_bytes` bytes fit on the working disks, each on one of them.
+    pub(crate) fn chunks_that_fit(&self, chunk_bytes: u64) -> u64 {
+        self.free().map(|free| free / chunk_bytes).sum()
+    }
+}
+
+/// What this leader has heard from the chunkservers.
+#[derive(Default)]
+pub(crate) struct Beats {
+    /// When this leader began to watch servers and sessions, or began anew after a stall.
+    since: Mono,
+    /// The last heartbeat of each chunkserver that this leader has heard from.
+    last: BTreeMap<ServerId, Beat>,
+    /// The version of the roster and the newest ticket key that each chunkserver has.
+    keys: BTreeMap<ServerId, (u64, u64)>,
+}
+
+impl Beats {
+    /// Starts the silence of all servers anew (rule B2).
+    pub(crate) fn restart_clocks(&mut self, now: Mono) {
+        self.since = now;
+        self.last.values_mut().for_each(|beat| beat.at = now);
+    }
+
+    /// When this leader began to watch servers and sessions.
+    pub(super) fn since(&self) -> Mono {
+        self.since
+    }
+
+    /// How long this leader has been watching servers and sessions.
+    pub(crate) fn age(&self) -> std::time::Duration {
+        clock().since(self.since)
+    }
+
+    /// The server's last heartbeat, if this leader has had one.
+    pub(crate) fn get(&self, server: ServerId) -> Option<&Beat> {
+        self.last.get(&server)
+    }
+
+    /// The last heartbeat of each server.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Beat> {
+        self.last.values()
+    }
+
+    /// Takes the heartbeat or the registration of a server that serves.
+    pub(super) fn take_beat(
+        &mut self,
+        server: ServerId,
+        incarnation: u64,
+        disks: Vec<pb::DiskStatus>,
+    ) {
+        self.last.insert(server, Beat { at: clock(), incarnation, disks, starting: None });
+    }
+
+    /// Takes the heartbeat of a server that is still opening its disks. Such a server is not silent, so its chunks are
+    /// not repaired elsewhere meanwhile. But [`Limits::server_start_max`] after its first attempt to start these
+    /// heartbeats are ignored, and the server counts as silent.
+    pub(super) fn take_starting_beat(
+        &mut self,
+        server: ServerId,
+        incarnation: u64,
+        limits: &Limits,
+    ) {
+        let (at, before) = (clock(), self.last.get(&server));
+        // The server has already finished this start. This heartbeat is an older one that was delayed on its way.
+        if before.is_some_and(|beat| beat.starting.is_none() && beat.incarnation == incarnation) {
+            return;
+        }
+        let since = before.and_then(|beat| beat.starting).unwrap_or(at);
+        if at.since(since) > limits.server_start_max() {
+            crate::mark!("chunkserver takes too long to start");
+            return;
+        }
+        let beat = Beat { at, incarnation, disks: Vec::new(), starting: Some(since) };
+        self.last.insert(server, beat);
+    }
+
+    /// Whether the leader heard from a server within `server_suspect` and the server is not starting. At the beginning
+    /// of a term this is true of every server, until it has been silent for that long.
+    pub(crate) fn alive(&self, server: ServerId, limits: &Limits) -> bool {
+        self.silence(server) < limits.server_suspect && !self.starting(server)
+    }
+
+    /// Whether the server's last heartbeat said that it is still opening its disks.
+    pub(crate) fn starting(&self, server: ServerId) -> bool {
+        self.last.get(&server).is_some_and(|beat| beat.starting.is_some())
+    }
+
+    /// How long a server has been silent. A server that this leader has never heard from counts as silent since the
+    /// leader began to watch.
+    pub(crate) fn silence(&self, server: ServerId) -> std::time::Duration {
+        let last = self.last.get(&server).map_or(self.since, |b| b.at);
+        clock().since(last)
+    }
+
+    /// A committed server as placement and repair see it.
+    pub(crate) fn view(&self, row: &pb::ServerRow, limits: &Limits) -> ServerView {
+        let id = ServerId(row.id);
+        let beat = self.last.get(&id);
+        ServerView {
+            state: row.state(),
+            // Without a heartbeat the leader does not know the server's free space, and places no replica on it.
+            alive: beat.is_some() && self.alive(id, limits),
+            labels: row.labels.clone(),
+            free_bytes: beat.map_or(0, Beat::free_bytes),
+            room_bytes: beat.map_or(0, Beat::room_bytes),
+        }
+    }
+
+    /// Records the version of the roster and the epoch of the newest ticket key that a server has.
+    pub(super) fn note_keys(&mut self, server: ServerId, roster_version: u64, epoch: u64) {
+        self.keys.insert(server, (roster_version, epoch));
+    }
+
+    /// Whether a server that is alive lacks this version of the roster, or the ticket key of this epoch.
+    pub(super) fn lack_keys(&self, roster_version: u64, epoch: u64, limits: &Limits) -> bool {
+        let mut alive = self.last.keys().filter(|server| self.alive(**server, limits));
+        alive.any(|server| {
+            self.keys.get(server).is_none_or(|has| has.0 < roster_version || has.1 < epoch)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Needs the real clock: with the feature `sim` time stands still in unit tests.
+    #[cfg(not(feature = "sim"))]
+    #[test]
+    fn a_server_that_starts_for_too_long_counts_as_silent() {
+        use std::time::Duration;
+        let (mut beats, server, mut limits) = (Beats::default(), ServerId(1), Limits::tiny());
+        let long_ago = Beat { at: Mono(0), incarnation: 1, disks: vec![], starting: Some(Mono(0)) };
+        beats.last.insert(server, long_ago);
+        limits.server_dead = Duration::MAX / 60;
+        beats.take_starting_beat(server, 2, &limits);
+        assert_eq!(beats.last[&server].incarnation, 2, "the heartbeat is taken");
+        assert_eq!(
+            beats.last[&server].starting,
+            Some(Mono(0)),
+            "the first attempt to start counts"
+        );
+        limits.server_dead = Duration::ZERO;
+        beats.take_starting_beat(server, 3, &limits);
+        assert_eq!(beats.last[&server].incarnation, 2, "the heartbeat is ignored");
+    }
+
+    #[test]
+    fn remains_of_several_disks_do_not_add_up_to_room() {
+        let disk = |free_bytes, failed| pb::DiskStatus { free_bytes, failed, ..Default::default() };
+        let disks = vec![disk(70, false), disk(90, false), disk(900, true)];
+        let mut beat = Beat { at: Mono(0), incarnation: 1, disks, starting: None };
+        assert_eq!((beat.free_bytes(), beat.room_bytes(), beat.chunks_that_fit(100)), (160, 90, 0));
+        beat.disks[2].failed = false;
+        assert_eq!((beat.room_bytes(), beat.chunks_that_fit(100)), (900, 9));
+    }
+}
