@@ -1,7 +1,7 @@
 //! The administrator's calls about the cluster's identity: its root, tokens and admitted keys.
 
-use super::ops::linearizable_view;
-use super::{Failure, admission, exports};
+use super::failure::Failure;
+use super::{admission, exports, linearizable_view};
 use crate::ids::SessionId;
 use crate::master::Shared;
 use crate::master::access::authority::{self, Change};

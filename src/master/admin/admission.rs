@@ -1,7 +1,7 @@
 //! The masters' side of an admission (rule H3).
 
-use super::ops::linearizable_view;
-use super::{Admin, Failure};
+use super::failure::Failure;
+use super::{Admin, linearizable_view};
 use crate::ids::{NodeId, ServerId, SessionId};
 use crate::master::Shared;
 use crate::master::access::{authority, gate};

@@ -1,10 +1,12 @@
 //! Who may make which call of the administration.
 
-use super::{Failure, ops};
+use super::failure::Failure;
+use super::ops;
 use crate::ids::{InodeId, ROOT};
 use crate::master::Shared;
 use crate::master::access::authority;
 use crate::master::access::gate::{self, Pass, Standing};
+use crate::master::admin;
 use crate::namespace::tables::{Inodes, Parties};
 use crate::pb::{self, access_request::Kind, admin_answer::Answer, admin_call::Call};
 use crate::posix::rights::{READ, WRITE};
@@ -68,7 +70,7 @@ impl Caller {
         call: Call,
     ) -> Result<Answer, Failure> {
         if self.key(&call).is_some() {
-            ops::linearizable_view(shared).await?;
+            admin::linearizable_view(shared).await?;
         }
         if !self.may(shared, &call)? {
             let text = "this call needs an administrator's credential: name it with \

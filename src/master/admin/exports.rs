@@ -1,7 +1,8 @@
 //! The administrator's calls about volumes and exports.
 
-use super::ops::{self, Walk};
-use super::{Failure, access, admission};
+use super::failure::Failure;
+use super::files::{self, Walk};
+use super::{access, admission};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, InodeId, ROOT, SessionId};
 use crate::master::Shared;
@@ -36,25 +37,26 @@ pub(super) async fn create_volume(
     let names: Vec<&[u8]> =
         request.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).collect();
     let what = String::from_utf8_lossy(&request.path);
-    let found = ops::resolve(shared, request.base, &request.path).await;
+    let found = files::resolve(shared, request.base, &request.path).await;
     if let (Err(Failure { code: Code::NotFound, .. }), Some((name, above))) =
         (found, names.split_last())
     {
-        let parent = ops::resolve(shared, request.base, &above.join(&b'/')).await?.1.inode;
+        let parent = files::resolve(shared, request.base, &above.join(&b'/')).await?.1.inode;
         let (name, kind) = (Bytes::copy_from_slice(name), pb::FileKind::Directory.into());
-        ops::one_operation(
+        files::one_operation(
             shared,
             Op::Create(pb::CreateOp { parent, name, kind, mode: 0o755, ..Default::default() }),
             &what,
         )
         .await?;
     }
-    let (view, pb::Attr { inode, .. }) = ops::resolve(shared, request.base, &request.path).await?;
+    let (view, pb::Attr { inode, .. }) =
+        files::resolve(shared, request.base, &request.path).await?;
     let above = view
         .get::<Volumes>(&InodeId(request.base))
         .map_err(|error| Failure::broken(shared, &error))?;
     let path = Bytes::from([&above.unwrap_or_default().path[..], &names.join(&b'/')].join(&b'/'));
-    let made = ops::one_operation(
+    let made = files::one_operation(
         shared,
         Op::MakeVolume(pb::MakeVolumeOp { inode, path: path.clone() }),
         &what,
@@ -66,7 +68,7 @@ pub(super) async fn create_volume(
     })?;
     if let Some(pb::Owner { uid, gid }) = request.owner {
         let chown = pb::SetattrOp { inode, uid: Some(uid), gid: Some(gid), ..Default::default() };
-        ops::one_operation(shared, Op::Setattr(chown), &what).await?;
+        files::one_operation(shared, Op::Setattr(chown), &what).await?;
     }
     Ok(AccessReply {
         volumes: vec![pb::VolumeRow { volume: inode, parent: 0, path }],
@@ -78,7 +80,7 @@ pub(super) async fn create_volume(
 pub(super) fn volumes(shared: &Shared, view: &View) -> Result<Vec<pb::VolumeRow>, Failure> {
     let mut all = access::rows::<Volumes>(shared, view, &InodeId(0))?;
     for row in &mut all {
-        if !matches!(ops::walk(shared, view, 0, &row.path, false), Ok(Walk::End(attr)) if attr.inode == row.volume)
+        if !matches!(files::walk(shared, view, 0, &row.path, false), Ok(Walk::End(attr)) if attr.inode == row.volume)
         {
             row.path = [b"moved from ", &row.path[..]].concat().into();
         }
@@ -124,7 +126,7 @@ pub(super) async fn create(
     request: pb::CreateExportRequest,
 ) -> Result<AccessReply, Failure> {
     let mut export = checked(request.export)?;
-    let (_, attr) = ops::resolve(shared, request.base, &request.path).await?;
+    let (_, attr) = files::resolve(shared, request.base, &request.path).await?;
     if attr.volume != attr.inode && attr.inode != ROOT.get() {
         let text = format!(
             "{} is no volume: see `mooseng volume create`",

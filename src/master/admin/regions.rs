@@ -1,7 +1,7 @@
 //! The administrator's calls about regions.
 
-use super::ops::linearizable_view;
-use super::{Failure, access, status, unreadable};
+use super::failure::Failure;
+use super::{access, linearizable_view, status, unreadable};
 use crate::ids::{NodeId, ServerId};
 use crate::master::Shared;
 use crate::master::chunkservers;

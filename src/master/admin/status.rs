@@ -1,7 +1,7 @@
 //! The status of the cluster: masters, chunkservers, and the redundancy of chunks.
 
-use super::Failure;
-use super::ops::linearizable_view;
+use super::failure::Failure;
+use super::linearizable_view;
 use crate::ids::{ChunkId, ReplicaKey, ServerId, SessionId};
 use crate::master::Shared;
 use crate::master::chunkservers;

@@ -1,7 +1,7 @@
 //! Lists the files that have lost bytes.
 
-use super::ops::linearizable_view;
-use super::{Failure, status};
+use super::failure::Failure;
+use super::{linearizable_view, status};
 use crate::ids::{ChunkId, InodeId, ROOT, ReplicaKey, ServerId};
 use crate::master::Shared;
 use crate::master::chunks::replicas;

@@ -330,7 +330,7 @@ async fn drop_unneeded(
     Ok(())
 }
 
-/// The unfinished replica that the rebuild builds: one that was begun for it, or a new one. Drops all others.
+/// The unfinished replica that is to be built: one that was begun for it, or a new one. Drops all others.
 async fn allocate(shared: &Shared, work: &Rebuild) -> Result<pb::Replica, String> {
     let text = |error: Refusal| error.to_string();
     let (chunk, shard, server) = (&work.chunk, work.shard, work.target.get());
@@ -387,7 +387,7 @@ pub(super) async fn ask_to_build(
     Ok(reply)
 }
 
-/// Has the rebuild's replica built, and then commits it.
+/// Has the replica built, and then commits it.
 async fn carry_out(shared: &Shared, claim: &Claim, work: &Rebuild) -> Result<(), String> {
     let text = |error: Refusal| error.to_string();
     let (chunk, shard, old) = (&work.chunk, work.shard, work.old);

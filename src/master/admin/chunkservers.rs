@@ -1,16 +1,18 @@
-//! Removes a chunkserver that will never come back.
+//! The administrator's calls that drain a chunkserver, and remove one that will never come back.
 
-use super::Failure;
-use super::ops::{each_chunk_on, linearizable_view};
+use super::classes::vet_width;
+use super::failure::Failure;
+use super::linearizable_view;
 use crate::errno::Errno;
 use crate::ids::{ChunkId, InodeId, ServerId};
 use crate::master::Shared;
 use crate::master::chunkservers;
-use crate::namespace::tables::{Counters, Refs, Servers};
+use crate::master::jobs::scan;
+use crate::namespace::tables::{Chunks, Classes, Counters, Refs, Servers};
 use crate::pb::{self, proposal};
 use crate::placement;
 use crate::tables::{Read, TableError, View};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 
 /// Removes a dead chunkserver. Each command handles a bounded number of rows, so the leader repeats it until the server
@@ -89,4 +91,75 @@ async fn needed(shared: &Shared, view: &View, server: ServerId) -> Result<String
          files that are lost with it, such as the one that `find -inum {inode}` names",
         lost.len()
     ))
+}
+
+/// Has all chunks moved off a chunkserver, or cancels that.
+pub(super) async fn drain(
+    shared: &Shared,
+    request: pb::DrainServerRequest,
+) -> Result<u64, Failure> {
+    let server = ServerId(request.server);
+    let view = linearizable_view(shared).await?;
+    let row = view.get::<Servers>(&server).map_err(|error| Failure::broken(shared, &error))?;
+    let (active, draining) = (pb::ServerState::Active, pb::ServerState::Draining);
+    let wanted = if request.cancel { active } else { draining };
+    match row.map(|row| row.state()) {
+        None => Err(Failure::new(Code::NotFound, format!("there is no chunkserver {server}"))),
+        Some(state) if state == wanted => Ok(server.get()),
+        Some(state) if state == active || state == draining => {
+            if wanted == draining {
+                vet_drain(shared, &view, server).await?;
+            }
+            chunkservers::set_state(shared, server, wanted).await?;
+            tracing::info!(
+                %server,
+                state = wanted.as_str_name(),
+                "an administrator changed the state of a chunkserver"
+            );
+            Ok(server.get())
+        }
+        Some(state) => {
+            let text = format!(
+                "chunkserver {server} is {}: its chunks are repaired elsewhere already",
+                state.as_str_name()
+            );
+            Err(Failure::new(Code::FailedPrecondition, text))
+        }
+    }
+}
+
+/// Refuses to drain a server if the others are too few for the chunks that it holds, or for new files of the default
+/// class.
+async fn vet_drain(shared: &Shared, view: &View, server: ServerId) -> Result<(), Failure> {
+    let broken = |error| Failure::broken(shared, &error);
+    let class = |id: u32| view.get::<Classes>(&id.into()).map(Option::unwrap_or_default);
+    vet_width(shared, &class(0).map_err(broken)?, Some(server))?;
+    let mut held = BTreeMap::new();
+    each_chunk_on(view, server, |chunk| {
+        let layout = chunk.layout.unwrap_or_default();
+        held.insert((chunk.class, layout.data, layout.parity), layout);
+    })
+    .await
+    .map_err(broken)?;
+    for ((id, ..), layout) in held {
+        let class = pb::StorageClass { layout: Some(layout), ..class(id).map_err(broken)? };
+        vet_width(shared, &class, Some(server))?;
+    }
+    Ok(())
+}
+
+/// Calls `visit` with every chunk that has a replica on this server and is not being deleted.
+async fn each_chunk_on(
+    view: &View,
+    server: ServerId,
+    mut visit: impl FnMut(pb::Chunk),
+) -> Result<(), TableError> {
+    scan::each_row::<Chunks>(view, ChunkId(0), |id, chunk| {
+        let stays = chunk.state() != pb::ChunkState::Deleting;
+        if stays && chunk.stored().any(|replica| replica.server == server.get()) {
+            visit(chunk);
+        }
+        ChunkId(id.get() + 1)
+    })
+    .await
 }

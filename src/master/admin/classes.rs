@@ -1,0 +1,110 @@
+//! The administrator's calls about storage classes.
+
+use super::failure::Failure;
+use super::files::{one_operation, resolve};
+use super::regions;
+use crate::erasure::Layout;
+use crate::errno::Errno;
+use crate::ids::ServerId;
+use crate::limits::NAME_BYTES_MAX;
+use crate::master::Shared;
+use crate::master::chunkservers;
+use crate::master::mounts::space;
+use crate::namespace;
+use crate::namespace::tables::{ClassNames, Classes};
+use crate::pb::{self, outcome, proposal};
+use crate::tables::{Read, View};
+use tonic::Code;
+
+pub(super) async fn create_class(
+    shared: &Shared,
+    request: pb::CreateClassRequest,
+) -> Result<u64, Failure> {
+    let invalid = |text: String| Failure::new(Code::InvalidArgument, text);
+    if request.name.is_empty() || request.name.len() > NAME_BYTES_MAX {
+        return Err(invalid(format!("a class needs a name of at most {NAME_BYTES_MAX} bytes")));
+    }
+    let layout = request.layout.unwrap_or_default();
+    Layout::try_from(&layout).map_err(|error| invalid(error.to_string()))?;
+    // A new layout of the default class applies to new files at once, so the cluster must have enough servers for it
+    // now.
+    let present = shared.raft.view().get::<Classes>(&0);
+    let present = present.map_err(|error| Failure::broken(shared, &error))?.unwrap_or_default();
+    if request.name == namespace::DEFAULT_CLASS && needs_more(present.layout, layout) {
+        let (name, layout) = (request.name.clone(), request.layout);
+        vet_width(shared, &pb::StorageClass { id: 0, name, layout, policy: None }, None)?;
+    }
+    let kept = present.policy.filter(|_| request.name == namespace::DEFAULT_CLASS);
+    if let Some(policy) = request.policy.as_ref().or(kept.as_ref()) {
+        regions::vet_policy(shared, layout, policy)?;
+    }
+    let what = format!("class {}", request.name);
+    space::vet_growth(shared).map_err(|errno| Failure::errno(&what, errno))?;
+    let command =
+        pb::PutClassCmd { name: request.name, layout: Some(layout), policy: request.policy };
+    let (_, _, outcome) = shared.propose(proposal::Kind::PutClass(command)).await?;
+    match outcome.kind {
+        Some(outcome::Kind::Id(id)) if outcome.errno == 0 => Ok(id),
+        _ => Err(Failure::errno(&what, Errno::new(outcome.errno))),
+    }
+}
+
+/// Whether a file needs more chunkservers with the new layout than with the present one. k+m with k > 1 needs all of
+/// its servers, while copies can be written with fewer (rule A8).
+fn needs_more(present: Option<pb::Layout>, new: pb::Layout) -> bool {
+    let present = present.unwrap_or_default();
+    let is_wider = new.data + new.parity > present.data + present.parity;
+    is_wider || (new.data > 1 && present.data == 1)
+}
+
+pub(super) fn list_classes(view: &View, shared: &Shared) -> Result<pb::ListClassesReply, Failure> {
+    let rows = view.range::<Classes>(&0, None).map(|row| row.map(|(_, class)| class));
+    let classes: Vec<pb::StorageClass> =
+        rows.collect::<Result<_, _>>().map_err(|error| Failure::broken(shared, &error))?;
+    let default_class = classes.iter().find(|class| class.id == 0).cloned();
+    Ok(pb::ListClassesReply { classes, default_class })
+}
+
+pub(super) async fn set_class(
+    shared: &Shared,
+    request: pb::SetClassRequest,
+) -> Result<u64, Failure> {
+    let (view, attr) = resolve(shared, request.base, &request.path).await?;
+    let broken = |error| Failure::broken(shared, &error);
+    let id = view.get::<ClassNames>(&request.class.clone().into_bytes()).map_err(broken)?;
+    let Some(id) = id.map(|row| row.id) else {
+        let text = format!("there is no class {}: see `mooseng class list`", request.class);
+        return Err(Failure::new(Code::NotFound, text));
+    };
+    let class = view.get::<Classes>(&id).map_err(broken)?.unwrap_or_default();
+    vet_width(shared, &class, None)?;
+    let setattr = pb::SetattrOp { inode: attr.inode, class: Some(class.id), ..Default::default() };
+    let what = String::from_utf8_lossy(&request.path).into_owned();
+    one_operation(shared, pb::op::Op::Setattr(setattr), &what).await?;
+    Ok(class.id.into())
+}
+
+/// Refuses a class that needs more chunkservers than the cluster has, or would have without the server `without`.
+pub(super) fn vet_width(
+    shared: &Shared,
+    class: &pb::StorageClass,
+    without: Option<ServerId>,
+) -> Result<(), Failure> {
+    let layout = class.layout.unwrap_or_default();
+    let rows = chunkservers::rows(shared).map_err(|error| Failure::broken(shared, &error))?;
+    let active = rows.iter().filter(|row| row.state() == pb::ServerState::Active);
+    let usable = active.filter(|row| Some(ServerId(row.id)) != without).count();
+    let width = layout.data as usize + layout.parity as usize;
+    if width <= usable {
+        return Ok(());
+    }
+    let remedy = match without {
+        None => format!("the cluster has {usable}: add some, or choose a narrower class"),
+        Some(server) => format!("without {server} the cluster has {usable}: add one first"),
+    };
+    let text = format!(
+        "class {} ({}+{}) needs {width} chunkservers, {remedy}",
+        class.name, layout.data, layout.parity
+    );
+    Err(Failure::new(Code::FailedPrecondition, text))
+}

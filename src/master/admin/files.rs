@@ -1,0 +1,182 @@
+//! How the administration finds, describes and changes a file by its path, while mounts may hold it.
+
+use super::failure::Failure;
+use super::linearizable_view;
+use crate::errno::Errno;
+use crate::ids::{ROOT, SessionId};
+use crate::master::Shared;
+use crate::master::mounts::{queries, recall, sessions};
+use crate::namespace;
+use crate::pb::{self, outcome, proposal};
+use crate::seam;
+use crate::tables::View;
+use std::time::Duration;
+use tonic::Code;
+
+/// How long a change of a file or directory waits for a mount that holds it. If the mount is gone, its session ends
+/// before.
+const RECALL_DEADLINE: Duration = Duration::from_secs(12);
+/// Most extents that `file_info` lists. It leaves out the rest.
+const EXTENTS_MAX: usize = 8192;
+
+/// The attributes of the inode at a path from `base` (0 is the root), and the view that they are from. Symlinks are not
+/// followed.
+///
+/// A mount that holds something on the path first commits its changes and gives that back: the administrator may just
+/// have made the file there. If that takes too long, the answer is what the tables say.
+pub(super) async fn resolve(
+    shared: &Shared,
+    base: u64,
+    path: &[u8],
+) -> Result<(View, pb::Attr), Failure> {
+    let give_up = seam::now() + RECALL_DEADLINE;
+    loop {
+        let view = linearizable_view(shared).await?;
+        let waits = seam::now() < give_up;
+        match walk(shared, &view, base, path, waits)? {
+            Walk::End(attr) => return Ok((view, attr)),
+            Walk::Held(inode) => {
+                let until = give_up.min(seam::now() + Duration::from_secs(1));
+                recall::wait(shared, SessionId(0), &[inode], until).await?;
+            }
+        }
+    }
+}
+
+/// How far a path leads.
+pub(super) enum Walk {
+    End(pb::Attr),
+    /// To an inode that a session holds.
+    Held(u64),
+}
+
+/// Follows a path from `base`. Stops at what a session holds if `waits`.
+pub(super) fn walk(
+    shared: &Shared,
+    view: &View,
+    base: u64,
+    path: &[u8],
+    waits: bool,
+) -> Result<Walk, Failure> {
+    let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty() && *name != b".");
+    let mut query = pb::query::Query::Getattr(pb::GetattrQuery { inode: base.max(ROOT.get()) });
+    let mut names = names.map(bytes::Bytes::copy_from_slice);
+    loop {
+        let asked = pb::Query::from(query);
+        let result = if waits {
+            namespace::query_settled(view, &asked)
+        } else {
+            namespace::query(view, &asked)
+        };
+        let result = result.map_err(|error| Failure::broken(shared, &error))?;
+        if result.held != 0 {
+            return Ok(Walk::Held(result.held));
+        }
+        let failed = |errno| Failure::errno(&String::from_utf8_lossy(path), errno);
+        Errno::check(result.errno).map_err(failed)?;
+        let Some(pb::query_result::Result::Attr(attr)) = result.result else {
+            return Err(Failure::new(Code::Internal, "the namespace gave no attributes"));
+        };
+        let Some(name) = names.next() else { return Ok(Walk::End(attr)) };
+        query = pb::query::Query::Lookup(pb::LookupQuery { parent: attr.inode, name });
+    }
+}
+
+/// Where a file's bytes are. Inline pieces are listed without their content.
+pub(super) async fn file_info(
+    shared: &Shared,
+    request: &pb::FileInfoRequest,
+) -> Result<pb::FileInfoReply, Failure> {
+    let path = &request.path;
+    let (view, attr) = resolve(shared, request.base, path).await?;
+    let mut reply = pb::FileInfoReply { attr: Some(attr), ..Default::default() };
+    if attr.kind() != pb::FileKind::Regular {
+        return Ok(reply);
+    }
+    let mut from = request.from;
+    let most =
+        if request.limit == 0 { EXTENTS_MAX } else { EXTENTS_MAX.min(request.limit as usize) };
+    while reply.extents.len() < most {
+        let limit = (most - reply.extents.len()).min(1024) as u32;
+        let query = pb::ExtentsQuery { inode: attr.inode, from, to: 0, limit };
+        let query = pb::Query::from(pb::query::Query::Extents(query));
+        let mut result =
+            namespace::query(&view, &query).map_err(|error| Failure::broken(shared, &error))?;
+        let failed = |errno| Failure::errno(&String::from_utf8_lossy(path), errno);
+        Errno::check(result.errno).map_err(failed)?;
+        queries::mark_alive(shared, &mut result);
+        let Some(pb::query_result::Result::Extents(part)) = result.result else { break };
+        for mut extent in part.extents {
+            from = extent.file_off + extent.len;
+            if let Some(pb::extent::Source::Inline(data)) = &mut extent.source {
+                data.clear();
+            }
+            reply.extents.push(extent);
+        }
+        let known = |info: &pb::ChunkInfo| reply.chunks.iter().any(|seen| seen.chunk == info.chunk);
+        let new: Vec<_> = part.chunks.into_iter().filter(|info| !known(info)).collect();
+        reply.chunks.extend(new);
+        if part.end {
+            break;
+        }
+        tokio::task::yield_now().await;
+    }
+    Ok(reply)
+}
+
+/// Carries out one operation in a session that is opened for it.
+pub(super) async fn one_operation(
+    shared: &Shared,
+    mut op: pb::op::Op,
+    what: &str,
+) -> Result<(), Failure> {
+    let open = pb::OpenSessionCmd {
+        client_nonce: seam::rng::random_u64() | 1,
+        host: "administration".to_owned(),
+        leases: true,
+        ..Default::default()
+    };
+    let (_, _, opened) = shared.propose(proposal::Kind::OpenSession(open)).await?;
+    let Some(outcome::Kind::Session(session)) = opened.kind else {
+        return Err(Failure::errno("session", Errno::new(opened.errno)));
+    };
+    if let pb::op::Op::Create(create) = &mut op {
+        create.inode = session.first_inode;
+    }
+    let id = SessionId(session.session);
+    // If this call is dropped before it ends the session, the session expires like any other.
+    shared.leader_state().sessions.heard(id);
+    let errno = in_session(shared, id, op).await?;
+    let end = pb::EndSessionCmd { session: id.get(), expired: false };
+    shared.propose(proposal::Kind::EndSession(end)).await?;
+    shared.leader_state().sessions.forget(id);
+    Errno::check(errno).map_err(|errno| Failure::errno(what, errno))
+}
+
+/// Carries out one operation in this session; returns its errno. If a mount holds the inode, it must give that back
+/// first: it computes the results of its own operations from the attributes that it knows, and these must not change
+/// beside it.
+async fn in_session(shared: &Shared, session: SessionId, op: pb::op::Op) -> Result<i32, Failure> {
+    let give_up = seam::now() + RECALL_DEADLINE;
+    let mut seq = 0;
+    loop {
+        seq += 1;
+        let batch = pb::Batch {
+            session: session.get(),
+            first_seq: seq,
+            acked_seq: seq - 1,
+            ops: vec![pb::Op { op: Some(op.clone()), ..pb::Op::default() }],
+        };
+        let (_, _, outcome) = shared.propose(proposal::Kind::Batch(batch)).await?;
+        let Some(outcome::Kind::Batch(reply)) = outcome.kind else {
+            return Ok(Errno::new(outcome.errno).get());
+        };
+        let result = reply.results.first().copied().unwrap_or_default();
+        if result.held == 0 || seam::now() >= give_up {
+            return Ok(if reply.errno == 0 { result.errno } else { reply.errno });
+        }
+        sessions::renew(shared, session);
+        let until = give_up.min(seam::now() + Duration::from_secs(1));
+        recall::wait(shared, session, &[result.held], until).await?;
+    }
+}

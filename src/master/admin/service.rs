@@ -1,0 +1,98 @@
+//! The methods of the gRPC service. Most of them only have the leader carry out their call.
+
+use super::callers::Caller;
+use super::{Admin, DIRECTORY_HEADER, status, unexpected};
+use crate::pb;
+use crate::pb::admin_answer::Answer;
+use crate::pb::admin_call::Call;
+use std::time::Duration;
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Request, Response, Status};
+
+/// How long `status` waits for the leader. After that the master that was asked answers from its own state.
+const STATUS_DEADLINE: Duration = Duration::from_secs(3);
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// Implements the service. Each line names a method, its `Call` with the request, and its `Answer` with the reply.
+///
+/// The macro writes the whole `impl`, because `async_trait` does not see methods that a macro inside it would write.
+macro_rules! service {
+    ($($method:ident: $call:ident($request:ident) -> $answer:ident($reply:ident);)*) => {
+        #[tonic::async_trait]
+        impl pb::admin_server::Admin for Admin {
+            $(async fn $method(&self, request: Request<pb::$request>) -> Reply<pb::$reply> {
+                match self.of(&request).call(Call::$call(request.into_inner())).await? {
+                    Answer::$answer(reply) => Ok(Response::new(reply)),
+                    other => Err(unexpected(&other)),
+                }
+            })*
+
+            async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusReply> {
+                self.answer_status(request).await
+            }
+
+            async fn health(&self, request: Request<pb::HealthRequest>) -> Reply<pb::HealthReply> {
+                Ok(self.answer_health(&request))
+            }
+
+            async fn access(&self, request: Request<pb::AccessRequest>) -> Reply<pb::AccessReply> {
+                self.answer_access(request).await
+            }
+        }
+    };
+}
+
+service! {
+    add_master: AddMaster(AddMasterRequest) -> Done(AdminReply);
+    remove_master: RemoveMaster(RemoveMasterRequest) -> Done(AdminReply);
+    drain_server: DrainServer(DrainServerRequest) -> Done(AdminReply);
+    remove_server: RemoveServer(RemoveServerRequest) -> Done(AdminReply);
+    create_class: CreateClass(CreateClassRequest) -> Done(AdminReply);
+    list_classes: ListClasses(ListClassesRequest) -> Classes(ListClassesReply);
+    set_class: SetClass(SetClassRequest) -> Done(AdminReply);
+    file_info: FileInfo(FileInfoRequest) -> File(FileInfoReply);
+    lose_region: LoseRegion(LoseRegionRequest) -> Lost(LoseRegionReply);
+    list_unreadable: ListUnreadable(EmptyRow) -> Lost(LoseRegionReply);
+    order_regions: OrderRegions(RegionOrder) -> Done(AdminReply);
+    limit_region: LimitRegion(RegionLimit) -> Done(AdminReply);
+}
+
+/// The methods that do more than forward their call.
+impl Admin {
+    async fn answer_status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusReply> {
+        let admin = self.of(&request);
+        let asked = admin.call(Call::Status(request.into_inner()));
+        let why = match tokio::time::timeout(STATUS_DEADLINE, asked).await {
+            Ok(Ok(Answer::Status(status))) => return Ok(Response::new(status)),
+            Ok(Ok(other)) => return Err(unexpected(&other)),
+            Ok(Err(failure)) if failure.code == Code::Unauthenticated => return Err(failure.into()),
+            Ok(Err(failure)) => failure.message,
+            Err(_) => "the leader is silent".to_owned(),
+        };
+        admin.caller.vet_alone(&self.shared, &why)?;
+        Ok(Response::new(status::own(&self.shared, &why).await?))
+    }
+
+    fn answer_health(&self, request: &Request<pb::HealthRequest>) -> Response<pb::HealthReply> {
+        let reason = match self.shared.raft.leader() {
+            Some(_) => String::new(),
+            None => "no leader is known".to_owned(),
+        };
+        let mut reply = Response::new(pb::HealthReply { serving: reason.is_empty(), reason });
+        if matches!(self.of(request).caller, Caller::Neighbour) {
+            let directory = MetadataValue::from_bytes(&self.shared.superblock.directory);
+            reply.metadata_mut().insert_bin(DIRECTORY_HEADER, directory);
+        }
+        reply
+    }
+
+    async fn answer_access(&self, request: Request<pb::AccessRequest>) -> Reply<pb::AccessReply> {
+        let admin = self.of(&request);
+        let kind = request
+            .into_inner()
+            .kind
+            .ok_or_else(|| Status::invalid_argument("the request is empty"))?;
+        admin.manage(kind).await.map(Response::new)
+    }
+}
