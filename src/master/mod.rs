@@ -231,7 +231,8 @@ impl Shared {
         self.leader_state.lock()
     }
 
-    /// Commits a command, and waits until this master has applied it. Returns the entry's term and index, and the outcome.
+    /// Commits a command, and waits until this master has applied it. Returns the entry's term and index, and the
+    /// outcome.
     fn propose(
         &self,
         kind: pb::proposal::Kind,

@@ -1,5 +1,5 @@
-//! Takes the full reports of chunkservers, and finds replicas that a server should hold but did not name. A round compares
-//! a bounded number of rows, because a server may hold millions of replicas, and the master has one thread.
+//! Takes the full reports of chunkservers, and finds replicas that a server should hold but did not name. A round
+//! compares a bounded number of rows, because a server may hold millions of replicas, and the master has one thread.
 //!
 //! Before such a replica counts as missing or too short, the leader asks the server for it. The server may have created
 //! or extended the replica after it had sent that page of the report which would name it.

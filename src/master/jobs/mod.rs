@@ -89,8 +89,8 @@ async fn rounds(shared: Arc<Shared>) {
     }
 }
 
-/// Records the other masters' addresses in the superblock, for a start with a damaged log ([`crate::master::node::rejoin`]). Returns
-/// `false` if that failed.
+/// Records the other masters' addresses in the superblock, for a start with a damaged log
+/// ([`crate::master::node::rejoin`]). Returns `false` if that failed.
 async fn note_peers(shared: &Shared) -> bool {
     let me = shared.raft.node();
     let others = shared.raft.members().into_iter().filter(|member| member.node != me);
