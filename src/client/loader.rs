@@ -3,7 +3,7 @@
 //! Queries do not travel in the session's stream. So [`Loader::ask`] first waits for the operations on the inode that
 //! were answered early: their effects must be in the answer.
 
-use crate::client::cache::Meta;
+use crate::client::cache::Cache;
 use crate::client::cache::inode::Inode;
 use crate::client::chunks::fetch::Fetcher;
 use crate::client::masters::query::{Answer, Queries};
@@ -27,21 +27,21 @@ const EXTENTS_KEPT: usize = 64 << 10;
 /// Asks the masters about inodes, and records attributes and extents in the cache.
 pub struct Loader {
     limits: Arc<Limits>,
-    meta: Arc<Meta>,
+    cache: Arc<Cache>,
     session: Arc<Session>,
     queries: Arc<Queries>,
     fetcher: Arc<Fetcher>,
 }
 
 impl Loader {
-    /// A loader that fills `meta`, and tells `fetcher` where the chunks of loaded extents are.
+    /// A loader that fills `cache`, and tells `fetcher` where the chunks of loaded extents are.
     pub fn new(
-        meta: Arc<Meta>,
+        cache: Arc<Cache>,
         session: Arc<Session>,
         queries: Arc<Queries>,
         fetcher: Arc<Fetcher>,
     ) -> Loader {
-        Loader { limits: meta.limits.clone(), meta, session, queries, fetcher }
+        Loader { limits: cache.limits.clone(), cache, session, queries, fetcher }
     }
 
     /// Like [`Queries::ask`], but only after the masters have applied what was answered early about the inode.
@@ -62,7 +62,7 @@ impl Loader {
     /// Like [`Loader::ask`], but the answer may come from a state that is `age` old, and may hold an errno.
     pub async fn ask_raw_within(&self, query: Query, age: Duration) -> Result<Answer, Errno> {
         self.catch_up(&query).await?;
-        let aged = &self.meta.aged;
+        let aged = &self.cache.aged;
         if let Some(answer) = self.queries.ask_near(&query, age).await {
             let counts = match Errno::check(answer.result.errno) {
                 Ok(()) | Err(Errno::ENODATA) => true,
@@ -71,7 +71,7 @@ impl Loader {
             };
             if counts {
                 if !answer.age.is_zero() {
-                    aged.cached(self.meta.until(seam::now()));
+                    aged.cached(self.cache.until(seam::now()));
                 }
                 return Ok(answer);
             }
@@ -81,7 +81,7 @@ impl Loader {
 
     /// Waits until the masters have applied what was answered early about the inode of the query.
     pub async fn catch_up(&self, query: &Query) -> Result<(), Errno> {
-        let ahead = subject(query).and_then(|id| self.meta.table.get(id));
+        let ahead = subject(query).and_then(|id| self.cache.table.get(id));
         let ahead = ahead.map(|inode| inode.lock().ahead).unwrap_or_default();
         if crate::guard!(OVERTAKE, ahead.early > 0) {
             self.session.passed(ahead.place).await?;
@@ -107,7 +107,7 @@ impl Loader {
         let Some(Found::Extents(found)) = answer.result.result else { return Err(Errno::EIO) };
         let attr = found.attr.ok_or(Errno::EIO)?;
         self.fetcher.learn(&found.chunks);
-        let until = self.meta.until(answer.asked);
+        let until = self.cache.until(answer.asked);
         let mut state = inode.lock();
         state.learn(&attr, until);
         let file = state.file();
@@ -142,15 +142,15 @@ impl Loader {
             Err(Errno::ESTALE) => {
                 // The masters have deleted the inode. If it may still be in use here, programs get its last known
                 // attributes.
-                let inode = self.meta.table.get(ino).ok_or(Errno::ESTALE)?;
-                self.meta.deleted(&inode);
+                let inode = self.cache.table.get(ino).ok_or(Errno::ESTALE)?;
+                self.cache.deleted(&inode);
                 let view = inode.lock().view();
                 return view.filter(|attr| attr.nlink == 0).ok_or(Errno::ESTALE);
             }
             other => other?,
         };
         let Some(Found::Attr(attr)) = answer.result.result else { return Err(Errno::EIO) };
-        let inode = self.meta.learn(&attr, answer.asked);
+        let inode = self.cache.learn(&attr, answer.asked);
         let view = inode.lock().view();
         view.ok_or(Errno::EIO)
     }

@@ -4,8 +4,8 @@
 //! asynchronous, each with a deadline. No lock is held across an await.
 //!
 //! **Floors:** each part imports only from parts before it: `types`, `attempts`, `operations`, `masters`, `cache`,
-//! `session`, `chunks`, `handles`, `loader`, `writeback`, `early`, `ops`, `kernel`. Only `ops` and this file have methods
-//! of [`Client`].
+//! `session`, `chunks`, `handles`, `loader`, `writeback`, `early`, `ops`, `kernel`. Only `ops` and this file have
+//! methods of [`Client`].
 
 mod attempts;
 mod cache;
@@ -37,7 +37,7 @@ use crate::limits::Limits;
 use crate::seam;
 use crate::seam::Mutex;
 use crate::wire::{Identity, Pool, Role};
-use cache::Meta;
+use cache::Cache;
 use chunks::fetch::Fetcher;
 use chunks::writers::Writers;
 use early::Early;
@@ -69,7 +69,7 @@ pub struct Client {
     runtime: tokio::runtime::Handle,
     pool: Arc<Pool>,
     masters: Arc<Masters>,
-    meta: Arc<Meta>,
+    cache: Arc<Cache>,
     session: Arc<Session>,
     queries: Arc<Queries>,
     writers: Arc<Writers>,
@@ -110,7 +110,7 @@ impl Client {
         let keeping = keeper.map(|keeper| keep(keeper, nonce_of.clone()));
         let addresses = config.masters.clone();
         let masters = Arc::new(Masters::new(pool.clone(), limits.clone(), addresses));
-        let meta = Arc::new(Meta::new(limits.clone()));
+        let cache = Arc::new(Cache::new(limits.clone()));
         let until = seam::now() + CONNECT_DEADLINE;
         let unreachable = |error: MasterError| match error {
             MasterError::Refused(why) | MasterError::Denied(why) => ConnectError::Refused(why),
@@ -119,7 +119,7 @@ impl Client {
                 reason: other.to_string(),
             },
         };
-        let session = Session::open(masters.clone(), meta.clone(), config.host.clone(), until);
+        let session = Session::open(masters.clone(), cache.clone(), config.host.clone(), until);
         let session = session.await.map_err(unreachable)?;
         let _ = nonce_of.set(Arc::downgrade(&session));
         let queries = Queries::new(masters.clone());
@@ -127,7 +127,7 @@ impl Client {
         let cluster = peer.ok().and_then(|peer| peer.identity.cluster).or(config.cluster);
         let cluster = cluster.unwrap_or(Uuid([0; 16]));
         let client = Arc::new_cyclic(|me| {
-            Client::new(me, masters, meta, session, queries, keeping, cluster)
+            Client::new(me, masters, cache, session, queries, keeping, cluster)
         });
         client.start();
         let ready = client.classes.refresh(&client.queries).await;
@@ -142,7 +142,7 @@ impl Client {
     fn new(
         me: &Weak<Client>,
         masters: Arc<Masters>,
-        meta: Arc<Meta>,
+        cache: Arc<Cache>,
         session: Arc<Session>,
         queries: Arc<Queries>,
         keeping: Option<Keeping>,
@@ -152,11 +152,11 @@ impl Client {
         let fetcher = Fetcher::new(masters.clone(), queries.clone());
         let (classes, removals) = (Arc::<Classes>::default(), Arc::<Removals>::default());
         let loader =
-            Arc::new(Loader::new(meta.clone(), session.clone(), queries.clone(), fetcher.clone()));
+            Arc::new(Loader::new(cache.clone(), session.clone(), queries.clone(), fetcher.clone()));
         let writeback = Arc::new(WriteBack::new(
             me.clone(),
             masters.clone(),
-            meta.clone(),
+            cache.clone(),
             session.clone(),
             writers.clone(),
             classes.clone(),
@@ -164,7 +164,7 @@ impl Client {
         ));
         let early = Early::new(
             masters.clone(),
-            meta.clone(),
+            cache.clone(),
             session.clone(),
             classes.clone(),
             removals.clone(),
@@ -179,7 +179,7 @@ impl Client {
             runtime: tokio::runtime::Handle::current(),
             pool: masters.pool.clone(),
             masters,
-            meta,
+            cache,
             session,
             queries,
             writers,
@@ -239,19 +239,19 @@ impl Client {
     /// Lets the nearest master answer at an open, from a state that is at most so old. Then an open may miss what another
     /// mount has created or closed in that time. By default it is zero, and the leader answers.
     pub fn set_open_age(&self, age: Duration) {
-        self.meta.aged.set_open_age(age.min(self.limits.attr_ttl));
+        self.cache.aged.set_open_age(age.min(self.limits.attr_ttl));
     }
 
     /// Drops all cached attributes, names, extents and data except uncommitted bytes, for measurements and tests with
     /// cold caches.
     pub fn drop_caches(&self) {
-        self.meta.drop_clean();
+        self.cache.drop_clean();
         self.fetcher.drop_cache();
     }
 
     /// How often written bytes were lost before their commit. The kernel's page cache may still hold the lost bytes.
     pub fn losses(&self) -> u64 {
-        self.meta.dirty.losses()
+        self.cache.dirty.losses()
     }
 
     /// Counters since the start.
@@ -274,10 +274,10 @@ impl Client {
             corrupt_reads: count(&self.fetcher.counts.corrupt),
             degraded_bytes: count(&self.fetcher.counts.degraded),
             retries: self.masters.retries(),
-            dirty_bytes: self.meta.dirty.bytes() as u64,
-            failed_writebacks: count(&self.meta.dirty.failed),
-            lost_bytes: count(&self.meta.dirty.lost),
-            inodes_cached: self.meta.table.len() as u64,
+            dirty_bytes: self.cache.dirty.bytes() as u64,
+            failed_writebacks: count(&self.cache.dirty.failed),
+            lost_bytes: count(&self.cache.dirty.lost),
+            inodes_cached: self.cache.table.len() as u64,
         }
     }
 

@@ -1,7 +1,8 @@
 //! Inline pieces and other extents of closed files, kept in memory for the next reader. Their memory is bounded, because
 //! they take several times as much as the attributes of a cached inode.
 
-use super::inode::{FileData, Inode, Pin};
+use super::file::{FileData, Pin};
+use super::inode::Inode;
 use crate::seam::Mutex;
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -48,15 +49,15 @@ impl Queue {
 
 /// The closed files whose extents are in memory.
 #[derive(Debug)]
-pub struct InlineKept {
+pub struct ClosedExtents {
     queue: Mutex<Queue>,
     bytes_max: u64,
 }
 
-impl InlineKept {
+impl ClosedExtents {
     /// Keeps at most `bytes_max` bytes.
-    pub fn new(bytes_max: usize) -> InlineKept {
-        InlineKept { queue: Mutex::default(), bytes_max: bytes_max as u64 }
+    pub fn new(bytes_max: usize) -> ClosedExtents {
+        ClosedExtents { queue: Mutex::default(), bytes_max: bytes_max as u64 }
     }
 
     /// Counts the extents of an inode that was just closed, or written back since. If they take too much in all, the
@@ -65,12 +66,12 @@ impl InlineKept {
         let mut surplus = Vec::new();
         {
             let mut state = inode.lock();
-            let Some(file) = state.file.as_mut().filter(|file| file.opens == 0) else { return };
-            file.flights.shrink_to_fit();
+            let Some(file) = state.file.as_mut().filter(|file| !file.opens.any()) else { return };
+            file.uncommitted.shrink();
             let further = file.extents.entries().saturating_sub(NODE_EXTENTS) as u64;
             let bytes = file.extents.inline_bytes() + further * EXTENT_BYTES;
             let mut queue = self.queue.lock();
-            queue.count(inode, &mut file.inline_entry, bytes);
+            queue.count(inode, &mut file.closed_entry, bytes);
             while queue.bytes > self.bytes_max {
                 let Some(oldest) = queue.pop() else { break };
                 surplus.extend(oldest.upgrade());
@@ -84,17 +85,17 @@ impl InlineKept {
 fn forget(inode: &Arc<Inode>) {
     let mut state = inode.lock();
     // The table, the list of leases and the caller refer to the inode. Any other task may count on the file's state.
-    let is_unused = Arc::strong_count(inode) <= 2 + usize::from(state.hold.is_some());
-    let Some(file) = state.file.as_mut().filter(|file| file.opens == 0 && !file.is_dirty()) else {
+    let is_unused = Arc::strong_count(inode) <= 2 + usize::from(state.has_hold());
+    let Some(file) = state.file.as_mut().filter(|file| !file.opens.any() && !file.is_dirty())
+    else {
         return;
     };
     crate::mark!("inline pieces forgotten by the client");
     let change = file.extents.change;
     file.extents.reset(change);
     if is_unused
-        && file.pin == Pin::None
-        && file.lost.is_none()
-        && !file.untold
+        && file.opens.pin() == Pin::None
+        && !file.failures.is_unreported()
         && file.cut.is_none()
     {
         state.file = None;
@@ -108,8 +109,8 @@ mod tests {
     use crate::client::cache::inode::Table;
     use crate::ids::InodeId;
 
-    fn kept(files: u64, bytes: u64) -> InlineKept {
-        InlineKept::new((files * (bytes + ENTRY_BYTES)) as usize)
+    fn kept(files: u64, bytes: u64) -> ClosedExtents {
+        ClosedExtents::new((files * (bytes + ENTRY_BYTES)) as usize)
     }
 
     fn write(inode: &Inode, len: u64) {
@@ -124,7 +125,7 @@ mod tests {
             let inode = table.get_or_new(InodeId(id));
             write(&inode, 300);
             if id == 2 {
-                inode.lock().file().opens = 1;
+                inode.lock().file().opens.open(crate::seam::Mono(0), false);
             }
             kept.closed(&inode);
             kept.closed(&inode);
@@ -136,7 +137,7 @@ mod tests {
         );
         assert_eq!([inline(1), inline(2), inline(10)], [0, 300, 300]);
         let open = table.get_or_new(InodeId(2));
-        open.lock().file().opens = 0;
+        open.lock().file().opens.close(false);
         kept.closed(&open);
         assert_eq!([inline(2), inline(8)], [300, 0]);
     }
@@ -178,7 +179,9 @@ mod tests {
         for id in 1..=100 {
             let inode = table.get_or_new(InodeId(id));
             inode.lock().file().extents.set(0, 9, Source::Chunk(crate::ids::ChunkId(id), 0));
-            inode.lock().file().untold = id == 1;
+            if id == 1 {
+                inode.lock().file().failures.tell_next_open();
+            }
             kept.closed(&inode);
         }
         let has_state = |id: &u64| table.get_or_new(InodeId(*id)).lock().file.is_some();

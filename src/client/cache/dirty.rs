@@ -1,8 +1,8 @@
 //! Written bytes that are not committed yet: their number in all files, and what the client records when they are
 //! lost.
 
-use super::Meta;
-use super::inode::{Inode, State};
+use super::Cache;
+use super::inode::{Inode, InodeState};
 use crate::errno::Errno;
 use crate::ids::{InodeId, NthSession};
 use crate::seam::{Mutex, MutexGuard};
@@ -87,7 +87,7 @@ impl Dirty {
     }
 }
 
-impl Meta {
+impl Cache {
     /// The session has ended. No other session may commit the bytes that were written in it (rule B1), so these are
     /// lost, and every open file description reports that. A file that was clean at the end and was written since
     /// keeps its bytes, because they belong to the next session.
@@ -95,7 +95,7 @@ impl Meta {
         for inode in self.table.all() {
             let mut state = inode.lock();
             let Some(file) = &mut state.file else { continue };
-            if file.is_dirty() && file.session <= session {
+            if file.is_dirty() && file.uncommitted.session() <= session {
                 crate::mark!("dirty data lost with the session");
                 self.give_up(&mut state, Errno::EIO);
             }
@@ -106,7 +106,7 @@ impl Meta {
     }
 
     /// Drops the file's dirty bytes and records the error, which its open file descriptions report.
-    pub fn give_up(&self, state: &mut State, errno: Errno) {
+    pub fn give_up(&self, state: &mut InodeState, errno: Errno) {
         let Some(file) = &mut state.file else { return };
         self.failed(file, errno);
         self.drop_dirty(state);
@@ -114,28 +114,23 @@ impl Meta {
 
     /// Drops the file's dirty bytes. The caller has recorded the error before. The next rename or link of the file
     /// reports the loss too. If the file is not open here, the loss is also counted and logged.
-    pub fn drop_dirty(&self, state: &mut State) {
+    pub fn drop_dirty(&self, state: &mut InodeState) {
         let Some(file) = &mut state.file else { return };
-        let bytes = file.dirty_bytes();
-        file.untold |= file.opens == 0 && file.closed > file.committed;
-        if file.closed > file.committed {
+        let bytes = file.uncommitted.dirty_bytes();
+        if file.uncommitted.was_closed_early() {
+            if !file.opens.any() {
+                file.failures.tell_next_open();
+            }
             self.dirty.untold.lock().bytes += bytes as u64;
         }
-        file.dirty.take();
-        file.flights.clear();
-        file.dirty_since = None;
-        let committed = file.committed;
-        if let Some(renamed) = &mut file.renamed {
-            renamed.lost |= committed < renamed.upto;
-        }
-        file.committed = file.written;
+        file.uncommitted.give_up();
         if bytes > 0 {
-            file.lost = Some(file.failure.unwrap_or(Errno::EIO));
+            file.failures.lose_by_last();
             // The loss is counted before the dirty bytes are subtracted, because a rename does not look for a loss in
             // its file if it finds both numbers at 0.
             self.dirty.lose();
         }
-        let closed = file.opens == 0;
+        let closed = !file.opens.any();
         self.dirty.changed(bytes, 0);
         if closed && bytes > 0 {
             self.dirty.lost.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -144,9 +139,8 @@ impl Meta {
     }
 
     /// Records a failed write-back.
-    pub fn failed(&self, file: &mut crate::client::cache::inode::FileData, errno: Errno) {
-        file.failures += 1;
-        file.failure = Some(errno);
+    pub fn failed(&self, file: &mut crate::client::cache::file::FileData, errno: Errno) {
+        file.failures.record(errno);
         self.dirty.failed.fetch_add(1, Ordering::Relaxed);
     }
 }

@@ -1,12 +1,11 @@
 //! Invalidates cached attributes, names and extents, so that the client asks the masters again.
 
-use super::Meta;
+use super::Cache;
 use super::inode::Inode;
 use crate::ids::InodeId;
 use crate::pb::{self, op};
-use crate::seam::Mono;
 
-impl Meta {
+impl Cache {
     /// Invalidates everything that an operation may have changed, because its outcome is unknown.
     pub fn unknown(&self, op: &op::Op) {
         match op {
@@ -76,10 +75,10 @@ impl Meta {
     /// itself, and a directory may be a working directory.
     pub fn deleted(&self, inode: &Inode) {
         let mut state = inode.lock();
-        state.attr_until = Mono(0);
-        state.hold = None;
+        state.end_hold();
+        state.outdate();
         let is_file = state.attr.is_some_and(|attr| attr.kind() == pb::FileKind::Regular);
-        let open = state.file.as_ref().is_some_and(|file| file.opens > 0);
+        let open = state.file.as_ref().is_some_and(|file| file.opens.any());
         if is_file && !open {
             state.attr = None;
         } else if let Some(attr) = &mut state.attr {

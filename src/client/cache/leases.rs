@@ -5,13 +5,11 @@
 //! client relies on its leases only for [`RELIED_ON`] after it has sent a call that the leader has answered.
 //!
 //! A mount holds the inodes that it creates. It also requests the lease of a directory whose entries it changes twice
-//! within a second. `giving_back` ends recalled and idle leases.
+//! within a second. `ops::return_leases` ends recalled and idle leases.
 
-use super::Meta;
-use super::inode::{Inode, State};
+use super::inode::Inode;
 use crate::ids::{InodeId, NthSession};
-use crate::pb::{Attr, FileKind, op};
-use crate::seam::{self, Mono, Mutex, MutexGuard};
+use crate::seam::{Mono, Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -26,8 +24,8 @@ const CHANGES_WITHIN: Duration = Duration::from_secs(1);
 /// doubles with each further conflict, up to [`YIELDED_MAX`].
 const YIELDED_MIN: Duration = Duration::from_secs(2);
 const YIELDED_MAX: Duration = Duration::from_secs(60);
-/// The client prunes old entries of [`Wishes`] only if there are more than this many.
-const WISHES_PRUNED_ABOVE: usize = 1024;
+/// The client prunes old entries of [`LeaseBackoff`] only if there are more than this many.
+const BACKOFF_PRUNED_ABOVE: usize = 1024;
 
 /// What all leases of one session have in common.
 #[derive(Debug)]
@@ -39,15 +37,15 @@ pub struct Lease {
     /// Whether the session has ended.
     over: AtomicBool,
     /// Whether the masters have room for operations that are answered early.
-    roomy: AtomicBool,
+    has_space: AtomicBool,
     /// Whether the masters have said that they lack room.
     full: AtomicBool,
 }
 
 impl Lease {
     fn new(session: NthSession) -> Lease {
-        let [over, roomy, full] = [(); 3].map(|()| AtomicBool::new(false));
-        Lease { session, until: 0.into(), over, roomy, full }
+        let [over, has_space, full] = [(); 3].map(|()| AtomicBool::new(false));
+        Lease { session, until: 0.into(), over, has_space, full }
     }
 
     /// Until when the leases may be relied on.
@@ -57,14 +55,14 @@ impl Lease {
     }
 
     /// Whether the masters have room for operations that are answered early.
-    pub fn is_roomy(&self) -> bool {
-        self.roomy.load(Ordering::Relaxed)
+    pub fn has_space(&self) -> bool {
+        self.has_space.load(Ordering::Relaxed)
     }
 
     /// Records whether the leader has reported enough free space for early answers.
-    pub fn set_roomy(&self, roomy: bool) {
-        self.roomy.store(roomy, Ordering::Relaxed);
-        self.full.store(!roomy, Ordering::Relaxed);
+    pub fn set_has_space(&self, has_space: bool) {
+        self.has_space.store(has_space, Ordering::Relaxed);
+        self.full.store(!has_space, Ordering::Relaxed);
     }
 
     /// Whether the masters have reported a lack of space. Taking or giving back a lease then gains nothing, and uses up
@@ -83,160 +81,9 @@ impl Lease {
     }
 }
 
-/// This mount's lease of one inode.
-#[derive(Debug)]
-pub struct Hold {
-    /// State shared by all leases of the session that holds the inode.
-    pub lease: Arc<Lease>,
-    /// Whether this mount created the inode and has held it ever since.
-    pub born: bool,
-    /// Until when other mounts may have cached names of this directory.
-    pub seen_until: Mono,
-    /// The directory that has the only name of this file, if this mount holds that directory too. Then no other mount
-    /// can rename or remove the file.
-    pub home: Option<InodeId>,
-    /// Whether the cached attributes are those that the masters have when all queued operations are applied.
-    pub exact: bool,
-    /// The client is giving the inode back.
-    pub leaving: bool,
-    /// When this mount last changed the inode.
-    pub used: Mono,
-}
-
-impl Hold {
-    /// Whether no other mount can have changed the inode. If the leader has not answered for long, it may have ended
-    /// the session.
-    pub fn is_alone(&self) -> bool {
-        !self.leaving && seam::now() < self.lease.until()
-    }
-}
-
-impl State {
-    /// Whether the cached names, content and extents are valid because this mount holds the inode. For attributes see
-    /// [`State::knows_attr`].
-    pub fn is_held(&self, now: Mono) -> bool {
-        let serves = |hold: &Hold| hold.exact && !hold.leaving && now < hold.lease.until();
-        self.hold.as_ref().is_some_and(serves)
-    }
-
-    /// Whether the cached attributes are valid because this mount holds the inode. Other mounts can link, rename and
-    /// remove a held file, unless this mount also holds the directory that has its only name.
-    pub fn knows_attr(&self, now: Mono) -> bool {
-        self.is_changed_alone() && self.is_held(now)
-    }
-
-    /// Whether the cached size and content of the file are valid: this mount holds the file, or their time to live has
-    /// not expired.
-    pub fn knows_content(&self, now: Mono) -> bool {
-        self.is_held(now) || self.fresh(now).is_some()
-    }
-
-    /// The attributes of a file that this mount holds and whose extents are all cached. The client need not ask the
-    /// masters about such a file.
-    pub fn held_content(&self, now: Mono) -> Option<Attr> {
-        let complete = self.file.as_ref().is_some_and(|file| file.extents.is_complete());
-        self.attr.filter(|_| complete && self.knows_attr(now))
-    }
-
-    /// When a cache entry of this inode expires whose own time to live ends at `until`. The lease may extend that time.
-    pub fn valid_until(&self, until: Mono, now: Mono) -> Mono {
-        let held = self.hold.as_ref().filter(|_| self.knows_attr(now));
-        held.map_or(until, |hold| until.max(hold.lease.until()))
-    }
-
-    /// Records that the masters have granted this mount the inode's lease. The cached attributes must be current.
-    pub fn begin_hold(&mut self, lease: &Arc<Lease>, born: bool, now: Mono) {
-        let lease = lease.clone();
-        let (home, exact, leaving, seen_until) = (None, true, false, Mono(0));
-        self.hold = Some(Hold { lease, born, seen_until, home, exact, leaving, used: now });
-    }
-
-    /// The client is about to give the inode back. The cached attributes and names stay valid until `until`, as if the
-    /// client had just fetched them.
-    pub fn leave(&mut self, now: Mono, until: Mono) {
-        if self.knows_attr(now) {
-            self.attr_until = self.attr_until.max(until);
-            if let Some(dir) = &mut self.dir {
-                dir.renew(until);
-            }
-        }
-        if let Some(hold) = &mut self.hold {
-            hold.leaving = true;
-        }
-    }
-
-    /// Drops the lease, because its session is over or the masters did not grant it. Other mounts may have changed the
-    /// file since.
-    pub fn lose_hold(&mut self) {
-        if self.hold.take().is_some()
-            && let Some(file) = &mut self.file
-        {
-            let change = file.extents.change;
-            file.extents.reset(change);
-        }
-    }
-
-    /// Makes the client ask for the attributes again before it uses them.
-    pub fn outdate(&mut self) {
-        self.attr_until = Mono(0);
-        if let Some(hold) = &mut self.hold {
-            hold.exact = false;
-        }
-    }
-}
-
-impl Meta {
-    /// Records the lease that the masters have granted in answer to `op`, on the inode with these attributes. `seen` is
-    /// true for a directory whose names other mounts may have cached.
-    pub fn held(&self, op: &op::Op, attr: &Attr, seen: bool, leases: &Leases) {
-        let (id, lease, now) = (InodeId(attr.inode), leases.current(), seam::now());
-        let parent = match op {
-            op::Op::Create(op) if attr.kind() != FileKind::Directory => {
-                self.table.get(InodeId(op.parent))
-            }
-            _ => None,
-        };
-        // While the directory is locked, the client does not begin to give it back.
-        let dir = parent.as_ref().map(|parent| parent.lock());
-        let inode = self.table.get_or_new(id);
-        let mut state = inode.lock();
-        if state.hold.as_ref().is_some_and(|hold| hold.lease.session == lease.session) {
-            return;
-        }
-        if let Some(names) = &mut state.dir {
-            // Drop the cached names if another mount has changed the directory since.
-            names.observe(attr.change, self.until(now));
-        }
-        state.begin_hold(&lease, matches!(op, op::Op::Create(_)), now);
-        let is_alone = |dir: &State| dir.hold.as_ref().is_some_and(Hold::is_alone);
-        let at_home = dir.as_deref().is_some_and(is_alone) && state.ahead.unknown == 0;
-        if let Some(hold) = &mut state.hold {
-            hold.home = parent.as_ref().filter(|_| at_home).map(|parent| parent.id);
-            if seen {
-                hold.seen_until = now + self.limits.name_use_max();
-            }
-            // If the first answer to `op` was lost, a recall may have arrived before this one. Then the client is
-            // already giving the inode back.
-            hold.leaving = leases.is_wanted(id);
-        }
-        drop(state);
-        leases.add(inode);
-    }
-
-    /// The masters have taken these inodes back.
-    pub fn released(&self, inodes: &[u64]) {
-        for inode in inodes.iter().filter_map(|id| self.table.get(InodeId(*id))) {
-            let mut state = inode.lock();
-            if state.hold.as_ref().is_some_and(|hold| hold.leaving) {
-                state.hold = None;
-            }
-        }
-    }
-}
-
 /// The history from which the client decides whether to request the lease of a directory.
 #[derive(Clone, Copy, Debug, Default)]
-struct Wish {
+struct DirHistory {
     /// When this mount last changed a name in the directory.
     changed: Mono,
     /// The client does not ask before this time.
@@ -246,16 +93,17 @@ struct Wish {
 }
 
 #[derive(Debug, Default)]
-struct Wishes {
-    dirs: BTreeMap<InodeId, Wish>,
+struct LeaseBackoff {
+    dirs: BTreeMap<InodeId, DirHistory>,
     pruned_above: usize,
 }
 
-impl Wishes {
-    fn of(&mut self, dir: InodeId, now: Mono) -> &mut Wish {
-        if self.dirs.len() > self.pruned_above.max(WISHES_PRUNED_ABOVE) {
-            self.dirs.retain(|_, wish| {
-                now.since(wish.changed) < CHANGES_WITHIN || now.since(wish.not_before) < YIELDED_MAX
+impl LeaseBackoff {
+    fn of(&mut self, dir: InodeId, now: Mono) -> &mut DirHistory {
+        if self.dirs.len() > self.pruned_above.max(BACKOFF_PRUNED_ABOVE) {
+            self.dirs.retain(|_, history| {
+                now.since(history.changed) < CHANGES_WITHIN
+                    || now.since(history.not_before) < YIELDED_MAX
             });
             self.pruned_above = self.dirs.len() * 2;
         }
@@ -283,7 +131,7 @@ pub struct Leases {
     held_max: usize,
     /// Held by [`Leases::sweep`], which must see all held inodes.
     sweeping: Mutex<()>,
-    wishes: Mutex<Wishes>,
+    backoff: Mutex<LeaseBackoff>,
     recalled: Mutex<Recalled>,
     /// Notified when another mount wants an inode.
     wanted: Notify,
@@ -300,7 +148,7 @@ impl Leases {
             count: AtomicUsize::new(0),
             held_max,
             sweeping: Mutex::default(),
-            wishes: Mutex::default(),
+            backoff: Mutex::default(),
             recalled: Mutex::default(),
             wanted: Notify::new(),
             began: Notify::new(),
@@ -379,27 +227,27 @@ impl Leases {
     /// Records that this mount changes a name in a directory that it does not hold. Returns whether to request the
     /// lease. A program that has just listed the directory (`listed`) will most likely change more, as `rm -r` does.
     pub fn wants(&self, dir: InodeId, listed: bool, now: Mono) -> bool {
-        let mut wishes = self.wishes.lock();
-        let wish = wishes.of(dir, now);
-        let again = wish.changed > Mono(0) && now.since(wish.changed) < CHANGES_WITHIN;
-        wish.changed = now;
-        let asks = (again || listed) && now >= wish.not_before;
+        let mut backoff = self.backoff.lock();
+        let history = backoff.of(dir, now);
+        let again = history.changed > Mono(0) && now.since(history.changed) < CHANGES_WITHIN;
+        history.changed = now;
+        let asks = (again || listed) && now >= history.not_before;
         if asks {
             // Do not repeat the request while its answer is on the way.
-            wish.not_before = now + CHANGES_WITHIN;
+            history.not_before = now + CHANGES_WITHIN;
         }
         asks
     }
 
     /// Backs off from requesting the directory's lease, because another mount wants or holds it.
     pub fn yields(&self, dir: InodeId, now: Mono) {
-        let mut wishes = self.wishes.lock();
-        let wish = wishes.of(dir, now);
-        if now.since(wish.not_before) > YIELDED_MAX {
-            wish.yielded = Duration::ZERO;
+        let mut backoff = self.backoff.lock();
+        let history = backoff.of(dir, now);
+        if now.since(history.not_before) > YIELDED_MAX {
+            history.yielded = Duration::ZERO;
         }
-        wish.yielded = (wish.yielded * 2).clamp(YIELDED_MIN, YIELDED_MAX);
-        wish.not_before = now + wish.yielded;
+        history.yielded = (history.yielded * 2).clamp(YIELDED_MIN, YIELDED_MAX);
+        history.not_before = now + history.yielded;
     }
 
     // ---- recalls ----
@@ -421,7 +269,7 @@ impl Leases {
     }
 
     /// Whether another mount wants the inode, and the masters have not taken it back yet.
-    fn is_wanted(&self, inode: InodeId) -> bool {
+    pub(super) fn is_wanted(&self, inode: InodeId) -> bool {
         self.recalled.lock().all.contains(&inode)
     }
 
@@ -454,11 +302,13 @@ impl Leases {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::cache::Cache;
     use crate::client::cache::extents::{ExtentMap, Source};
-    use crate::client::cache::inode::Table;
+    use crate::client::cache::inode::{InodeState, Table};
     use crate::client::cache::pending::Changes;
     use crate::limits::Limits;
-    use crate::pb::{self, OpResult};
+    use crate::pb::{self, Attr, FileKind, OpResult, op};
+    use crate::seam;
     use futures_util::FutureExt;
 
     const DIR: InodeId = InodeId(7);
@@ -473,24 +323,24 @@ mod tests {
     }
 
     /// The caches and leases of a mount whose session has just begun.
-    fn mount() -> (Meta, Leases) {
-        let (meta, leases) = (Meta::new(Arc::new(Limits::tiny())), Leases::new(10));
+    fn mount() -> (Cache, Leases) {
+        let (cache, leases) = (Cache::new(Arc::new(Limits::tiny())), Leases::new(10));
         leases.begin_session(NthSession(1), seam::now());
-        (meta, leases)
+        (cache, leases)
     }
 
     #[test]
     fn a_lease_needs_no_time_to_live_while_the_leader_answers() {
         let leases = Leases::new(10);
         leases.begin_session(NthSession(1), at(1_000));
-        let mut state = State::default();
+        let mut state = InodeState::default();
         state.learn(&dir(9), at(1_500));
         state.begin_hold(&leases.current(), true, at(1_000));
         assert!(state.fresh(at(2_999)).is_some() && state.fresh(at(3_000)).is_none());
         leases.current().renewed(at(2_500));
         leases.current().renewed(at(2_000));
         assert!(state.fresh(at(4_499)).is_some(), "the latest answered call counts");
-        assert_eq!(state.valid_until(state.attr_until, at(4_000)), at(4_500));
+        assert_eq!(state.attr_valid_until(at(4_000)), at(4_500));
         state.leave(at(4_000), at(4_200));
         assert!(state.fresh(at(4_100)).is_some() && state.fresh(at(4_200)).is_none());
     }
@@ -499,7 +349,7 @@ mod tests {
     fn an_ended_session_has_no_lease() {
         let leases = Leases::new(10);
         leases.begin_session(NthSession(1), at(1_000));
-        let mut state = State::default();
+        let mut state = InodeState::default();
         state.learn(&Attr { inode: 9, change: 5, ..Attr::default() }, at(1_500));
         let lease = leases.current();
         state.begin_hold(&lease, true, at(1_000));
@@ -512,26 +362,26 @@ mod tests {
     /// The answer that grants the lease is lost, and the repeated answer arrives after the recall.
     #[test]
     fn the_client_does_not_rely_on_a_lease_that_others_want_already() {
-        let (meta, leases) = mount();
+        let (cache, leases) = mount();
         leases.recall(&[5]);
         for inode in [5, 6] {
-            meta.held(&op::Op::Hold(pb::HoldOp { inode }), &dir(inode), true, &leases);
+            cache.held(&op::Op::Hold(pb::HoldOp { inode }), &dir(inode), true, &leases);
         }
-        let is_held = |id| meta.table.get(InodeId(id)).unwrap().lock().is_held(seam::now());
+        let is_held = |id| cache.table.get(InodeId(id)).unwrap().lock().is_held(seam::now());
         assert!(!is_held(5) && is_held(6));
-        meta.released(&[5, 6]);
+        cache.released(&[5, 6]);
         assert!(is_held(6), "the masters have taken back only what the client has given back");
     }
 
     #[test]
     fn a_new_inode_is_not_held_if_the_masters_gave_no_lease() {
-        let (meta, leases) = mount();
+        let (cache, leases) = mount();
         let create = op::Op::Create(pb::CreateOp { inode: 5, hold: true, ..Default::default() });
-        meta.held(&create, &dir(5), false, &leases);
+        cache.held(&create, &dir(5), false, &leases);
         let is_held = |holds| {
             let result = OpResult { attr: Some(dir(5)), holds, ..OpResult::default() };
-            meta.confirmed(&Changes::default(), &create, &result, seam::now());
-            meta.table.get(InodeId(5)).unwrap().lock().hold.is_some()
+            cache.confirmed(&Changes::default(), &create, &result, seam::now());
+            cache.table.get(InodeId(5)).unwrap().lock().has_hold()
         };
         assert!(is_held(true) && !is_held(false));
     }
@@ -542,7 +392,7 @@ mod tests {
         for (answered, kept) in [(seam::now(), true), (Mono(0), false)] {
             let leases = Leases::new(10);
             leases.begin_session(NthSession(1), answered);
-            let mut state = State::default();
+            let mut state = InodeState::default();
             let attr = |change| Attr { inode: 9, change, ..Attr::default() };
             state.learn(&attr(5), Mono(1));
             state.file().extents = ExtentMap::of_new_file(5);
@@ -555,20 +405,20 @@ mod tests {
     /// The answer to a query about the file overtakes the answer to a commit of this mount.
     #[test]
     fn own_commits_that_are_under_way_are_not_taken_for_renames() {
-        let (meta, leases) = mount();
+        let (cache, leases) = mount();
         let kind = FileKind::Regular.into();
         let attr = |change| Attr { inode: 9, kind, nlink: 2, size: 3, change, ..Attr::default() };
-        let inode = meta.learn(&attr(1), seam::now());
+        let inode = cache.learn(&attr(1), seam::now());
         inode.lock().file().extents = ExtentMap::of_new_file(1);
         inode.lock().begin_hold(&leases.current(), true, seam::now());
         let source = Some(pb::extent::Source::Inline("new".into()));
         let extents = vec![pb::Extent { file_off: 0, len: 3, source }];
         let commit = op::Op::Commit(pb::CommitOp { inode: 9, extents, ..Default::default() });
-        let changes = meta.begun(&commit);
-        meta.learn(&attr(2), seam::now());
+        let changes = cache.begun(&commit);
+        cache.learn(&attr(2), seam::now());
         let result = OpResult { attr: Some(attr(2)), ..OpResult::default() };
-        meta.applied(&commit, &result, seam::now());
-        meta.ended(&changes);
+        cache.applied(&commit, &result, seam::now());
+        cache.ended(&changes);
         let found = inode.lock().file().extents.lookup(0, 3);
         assert_eq!(found, [(0, 3, Some(Source::Inline("new".into())))]);
     }
@@ -614,7 +464,7 @@ mod tests {
         assert!(table.get(InodeId(1)).is_some() && table.get(InodeId(2)).is_some());
         leases.sweep(|inode| inode.id != InodeId(1));
         assert!(leases.may_grow() && leases.any());
-        leases.current().set_roomy(false);
+        leases.current().set_has_space(false);
         assert!(!leases.may_grow(), "the masters' disks are nearly full");
         (200..300).for_each(|id| drop(table.get_or_new(InodeId(id))));
         assert!(table.get(InodeId(1)).is_none() && table.get(InodeId(2)).is_some());

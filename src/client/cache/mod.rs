@@ -7,6 +7,7 @@ pub mod dirs;
 pub mod dirty;
 pub mod dirty_map;
 pub mod extents;
+pub mod file;
 pub mod follower_answers;
 pub mod held_locks;
 pub mod inode;
@@ -16,6 +17,8 @@ pub mod parts;
 pub mod pending;
 pub mod prefetch;
 pub mod truncated_tail;
+pub mod uncommitted;
+pub mod validity;
 pub mod xattrs;
 
 use crate::errno::Errno;
@@ -23,25 +26,25 @@ use crate::ids::InodeId;
 use crate::limits::{Limits, NAME_BYTES_MAX};
 use crate::pb::{self, Attr, FileKind, OpResult, op};
 use crate::seam::{self, Mono, Mutex};
-use closed_extents::InlineKept;
+use closed_extents::ClosedExtents;
 use dirs::{CachedName, Dir, Target};
 use dirty::Dirty;
 use follower_answers::Aged;
 use held_locks::HeldLocks;
-use inode::{Inode, Pin, Table};
+use inode::{Inode, Table};
 use pending::{LeaseRequests, Losses};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The extents of closed files may take so many times less memory than cached chunk bytes.
-const INLINE_SHARE: usize = 4;
+const CLOSED_EXTENTS_SHARE: usize = 4;
 /// Most directory entries that the client asks for at a time.
 const PAGE_ENTRIES: usize = 1024;
 
 /// The caches.
 #[derive(Debug)]
-pub struct Meta {
+pub struct Cache {
     pub table: Table,
     /// How many names are cached of all directories. It may be too high, because names that were dropped since the last
     /// count are still included.
@@ -49,7 +52,7 @@ pub struct Meta {
     /// Uncommitted bytes of all files.
     pub dirty: Dirty,
     /// Closed files with extents in memory.
-    pub inline_kept: InlineKept,
+    pub closed_extents: ClosedExtents,
     /// This mount's locks on files.
     pub locks: HeldLocks,
     /// Inodes with lost changes.
@@ -62,14 +65,14 @@ pub struct Meta {
     pub limits: Arc<Limits>,
 }
 
-impl Meta {
+impl Cache {
     /// Empty caches.
-    pub fn new(limits: Arc<Limits>) -> Meta {
-        Meta {
+    pub fn new(limits: Arc<Limits>) -> Cache {
+        Cache {
             table: Table::new(limits.inodes_cached_max),
             names: AtomicUsize::new(0),
             dirty: Dirty::default(),
-            inline_kept: InlineKept::new(limits.data_cache_bytes / INLINE_SHARE),
+            closed_extents: ClosedExtents::new(limits.data_cache_bytes / CLOSED_EXTENTS_SHARE),
             locks: HeldLocks::default(),
             losses: Losses::default(),
             lease_requests: Mutex::default(),
@@ -94,7 +97,7 @@ impl Meta {
         let now = seam::now();
         let attrs = self.table.get(id).map_or(Mono(0), |inode| {
             let state = inode.lock();
-            state.valid_until(state.attr_until, now)
+            state.attr_valid_until(now)
         });
         let names = parent.map(|parent| self.names_until(parent, now));
         now.until(attrs.min(names.unwrap_or(attrs)))
@@ -326,18 +329,18 @@ impl Meta {
     /// Updates this mount's pins after an operation that sets or drops one.
     pub fn pins_changed(&self, op: &op::Op, result: &OpResult) {
         if let Some(id) = kept_by(op, result) {
-            self.table.get_or_new(id).lock().file().pinned();
+            self.table.get_or_new(id).lock().file().opens.pinned();
         } else if let op::Op::Unpin(op) = op
             && let Some(inode) = self.table.get(InodeId(op.inode))
         {
-            inode.lock().file().unpinned();
+            inode.lock().file().opens.unpinned();
         }
     }
 
     /// Whether the client must drop a pin now that was made by an operation whose caller has given up. If the file is
     /// open, its last close drops the pin.
     pub fn let_go(&self, id: InodeId) -> bool {
-        self.table.get(id).is_some_and(|inode| inode.lock().file().release_pin())
+        self.table.get(id).is_some_and(|inode| inode.lock().file().opens.release_pin())
     }
 
     /// The session has ended, and the masters have dropped all of its pins, locks and leases.
@@ -347,7 +350,7 @@ impl Meta {
             let mut state = inode.lock();
             state.lose_hold();
             if let Some(file) = &mut state.file {
-                file.pin = Pin::None;
+                file.opens.lose_pin();
             }
         }
     }
@@ -490,6 +493,7 @@ pub fn kept_by(op: &op::Op, result: &OpResult) -> Option<InodeId> {
 mod tests {
     use super::*;
     use crate::client::cache::extents::Source;
+    use crate::client::cache::file::Pin;
 
     fn attr(change: u64) -> Attr {
         Attr { inode: 9, kind: FileKind::Regular.into(), change, size: 100, ..Attr::default() }
@@ -499,8 +503,8 @@ mod tests {
         OpResult { attr: Some(attr(change)), ..OpResult::default() }
     }
 
-    fn known(meta: &Meta) -> Option<Source> {
-        let inode = meta.table.get(InodeId(9)).expect("known");
+    fn known(cache: &Cache) -> Option<Source> {
+        let inode = cache.table.get(InodeId(9)).expect("known");
         let found = inode.lock().file().extents.lookup(0, 100);
         found[0].2.clone()
     }
@@ -510,9 +514,9 @@ mod tests {
     fn the_names_of_one_directory_are_bounded() {
         let limits = Limits::tiny();
         let most = limits.inodes_cached_max * 3;
-        let meta = Meta::new(Arc::new(limits));
+        let cache = Cache::new(Arc::new(limits));
         let dir = |change| Attr { inode: 1, change, kind: FileKind::Directory.into(), ..attr(1) };
-        let known = |meta: &Meta| meta.table.get(InodeId(1)).expect("known").lock().dir().len();
+        let known = |cache: &Cache| cache.table.get(InodeId(1)).expect("known").lock().dir().len();
         for page in 0..50u64 {
             let entry = |n: u64| pb::DirEntry {
                 name: format!("{page}-{n}").into(),
@@ -522,13 +526,13 @@ mod tests {
             };
             let listing =
                 pb::ReaddirResult { entries: (0..8).map(entry).collect(), ..Default::default() };
-            meta.listed(InodeId(1), page * 8, Some(&dir(5)), &listing, Mono(0));
-            assert!(known(&meta) <= most, "{} names listed", known(&meta));
+            cache.listed(InodeId(1), page * 8, Some(&dir(5)), &listing, Mono(0));
+            assert!(known(&cache) <= most, "{} names listed", known(&cache));
         }
         for change in 6..500 {
             let name = format!("gone {change}");
-            meta.own_change(Some(&dir(change)), &[(name.as_bytes(), None)], Mono(0));
-            assert!(known(&meta) <= most, "{} names that came and went", known(&meta));
+            cache.own_change(Some(&dir(change)), &[(name.as_bytes(), None)], Mono(0));
+            assert!(known(&cache) <= most, "{} names that came and went", known(&cache));
         }
     }
 
@@ -536,34 +540,34 @@ mod tests {
     /// file look empty.
     #[test]
     fn a_late_answer_to_a_create_does_not_empty_the_file() {
-        let meta = Meta::new(Arc::new(Limits::tiny()));
-        let inode = meta.learn(&attr(6), Mono(0));
+        let cache = Cache::new(Arc::new(Limits::tiny()));
+        let inode = cache.learn(&attr(6), Mono(0));
         let data = pb::extent::Source::Inline("by another".into());
         let extent = pb::Extent { file_off: 0, len: 10, source: Some(data) };
         assert!(inode.lock().file().extents.load(6, 0, u64::MAX, &[extent]));
         let create = op::Op::Create(pb::CreateOp { inode: 9, pin: true, ..Default::default() });
-        meta.applied(&create, &result(5), Mono(0));
-        assert_eq!(known(&meta), Some(Source::Inline("by another".into())));
-        assert_eq!(inode.lock().file().pin, Pin::Held, "the create has pinned the file");
+        cache.applied(&create, &result(5), Mono(0));
+        assert_eq!(known(&cache), Some(Source::Inline("by another".into())));
+        assert_eq!(inode.lock().file().opens.pin(), Pin::Held, "the create has pinned the file");
         let other = pb::CreateOp { inode: 9, ..Default::default() };
-        meta.applied(&op::Op::Create(other), &result(7), Mono(0));
-        assert_eq!(known(&meta), Some(Source::Hole), "nothing newer is known");
+        cache.applied(&op::Op::Create(other), &result(7), Mono(0));
+        assert_eq!(known(&cache), Some(Source::Hole), "nothing newer is known");
     }
 
     /// An unpin never raises the change counter. If its answer has a higher counter, another client has changed the
     /// file, and the cached extents are void.
     #[test]
     fn a_commit_of_another_client_is_not_taken_for_an_unpin() {
-        let meta = Meta::new(Arc::new(Limits::tiny()));
-        let inode = meta.learn(&attr(5), Mono(0));
+        let cache = Cache::new(Arc::new(Limits::tiny()));
+        let inode = cache.learn(&attr(5), Mono(0));
         assert!(inode.lock().file().extents.load(5, 0, u64::MAX, &[]));
-        assert_eq!(known(&meta), Some(Source::Hole));
+        assert_eq!(known(&cache), Some(Source::Hole));
         let setxattr = op::Op::Setxattr(pb::SetxattrOp { inode: 9, ..Default::default() });
-        meta.applied(&setxattr, &result(6), Mono(0));
-        assert_eq!(known(&meta), Some(Source::Hole), "this mount changed only attributes");
-        meta.applied(&op::Op::Unpin(pb::UnpinOp { inode: 9 }), &result(6), Mono(0));
-        assert_eq!(known(&meta), Some(Source::Hole), "no client changed the file");
-        meta.applied(&op::Op::Unpin(pb::UnpinOp { inode: 9 }), &result(7), Mono(0));
-        assert_eq!(known(&meta), None, "another client changed the file");
+        cache.applied(&setxattr, &result(6), Mono(0));
+        assert_eq!(known(&cache), Some(Source::Hole), "this mount changed only attributes");
+        cache.applied(&op::Op::Unpin(pb::UnpinOp { inode: 9 }), &result(6), Mono(0));
+        assert_eq!(known(&cache), Some(Source::Hole), "no client changed the file");
+        cache.applied(&op::Op::Unpin(pb::UnpinOp { inode: 9 }), &result(7), Mono(0));
+        assert_eq!(known(&cache), None, "another client changed the file");
     }
 }

@@ -1,7 +1,7 @@
 //! Where the bytes of a read come from: the dirty map, flights, inline pieces, holes or chunks.
 
 use super::extents::Source;
-use super::inode::State;
+use super::inode::InodeState;
 use crate::ids::ChunkId;
 use bytes::Bytes;
 
@@ -32,12 +32,12 @@ impl Part {
 
 /// Where the bytes `[off, off + len)` of the file come from, up to its end. The newest bytes count: those of the dirty
 /// map, then those of flights from the newest to the oldest, then those that the extents refer to.
-pub fn plan(state: &mut State, off: u64, len: u64) -> Vec<Part> {
+pub fn plan(state: &mut InodeState, off: u64, len: u64) -> Vec<Part> {
     plan_at(state, off, len).into_iter().map(|(_, part)| part).collect()
 }
 
 /// [`plan`] with the file offset of each part.
-pub fn plan_at(state: &mut State, off: u64, len: u64) -> Vec<(u64, Part)> {
+pub fn plan_at(state: &mut InodeState, off: u64, len: u64) -> Vec<(u64, Part)> {
     let end = off.saturating_add(len).min(state.size());
     if off >= end {
         return Vec::new();
@@ -45,10 +45,11 @@ pub fn plan_at(state: &mut State, off: u64, len: u64) -> Vec<(u64, Part)> {
     let file = state.file();
     let mut parts: Vec<(u64, Part)> = Vec::new();
     let mut gaps = vec![(off, end)];
-    if !file.dirty.is_empty() {
-        gaps = fill_gaps(&mut parts, gaps, |from, to| file.dirty.get(from, to - from));
+    if !file.uncommitted.dirty().is_empty() {
+        gaps =
+            fill_gaps(&mut parts, gaps, |from, to| file.uncommitted.dirty_within(from, to - from));
     }
-    for flight in file.flights.iter().rev() {
+    for flight in file.uncommitted.flights().iter().rev() {
         gaps = fill_gaps(&mut parts, gaps, |from, to| {
             let first = flight.pieces.range(..=from).next_back().map_or(from, |(at, _)| *at);
             let held = flight.pieces.range(first..to);
@@ -100,15 +101,11 @@ fn fill_gaps(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::cache::inode::Flight;
-    use crate::ids::NthSession;
     use crate::pb;
     use crate::seam::Mono;
-    use std::collections::BTreeMap;
-    use std::sync::Arc;
 
-    fn file(size: u64) -> State {
-        let mut state = State::default();
+    fn file(size: u64) -> InodeState {
+        let mut state = InodeState::default();
         let attr = pb::Attr { inode: 9, change: 1, size, ..Default::default() };
         state.learn(&attr, Mono(1));
         let chunk =
@@ -121,18 +118,11 @@ mod tests {
     #[test]
     fn newer_bytes_hide_older_ones() {
         let mut state = file(100);
-        let flight = |number, off: u64, byte, len| Flight {
-            number,
-            pieces: Arc::new(BTreeMap::from([(off, vec![byte; len].into())])),
-            bytes: len,
-            upto: 0,
-            session: NthSession(1),
-            mtime_ns: 0,
-            keep_mtime: false,
-        };
-        state.file().flights.push_back(flight(1, 10, 1, 20));
-        state.file().flights.push_back(flight(2, 20, 2, 20));
-        state.file().dirty.write(35, &[3; 10]);
+        for (off, byte) in [(10, 1), (20, 2)] {
+            state.file().uncommitted.write(off, &[byte; 20], Mono(0));
+            state.file().uncommitted.begin_flight(None);
+        }
+        state.file().uncommitted.write(35, &[3; 10], Mono(0));
         let memory = |byte, len| Part::Memory(vec![byte; len].into());
         assert_eq!(
             plan(&mut state, 5, 1000),
@@ -154,7 +144,7 @@ mod tests {
     fn dirty_bytes_extend_the_file_over_a_hole() {
         let mut state = file(60);
         state.file().extents.load(1, 60, u64::MAX, &[]);
-        state.file().dirty.write(90, b"xyz");
+        state.file().uncommitted.write(90, b"xyz", Mono(0));
         assert_eq!(
             plan(&mut state, 55, 100),
             [Part::Zeros(35), Part::Memory(Bytes::from_static(b"xyz")),]

@@ -5,9 +5,10 @@
 //! of the other pending operations. While one of those is under way, it cannot predict the result of a further
 //! operation on the same inodes.
 
-use super::Meta;
+use super::Cache;
 use super::dirs::CachedName;
-use super::inode::{Inode, Pin, State};
+use super::file::Pin;
+use super::inode::{Inode, InodeState};
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::{Attr, OpResult, op};
@@ -69,15 +70,13 @@ pub struct LeaseRequests {
     ended: Mono,
 }
 
-impl State {
+impl InodeState {
     /// Records an operation that was answered early and has this position in the stream. `exact` tells whether the
     /// cached attributes show its effect. If not, the client fetches the attributes before it uses them again.
     pub fn answered_early(&mut self, place: u64, exact: bool, now: Mono) {
         self.ahead.early += 1;
         self.ahead.place = place;
-        if let Some(hold) = &mut self.hold {
-            hold.used = now;
-        }
+        self.use_hold(now);
         if !exact {
             self.outdate();
         }
@@ -86,8 +85,7 @@ impl State {
     /// Compares the predicted attributes with `real`, which the masters returned for the last operation that was
     /// answered early. If they differ, the client invalidates its cache of the inode.
     fn compare(&mut self, real: &Attr) {
-        let exact = self.hold.as_ref().is_some_and(|hold| hold.exact);
-        let Some(expected) = self.attr.filter(|_| exact) else { return };
+        let Some(expected) = self.attr.filter(|_| self.is_exact()) else { return };
         // A master whose clock is behind may have set earlier times.
         let comparable = |attr: &Attr| (attr.change, attr.mode, attr.nlink, attr.uid, attr.gid);
         let same = comparable(&expected) == comparable(real);
@@ -115,8 +113,8 @@ impl State {
     }
 }
 
-impl Meta {
-    /// Must be called before an operation is queued whose result is not known. Until [`Meta::ended`] is called, no
+impl Cache {
+    /// Must be called before an operation is queued whose result is not known. Until [`Cache::ended`] is called, no
     /// operation on the same inodes is answered early.
     pub fn begun(&self, op: &op::Op) -> Changes {
         let mut changes =
@@ -143,8 +141,8 @@ impl Meta {
             if let Some(inode) = found.map(|id| self.table.get_or_new(id)) {
                 let mut state = inode.lock();
                 state.ahead.unknown += 1;
-                if let Some(hold) = state.hold.as_mut().filter(|_| touch == Touch::Name) {
-                    hold.home = None;
+                if touch == Touch::Name {
+                    state.set_home(None);
                 }
                 drop(state);
                 changes.add(inode);
@@ -163,7 +161,8 @@ impl Meta {
                 let inode = self.table.get(InodeId(op.inode))?;
                 let state = inode.lock();
                 // An unpin that waits in the stream would drop the new pin.
-                let released = state.file.as_ref().is_some_and(|file| file.pin == Pin::Released);
+                let released =
+                    state.file.as_ref().is_some_and(|file| file.opens.pin() == Pin::Released);
                 (!released).then_some(state.ahead.made)
             }
             _ => None,
@@ -241,14 +240,14 @@ impl Meta {
         for inode in changes.iter() {
             let mut state = inode.lock();
             state.ahead.early -= 1;
-            state.hold = None;
+            state.end_hold();
             state.forget_all();
             if let Some(file) = &mut state.file {
                 if let op::Op::Commit(_) = op {
-                    file.lost = Some(Errno::EIO);
+                    file.failures.lose(Errno::EIO);
                 }
                 // The lost operation may be the one that requested the pin.
-                file.pin = if file.pin == Pin::Requested { Pin::None } else { file.pin };
+                file.opens.lose_pin_request();
             }
             drop(state);
             self.losses.add(inode.id);
@@ -256,9 +255,9 @@ impl Meta {
         if let Some(inode) = &changes.unwritten {
             let mut state = inode.lock();
             state.ahead.unknown -= 1;
-            state.hold = None;
+            state.end_hold();
             state.outdate();
-            state.file().renamed = None;
+            state.file().uncommitted.forget_rename();
             drop(state);
             inode.changed.notify_waiters();
             self.losses.add(inode.id);
@@ -301,8 +300,8 @@ mod tests {
     use super::*;
     use crate::pb;
 
-    fn meta() -> Meta {
-        Meta::new(Arc::new(crate::limits::Limits::production()))
+    fn cache() -> Cache {
+        Cache::new(Arc::new(crate::limits::Limits::production()))
     }
 
     fn create() -> op::Op {
@@ -310,15 +309,15 @@ mod tests {
     }
 
     /// Caches that directory 7 lacked the name "a" at the time `asked`.
-    fn found_absent(meta: &Meta, asked: Mono) {
+    fn found_absent(cache: &Cache, asked: Mono) {
         let dir = Attr { inode: 7, change: 1, ..Attr::default() };
-        meta.looked_up(InodeId(7), b"a", Some(&dir), None, asked);
+        cache.looked_up(InodeId(7), b"a", Some(&dir), None, asked);
     }
 
     /// Whether a removal of that name stops all early answers.
-    fn removal_is_blind(meta: &Meta) -> bool {
-        let changes = meta.begun(&op::Op::Rmdir(pb::RmdirOp { parent: 7, name: "a".into() }));
-        meta.ended(&changes);
+    fn removal_is_blind(cache: &Cache) -> bool {
+        let changes = cache.begun(&op::Op::Rmdir(pb::RmdirOp { parent: 7, name: "a".into() }));
+        cache.ended(&changes);
         changes.blind
     }
 
@@ -326,11 +325,11 @@ mod tests {
     /// answered a chmod early with attributes that lacked the create.
     #[test]
     fn an_operation_under_way_marks_a_directory_that_is_not_cached_yet() {
-        let meta = meta();
-        let changes = meta.begun(&create());
-        let unknown = || meta.table.get_or_new(InodeId(7)).lock().ahead.unknown;
+        let cache = cache();
+        let changes = cache.begun(&create());
+        let unknown = || cache.table.get_or_new(InodeId(7)).lock().ahead.unknown;
         assert_eq!(unknown(), 1);
-        meta.ended(&changes);
+        cache.ended(&changes);
         assert_eq!(unknown(), 0);
     }
 
@@ -338,23 +337,23 @@ mod tests {
     /// absent. The mount got the lease of the new directory, and answered early with attributes that lacked the rename.
     #[test]
     fn a_name_is_not_known_behind_another_operation_on_its_directory() {
-        let meta = meta();
-        found_absent(&meta, seam::now());
-        assert!(!removal_is_blind(&meta));
-        let _under_way = meta.begun(&create());
-        assert!(removal_is_blind(&meta));
+        let cache = cache();
+        found_absent(&cache, seam::now());
+        assert!(!removal_is_blind(&cache));
+        let _under_way = cache.begun(&create());
+        assert!(removal_is_blind(&cache));
     }
 
     /// Another mount may have moved the directory to that name just before the masters granted its lease.
     #[test]
     fn a_name_is_not_known_if_it_is_older_than_a_lease() {
-        let meta = meta();
-        found_absent(&meta, Mono(0));
-        let request = meta.begun(&op::Op::Hold(pb::HoldOp { inode: 9 }));
-        assert!(removal_is_blind(&meta));
-        meta.ended(&request);
-        assert!(removal_is_blind(&meta));
-        found_absent(&meta, seam::now());
-        assert!(!removal_is_blind(&meta));
+        let cache = cache();
+        found_absent(&cache, Mono(0));
+        let request = cache.begun(&op::Op::Hold(pb::HoldOp { inode: 9 }));
+        assert!(removal_is_blind(&cache));
+        cache.ended(&request);
+        assert!(removal_is_blind(&cache));
+        found_absent(&cache, seam::now());
+        assert!(!removal_is_blind(&cache));
     }
 }

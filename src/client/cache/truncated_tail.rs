@@ -7,8 +7,9 @@
 //! applied the new size, page reads get the old bytes. Stored bytes are immutable, so the old ones are still in their
 //! chunks. Reads that bypass the page cache, and those of all other callers of this library, never get old bytes.
 
-use super::inode::{State, WRITES_APART_NS};
+use super::inode::InodeState;
 use super::parts::{Part, plan, plan_at};
+use super::uncommitted::WRITES_APART_NS;
 use crate::client::types::OldPages;
 use crate::ids::InodeId;
 use crate::limits::BLOCK_BYTES;
@@ -19,19 +20,19 @@ use std::time::Duration;
 /// The kernel has applied an answer at the latest this long after it got it. It does so when the thread that waits for the
 /// answer runs.
 pub const APPLIED_AFTER: Duration = Duration::from_millis(200);
-/// Value of [`Cut::until`] while the cut is under way.
+/// Value of [`TruncatedTail::until`] while the cut is under way.
 const UNDER_WAY: Mono = Mono(u64::MAX);
 
 /// The old bytes of one cut: those behind the new end of the file.
 #[derive(Debug)]
-pub struct Cut {
+pub struct TruncatedTail {
     /// The old bytes in order and without gaps, each part with its offset in the file.
     parts: Vec<(u64, Part)>,
     /// Offset in the file of the first byte after them.
     end: u64,
     /// From this time on the kernel must have the new size; [`UNDER_WAY`] until the masters have answered.
     until: Mono,
-    /// The thread that cut the file on this mount; 0 if that is not known. See [`Cut::is_applied_for`].
+    /// The thread that cut the file on this mount; 0 if that is not known. See [`TruncatedTail::is_applied_for`].
     thread: u32,
     /// Whether another mount cut the file.
     foreign: bool,
@@ -39,7 +40,7 @@ pub struct Cut {
     shown_late: bool,
 }
 
-impl Cut {
+impl TruncatedTail {
     /// Whether this read proves that the kernel has applied the new size: the thread that cut the file reads again. The
     /// kernel reads ahead on behalf of that thread too, so a read proves nothing if it began before the cut ended.
     fn is_applied_for(&self, read: PageRead) -> bool {
@@ -75,21 +76,22 @@ impl PageRead {
     }
 }
 
-impl State {
+impl InodeState {
     /// Must be called before the cached size falls to `size`. Keeps the bytes behind that offset for page reads: until
-    /// `until` if another mount has cut the file, or until [`State::forget_cut`] if this mount has.
+    /// `until` if another mount has cut the file, or until [`InodeState::forget_cut`] if this mount has.
     pub fn keep_cut(&mut self, size: u64, until: Mono) {
         let old = self.size();
         let Some(file) = &self.file else { return };
         let own = file.resizing > 0;
         // Several answers may tell of the same cut. The first one has already kept all of the old bytes.
         let kept_before = file.cut.as_ref().is_some_and(|cut| own && cut.until == UNDER_WAY);
-        if old <= size || kept_before || (file.opens == 0 && !own) {
+        if old <= size || kept_before || (!file.opens.any() && !own) {
             return;
         }
         let parts = plan_at(self, size, old - size);
         let until = if own { UNDER_WAY } else { until };
-        let cut = Cut { parts, end: old, until, thread: 0, foreign: !own, shown_late: false };
+        let cut =
+            TruncatedTail { parts, end: old, until, thread: 0, foreign: !own, shown_late: false };
         self.file().cut = Some(Box::new(cut));
     }
 
@@ -101,17 +103,17 @@ impl State {
             return 0;
         }
         if self.attr.is_none_or(|known| known.change <= attr.change) {
-            self.keep_cut(size, self.attr_until);
+            self.keep_cut(size, self.attr_expiry());
         }
         let file = self.file();
         if size == 0 {
             // The application replaces the whole content, so an earlier loss of written bytes does not matter any more.
-            file.lost = None;
+            file.failures.take_lost();
         }
-        let dropped = if file.resizing > 0 { file.dirty.truncate(size) } else { 0 };
+        let dropped = if file.resizing > 0 { file.uncommitted.truncate(size) } else { 0 };
         // Later commits must not set the modification time back to one before the cut.
-        file.written_at = file.written_at.max(attr.mtime_ns.saturating_add(WRITES_APART_NS));
-        file.keep_mtime = false;
+        let after = attr.mtime_ns.saturating_add(WRITES_APART_NS);
+        file.uncommitted.set_written_at(file.uncommitted.written_at().max(after));
         // If no other mount has changed the file in between, the extents stay valid.
         if self.is_own_change(attr.change) {
             let file = self.file();
@@ -123,7 +125,7 @@ impl State {
     }
 
     /// A change of size for `thread` has ended, and the kernel gets the answer next. Returns whether old bytes are kept
-    /// until the kernel has applied the new size. If so, the caller must call [`State::forget_cut`] after
+    /// until the kernel has applied the new size. If so, the caller must call [`InodeState::forget_cut`] after
     /// [`APPLIED_AFTER`].
     pub fn resize_ended(&mut self, thread: u32) -> bool {
         let file = self.file();
@@ -139,7 +141,7 @@ impl State {
     /// forgotten if the file is not open here.
     pub fn forget_cut(&mut self) {
         if let Some(file) = &mut self.file {
-            let open = file.opens > 0;
+            let open = file.opens.any();
             file.cut.take_if(|cut| cut.until <= seam::now() || (cut.foreign && !open));
         }
     }
@@ -202,18 +204,18 @@ mod tests {
     const FOR_EVER: Mono = Mono(u64::MAX - 1);
 
     /// An open file of 64 bytes `r`, of which the last 10 are not committed.
-    fn log() -> State {
-        let mut state = State::default();
+    fn log() -> InodeState {
+        let mut state = InodeState::default();
         state.learn(&Attr { inode: 9, change: 4, size: 54, ..Attr::default() }, FOR_EVER);
         let file = state.file();
         let committed = Some(Source::Inline(vec![b'r'; 54].into()));
         file.extents.load(4, 0, u64::MAX, &[Extent { file_off: 0, len: 54, source: committed }]);
-        file.dirty.write(54, &[b'r'; 10]);
-        file.opens = 1;
+        file.uncommitted.write(54, &[b'r'; 10], Mono(0));
+        file.opens.open(Mono(0), false);
         state
     }
 
-    fn cut(state: &mut State, size: u64) {
+    fn cut(state: &mut InodeState, size: u64) {
         let change = state.attr.unwrap().change + 1;
         let attr = Attr { inode: 9, change, size, ..Attr::default() };
         assert_eq!(state.resized(&attr, size), 10);
@@ -221,7 +223,7 @@ mod tests {
     }
 
     /// What the kernel gets for the first page.
-    fn page(state: &mut State, thread: u32) -> Vec<u8> {
+    fn page(state: &mut InodeState, thread: u32) -> Vec<u8> {
         let read = PageRead::begin(0, 4096, thread);
         let parts = state.plan_old(read).map_or_else(|| plan(state, 0, 4096), |(parts, _)| parts);
         let bytes = parts.into_iter().flat_map(|part| match part {
@@ -267,14 +269,14 @@ mod tests {
         cut(&mut state, 0);
         assert!(state.resize_ended(7));
         state.end_own_cut();
-        state.file().dirty.write(0, b"new");
+        state.file().uncommitted.write(0, b"new", Mono(0));
         assert_eq!(page(&mut state, 8), b"new");
     }
 
     #[test]
     fn a_cut_by_another_mount_shows_when_the_old_attributes_have_expired() {
         let mut state = log();
-        state.file().dirty.take();
+        state.file().uncommitted.clear();
         let attr = Attr { inode: 9, change: 6, size: 3, ..Attr::default() };
         state.learn(&attr, seam::now() + Duration::from_secs(60));
         let now = Some(Source::Inline(Bytes::from_static(b"new")));

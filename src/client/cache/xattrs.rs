@@ -1,8 +1,7 @@
-//! Extended attributes and their cache, which is valid until another client changes the inode. Absent names are cached
+//! The cache of extended attributes, which is valid until another client changes the inode. Absent names are cached
 //! too, because the kernel asks for file capabilities before each write, and `ls -l` for the label of each file.
 
-use super::inode::State;
-use super::leases::Hold;
+use super::inode::InodeState;
 use crate::seam;
 use bytes::Bytes;
 
@@ -24,7 +23,7 @@ pub struct Xattrs {
     known: Vec<(Bytes, Option<Bytes>)>,
 }
 
-impl State {
+impl InodeState {
     /// Records that the inode has no extended attributes. The masters' answer belongs to the change counter that is
     /// cached now.
     pub fn no_xattrs(&mut self) {
@@ -39,7 +38,7 @@ impl State {
         let at = self.xattrs.as_ref()?.change;
         let own = || self.file.as_ref().is_some_and(|file| file.extents.is_own_since(at));
         // Other mounts can change no attribute of a held inode.
-        if at != change && !own() && !self.hold.as_ref().is_some_and(Hold::is_alone) {
+        if at != change && !own() && !self.is_alone() {
             self.xattrs = None;
         }
         self.xattrs.as_deref_mut()
@@ -97,8 +96,8 @@ mod tests {
         Attr { inode: 9, change, ..Attr::default() }
     }
 
-    fn state() -> State {
-        let mut state = State::default();
+    fn state() -> InodeState {
+        let mut state = InodeState::default();
         state.learn(&at(5), Mono(u64::MAX));
         state.file();
         state
@@ -130,7 +129,7 @@ mod tests {
         let mut state = state();
         state.learn_xattr(Some(5), CAPABILITY.into(), Some(Bytes::from_static(b"all")));
         assert_eq!(state.xattr(CAPABILITY), None, "capabilities are not cached");
-        state.file().dirty.write(0, b"new");
+        state.file().uncommitted.write(0, b"new", crate::seam::Mono(0));
         assert_eq!(state.xattr(CAPABILITY), Some(None));
     }
 }

@@ -1,7 +1,7 @@
 //! Changing attributes.
 
 use super::{Early, changes};
-use crate::client::cache::inode::{Inode, State};
+use crate::client::cache::inode::{Inode, InodeState};
 use crate::client::operations::setattr_op;
 use crate::client::types::SetAttr;
 use crate::pb::Attr;
@@ -12,10 +12,13 @@ use std::sync::Arc;
 /// The bits of a mode that a write may clear.
 const SETID: u32 = libc::S_ISUID | libc::S_ISGID;
 
-impl State {
+impl InodeState {
     /// Whether the client can predict the attributes after this change, and no later commit undoes the change.
     fn may_set(&self, set: &SetAttr) -> bool {
-        let kills = self.file.as_ref().is_some_and(|file| file.kill_priv || file.kills_priv());
+        let kills = self
+            .file
+            .as_ref()
+            .is_some_and(|file| file.privileges.are_to_clear() || file.kills_priv());
         let clears_setid = kills && set.mode.is_some_and(|mode| mode & SETID != 0);
         self.is_changed_alone() && set.size.is_none() && !clears_setid
     }
@@ -39,8 +42,7 @@ impl Early {
         }
         state.answered_early(place, true, when.now);
         if let Some(file) = state.file.as_mut().filter(|_| set.mtime.is_some()) {
-            file.keep_mtime = true;
-            file.flights.iter_mut().for_each(|flight| flight.keep_mtime = true);
+            file.uncommitted.mtime_was_set();
         }
         state.view()
     }

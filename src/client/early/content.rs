@@ -3,7 +3,7 @@
 //! commit.
 
 use super::{Early, changes};
-use crate::client::cache::inode::{Inode, State};
+use crate::client::cache::inode::{Inode, InodeState};
 use crate::client::writeback::commit::{commit_op, inline_extents};
 use crate::pb::CommitOp;
 use crate::pb::op::Op;
@@ -18,25 +18,28 @@ impl Early {
         let committed = self.submit_content(inode, &mut inode.lock());
         let Some(bytes) = committed else { return false };
         self.not_dirty(Some(inode), bytes);
-        self.meta.inline_kept.closed(inode);
+        self.cache.closed_extents.closed(inode);
         true
     }
 
     /// Returns the number of bytes that were committed.
-    fn submit_content(&self, inode: &Arc<Inode>, state: &mut State) -> Option<usize> {
+    fn submit_content(&self, inode: &Arc<Inode>, state: &mut InodeState) -> Option<usize> {
         let most = self.writeback.inline_accepted();
         let mut attr = state.attr.filter(|attr| attr.allocated == 0)?;
         let file = state.file.as_mut()?;
-        let bytes = file.dirty.bytes() as u64;
-        let is_whole = file.dirty.end() == bytes && file.extents.is_complete();
-        let is_ready = file.flights.is_empty() && file.frozen == 0 && file.killing == 0;
+        let bytes = file.uncommitted.dirty().bytes() as u64;
+        let is_whole = file.uncommitted.dirty().end() == bytes && file.extents.is_complete();
+        let is_ready = file.uncommitted.flights().is_empty()
+            && !file.uncommitted.is_frozen()
+            && !file.privileges.is_clearing();
         if !is_whole || !is_ready || !(1..=most).contains(&bytes) {
             return None;
         }
-        let written_in = file.session;
-        let pieces: BTreeMap<_, _> = file.dirty.get(0, bytes).into_iter().collect();
-        let (mtime_ns, keep_mtime) = (Some(file.written_at), file.keep_mtime);
-        let kill_priv = file.kill_priv;
+        let written_in = file.uncommitted.session();
+        let pieces: BTreeMap<_, _> = file.uncommitted.dirty_within(0, bytes).into_iter().collect();
+        let (mtime_ns, keep_mtime) =
+            (Some(file.uncommitted.written_at()), file.uncommitted.keeps_mtime());
+        let kill_priv = file.privileges.are_to_clear();
         let when = self.when();
         let lease = state.may_answer(when.now)?;
         if !state.is_changed_alone() || lease.session != written_in || self.session.is_busy() {
@@ -51,10 +54,8 @@ impl Early {
         let changed = changes([inode]);
         let place = self.session.submit_early(&lease, Op::Commit(op), when.at_ns, changed)?;
         let file = state.file();
-        file.dirty.take();
-        file.dirty_since = None;
-        file.committed = file.written;
-        file.kill_priv = false;
+        file.uncommitted.clear();
+        file.privileges.take();
         file.extents.commit(&extents);
         state.set_attr(attr, when.until);
         state.answered_early(place, true, when.now);

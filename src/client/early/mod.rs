@@ -16,8 +16,8 @@
 //! a file's size, new links, exchanges of names, and moves of directories into other directories (two such moves could
 //! form a cycle).
 //!
-//! **Lock order:** [`Early::naming`], then directories, then the inodes in them, then the state of the session. All other code
-//! locks one inode at a time, or a directory and then a file in it.
+//! **Lock order:** [`Early::naming`], then directories, then the inodes in them, then the state of the session. All
+//! other code locks one inode at a time, or a directory and then a file in it.
 
 mod attributes;
 mod content;
@@ -25,17 +25,14 @@ mod content;
 mod names;
 mod rename;
 
-use crate::client::cache::Meta;
-use crate::client::cache::inode::{Inode, State};
-use crate::client::cache::leases::Lease;
+use crate::client::cache::Cache;
+use crate::client::cache::inode::{Inode, InodeState};
 use crate::client::cache::pending::Changes;
 use crate::client::handles::removals::Removals;
 use crate::client::masters::Masters;
 use crate::client::masters::classes::Classes;
 use crate::client::session::Session;
 use crate::client::writeback::WriteBack;
-use crate::ids::InodeId;
-use crate::pb::{Attr, FileKind};
 use crate::posix::RULES_LEASES;
 use crate::posix::effects::Moment;
 use crate::seam::{self, Mono, Mutex};
@@ -46,7 +43,7 @@ pub struct Early {
     /// Held while an operation on names is answered early, which locks several inodes.
     naming: Mutex<()>,
     masters: Arc<Masters>,
-    meta: Arc<Meta>,
+    cache: Arc<Cache>,
     session: Arc<Session>,
     classes: Arc<Classes>,
     removals: Arc<Removals>,
@@ -66,77 +63,41 @@ struct When {
     until: Mono,
 }
 
-impl State {
-    /// The lease under which an operation that changes this inode may be answered early; `None` if the operation must
-    /// wait for the masters.
-    fn may_answer(&self, now: Mono) -> Option<Arc<Lease>> {
-        let lease = &self.hold.as_ref()?.lease;
-        let unsure = crate::guard!(BLINDEARLY, self.ahead.unknown > 0);
-        let late = crate::fault!("client: nothing answered early");
-        let may = self.is_held(now) && lease.is_roomy() && !unsure && !late;
-        may.then(|| lease.clone())
-    }
-
-    /// Whether this mount holds the file and the directory `home`, which has its only name. Then no other mount can
-    /// change the file in any way.
-    fn is_at_home(&self, home: InodeId, now: Mono) -> bool {
-        let there = self.hold.as_ref().is_some_and(|hold| hold.home == Some(home));
-        there && self.is_held(now) && self.attr.is_some_and(|attr| attr.nlink == 1)
-    }
-
-    /// Whether only this mount can change the attributes. Another mount can change the link count and ctime of a held
-    /// file if it can reach one of the file's names.
-    pub(super) fn is_changed_alone(&self) -> bool {
-        let is_dir = |attr: &Attr| attr.kind() == FileKind::Directory;
-        let has_home = self.hold.as_ref().is_some_and(|hold| hold.home.is_some());
-        self.attr.is_some_and(|attr| is_dir(&attr) || (attr.nlink == 1 && has_home))
-    }
-
-    /// Caches attributes that an operation has just given to the inode, which has not changed otherwise.
-    fn set_attr(&mut self, attr: Attr, until: Mono) {
-        self.attr = Some(attr);
-        self.attr_until = self.attr_until.max(until);
-        if let Some(file) = &mut self.file {
-            file.extents.change = attr.change;
-        }
-    }
-}
-
 impl Early {
-    /// Early answers that change `meta`, and whose operations go into the stream of `session`.
+    /// Early answers that change `cache`, and whose operations go into the stream of `session`.
     pub fn new(
         masters: Arc<Masters>,
-        meta: Arc<Meta>,
+        cache: Arc<Cache>,
         session: Arc<Session>,
         classes: Arc<Classes>,
         removals: Arc<Removals>,
         writeback: Arc<WriteBack>,
     ) -> Early {
-        Early { naming: Mutex::default(), masters, meta, session, classes, removals, writeback }
+        Early { naming: Mutex::default(), masters, cache, session, classes, removals, writeback }
     }
 
     /// Records that `bytes` dirty bytes of the file no longer need a write-back. Must be called without locks.
     fn not_dirty(&self, inode: Option<&Arc<Inode>>, bytes: usize) {
         if let Some(inode) = inode.filter(|_| bytes > 0) {
-            self.meta.dirty.changed(bytes, 0);
-            self.meta.dirty.remove(inode);
+            self.cache.dirty.changed(bytes, 0);
+            self.cache.dirty.remove(inode);
             inode.changed.notify_waiters();
         }
     }
 
     /// Whether another mount may have cached a name in this directory that leads to `file`. That mount would go on
     /// using the file until the masters apply the removal, so the client must not answer the removal early.
-    fn is_known_elsewhere(&self, dir: &State, file: Option<&State>, now: Mono) -> bool {
+    fn is_known_elsewhere(&self, dir: &InodeState, file: Option<&InodeState>, now: Mono) -> bool {
         // No other mount has looked up a file that this mount still holds: the lookup would have recalled the lease.
         let is_unseen = file.is_some_and(|file| file.is_held(now));
-        !is_unseen && dir.hold.as_ref().is_none_or(|hold| now < hold.seen_until)
+        !is_unseen && dir.may_be_cached_elsewhere(now)
     }
 
     fn when(&self) -> When {
         let (now, at_ns) = (seam::now(), self.masters.clock.now_ns());
         let rules = self.session.rules().max(RULES_LEASES);
         let moment = Moment::new(at_ns, at_ns, rules);
-        When { now, at_ns, moment, until: self.meta.until(now) }
+        When { now, at_ns, moment, until: self.cache.until(now) }
     }
 }
 

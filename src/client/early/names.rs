@@ -3,7 +3,7 @@
 use super::{Early, When, changes};
 use crate::client::cache::dirs::{CachedName, Target};
 use crate::client::cache::extents::ExtentMap;
-use crate::client::cache::inode::{FileData, Inode, Pin, State};
+use crate::client::cache::inode::{Inode, InodeState};
 use crate::client::cache::leases::Lease;
 use crate::client::operations::create_op;
 use crate::client::types::NewNode;
@@ -27,7 +27,7 @@ pub(super) struct Victim {
     pub open: bool,
 }
 
-impl State {
+impl InodeState {
     /// The lease under which a name in this directory may be changed early, and the directory's attributes. `Some` also
     /// means that the directory's cached names are current.
     pub(super) fn may_change_names(&self, now: Mono) -> Option<(Arc<Lease>, Attr)> {
@@ -55,13 +55,13 @@ impl State {
     /// What the client knows of a file that loses its name in the directory `home`. `None` if a program may use the
     /// file afterwards and the client cannot predict the file's state.
     pub(super) fn vet_victim(&self, home: InodeId, now: Mono) -> Option<Victim> {
-        if self.file.as_ref().is_some_and(|file| file.is_awaited()) {
+        if self.file.as_ref().is_some_and(|file| file.uncommitted.is_awaited()) {
             // An earlier rename needs the data that would be dropped.
             return None;
         }
         let last = self.is_at_home(home, now);
         let exact = last && self.ahead.unknown == 0;
-        let open = self.file.as_ref().is_some_and(|file| file.opens > 0);
+        let open = self.file.as_ref().is_some_and(|file| file.opens.any());
         let known = if open { exact } else { last || !self.is_dirty() };
         known.then_some(Victim { last, exact, open })
     }
@@ -77,30 +77,20 @@ impl State {
         self.answered_early(place, victim.exact, when.now);
         if victim.last && !victim.open {
             // The masters drop the lease when they remove the last name.
-            self.hold = None;
-        } else if let Some(hold) = &mut self.hold {
-            hold.home = None;
+            self.end_hold();
+        } else {
+            self.set_home(None);
         }
         match &mut self.file {
             Some(file) if victim.open => {
-                file.pin = if file.pin == Pin::None { Pin::Requested } else { file.pin };
+                // The removal carries the request.
+                file.opens.request_pin();
                 0
             }
-            Some(file) if victim.last => discard(file),
+            Some(file) if victim.last => file.uncommitted.discard_dirty(),
             _ => 0,
         }
     }
-}
-
-/// Drops the dirty bytes of a removed file. Returns their number. Flights go on, and their outcome does not matter.
-fn discard(file: &mut FileData) -> usize {
-    let bytes = file.dirty.bytes();
-    file.dirty.take();
-    file.dirty_since = None;
-    if file.flights.is_empty() {
-        file.committed = file.written;
-    }
-    bytes
 }
 
 impl Early {
@@ -113,7 +103,7 @@ impl Early {
         target: &[u8],
     ) -> Option<(Arc<Inode>, Attr)> {
         let made = self.make_early(parent, name, new, target)?;
-        self.meta.bound_names(parent, 1);
+        self.cache.bound_names(parent, 1);
         Some(made)
     }
 
@@ -125,7 +115,7 @@ impl Early {
         target: &[u8],
     ) -> Option<(Arc<Inode>, Attr)> {
         let _alone = self.naming.lock();
-        let dir = self.meta.table.get(parent)?;
+        let dir = self.cache.table.get(parent)?;
         let mut names = dir.lock();
         let when = self.when();
         let (lease, dir_attr) = names.may_change_names(when.now)?;
@@ -137,7 +127,7 @@ impl Early {
         let mut attr = effects::new_inode(&dir_attr, &op, when.moment).ok()?.attr?;
         op.inode = self.session.take_id(lease.session)?;
         attr.inode = op.inode;
-        let inode = self.meta.table.get_or_new(InodeId(attr.inode));
+        let inode = self.cache.table.get_or_new(InodeId(attr.inode));
         let mut state = inode.lock();
         let changed = changes([&dir, &inode]);
         let place = self.session.submit_early(&lease, Op::Create(op), when.at_ns, changed)?;
@@ -154,7 +144,7 @@ impl Early {
     /// Removes a name of a file from a directory that this mount holds.
     pub fn unlink(&self, parent: InodeId, name: &[u8]) -> Option<()> {
         let _alone = self.naming.lock();
-        let dir = self.meta.table.get(parent)?;
+        let dir = self.cache.table.get(parent)?;
         let mut names = dir.lock();
         let when = self.when();
         let (lease, _) = names.may_change_names(when.now)?;
@@ -162,7 +152,7 @@ impl Early {
             names.dir().target(name).filter(|target| target.kind != FileKind::Directory)?;
         // Tell any concurrent open of the file that the file is losing its name.
         let _removal = self.removals.begin(target.inode);
-        let inode = self.meta.table.get(target.inode);
+        let inode = self.cache.table.get(target.inode);
         let mut state = inode.as_ref().map(|inode| inode.lock());
         if self.is_known_elsewhere(&names, state.as_deref(), when.now) {
             return None;
@@ -191,13 +181,13 @@ impl Early {
     /// Removes an empty directory. This mount must hold both directories.
     pub fn rmdir(&self, parent: InodeId, name: &[u8]) -> Option<()> {
         let _alone = self.naming.lock();
-        let dir = self.meta.table.get(parent)?;
+        let dir = self.cache.table.get(parent)?;
         let mut names = dir.lock();
         let when = self.when();
         let (lease, _) = names.may_change_names(when.now)?;
         let target =
             names.dir().target(name).filter(|target| target.kind == FileKind::Directory)?;
-        let inode = self.meta.table.get(target.inode)?;
+        let inode = self.cache.table.get(target.inode)?;
         let mut state = inode.lock();
         let (_, mut attr) = state.may_change_names(when.now)?;
         if !state.dir().is_empty() {
@@ -211,16 +201,15 @@ impl Early {
         state.set_attr(attr, when.until);
         state.dir().own_change(&[], attr.change, when.until);
         state.answered_early(place, true, when.now);
-        state.hold = None;
+        state.end_hold();
         Some(())
     }
 }
 
-impl State {
+impl InodeState {
     /// Initializes the state of a new inode that this mount holds, in the directory `home`.
     fn begin(&mut self, attr: Attr, home: InodeId, lease: &Arc<Lease>, when: When) {
-        self.attr = Some(attr);
-        self.attr_until = when.until;
+        self.set_first_attr(attr, when.until);
         match attr.kind() {
             FileKind::Directory => self.dir().created(home, attr.change, when.until),
             FileKind::Regular => self.file().extents = ExtentMap::of_new_file(attr.change),
@@ -228,9 +217,7 @@ impl State {
         }
         self.no_xattrs();
         self.begin_hold(lease, true, when.now);
-        if let Some(hold) = &mut self.hold {
-            hold.home = Some(home);
-        }
+        self.set_home(Some(home));
     }
 }
 

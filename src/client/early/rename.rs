@@ -6,7 +6,8 @@
 use super::names::is_name;
 use super::{Early, When, changes};
 use crate::client::cache::dirs::{CachedName, Dir, Target};
-use crate::client::cache::inode::{FileData, Inode, Renamed, State};
+use crate::client::cache::file::FileData;
+use crate::client::cache::inode::{Inode, InodeState};
 use crate::ids::InodeId;
 use crate::pb::op::Op;
 use crate::pb::{self, FileKind};
@@ -28,7 +29,7 @@ struct Moved {
     unwritten: bool,
 }
 
-impl State {
+impl InodeState {
     /// What the client knows of this inode, whose old name is in the directory `home`. `None` if the client cannot
     /// answer the rename early and must wait for the masters.
     fn vet_moved(&self, home: InodeId, is_dir: bool, now: Mono) -> Option<Moved> {
@@ -38,7 +39,7 @@ impl State {
             return self.may_answer(now).map(|_| moved);
         }
         // If bytes written to the file were lost, the client must report that, so it gives no early answer.
-        let lost = self.file.as_ref().is_some_and(|file| file.lost.is_some());
+        let lost = self.file.as_ref().is_some_and(|file| file.failures.lost().is_some());
         let (at_home, unwritten) = (self.is_at_home(home, now), self.is_dirty());
         // A commit that is under way may not be in the stream yet, and must not come after the rename.
         let exact = at_home && self.ahead.unknown == 0;
@@ -60,16 +61,16 @@ impl State {
             }
             self.answered_early(place, moved.exact, when.now);
         }
-        if let Some(hold) = &mut self.hold {
-            hold.home = moved.at_home.then_some(home);
-        }
+        self.set_home(moved.at_home.then_some(home));
     }
 
     /// Whether a rename of this dirty file can wait for its data in the session's stream.
     fn can_be_awaited(&self) -> bool {
-        let session = self.hold.as_ref().map(|hold| hold.lease.session);
+        let session = self.holding_session();
         let can = |file: &FileData| {
-            file.frozen == 0 && !file.is_awaited() && session == Some(file.session)
+            !file.uncommitted.is_frozen()
+                && !file.uncommitted.is_awaited()
+                && session == Some(file.uncommitted.session())
         };
         self.file.as_deref().is_some_and(can)
     }
@@ -77,14 +78,12 @@ impl State {
     /// Records that the rename at this place waits for everything that was written so far.
     fn is_awaited_at(&mut self, place: u64) {
         self.ahead.unknown += 1;
-        let file = self.file();
-        file.closed = file.written;
-        file.renamed = Some(Renamed { place, upto: file.written, lost: false });
+        self.file().uncommitted.await_at(place);
     }
 }
 
 /// A locked inode, if it is cached.
-type Locked<'a> = Option<MutexGuard<'a, State>>;
+type Locked<'a> = Option<MutexGuard<'a, InodeState>>;
 
 fn lock(inode: Option<&Arc<Inode>>) -> Locked<'_> {
     inode.map(|inode| inode.lock())
@@ -133,8 +132,8 @@ impl Early {
         replaces: bool,
     ) -> Option<(Option<Arc<Inode>>, u64)> {
         let _alone = self.naming.lock();
-        let dir = self.meta.table.get(old.0)?;
-        let new_dir = if new.0 == old.0 { None } else { Some(self.meta.table.get(new.0)?) };
+        let dir = self.cache.table.get(old.0)?;
+        let new_dir = if new.0 == old.0 { None } else { Some(self.cache.table.get(new.0)?) };
         let mut names = dir.lock();
         let mut new_names = lock(new_dir.as_ref());
         let when = self.when();
@@ -152,8 +151,8 @@ impl Early {
         };
         // Tell any concurrent open of the replaced file that the file is losing its name.
         let _removal = target.map(|target| self.removals.begin(target.inode));
-        let moved = self.meta.table.get(source.inode);
-        let victim = target.and_then(|target| self.meta.table.get(target.inode));
+        let moved = self.cache.table.get(source.inode);
+        let victim = target.and_then(|target| self.cache.table.get(target.inode));
         let (mut moved_state, mut victim_state) = (lock(moved.as_ref()), lock(victim.as_ref()));
         let is_dir = source.kind == FileKind::Directory;
         let move_known = match &moved_state {

@@ -5,7 +5,7 @@ pub mod open_dirs;
 pub mod removals;
 pub mod reported_errors;
 
-use crate::client::cache::inode::{Inode, State};
+use crate::client::cache::inode::{Inode, InodeState};
 use crate::client::chunks::readahead::ReadAhead;
 use crate::client::types::{Handle, Manner};
 use crate::errno::Errno;
@@ -79,7 +79,7 @@ impl OpenFile {
     }
 
     /// Fails with the error of the last failed write-back, if this description has yet to report it to such a call.
-    pub fn failure(&self, state: &State, by: Reporter) -> Result<(), Errno> {
+    pub fn failure(&self, state: &InodeState, by: Reporter) -> Result<(), Errno> {
         state.file.as_ref().map_or(Ok(()), |file| self.reports.lock().write_back(file, by))
     }
 
@@ -129,12 +129,8 @@ impl Handles {
         let reported = {
             let mut state = inode.lock();
             let file = state.file();
-            if file.opens == 0 {
-                file.opened_at = now;
-            }
-            file.opens += 1;
-            file.page_readers += u32::from(reads_pages(flags));
-            file.failures.saturating_sub(std::mem::take(&mut file.untold).into())
+            file.opens.open(now, reads_pages(flags));
+            file.failures.opened()
         };
         let handle = self.next.fetch_add(1, Ordering::Relaxed) + 1;
         let file = OpenFile {
@@ -159,10 +155,9 @@ impl Handles {
         let file = self.map().remove(&handle.0)?;
         let last = {
             let mut state = file.inode.lock();
-            let data = state.file();
-            data.opens -= 1;
-            data.page_readers -= u32::from(reads_pages(file.flags));
-            data.opens == 0
+            let opens = &mut state.file().opens;
+            opens.close(reads_pages(file.flags));
+            !opens.any()
         };
         Some((file, last))
     }
@@ -211,8 +206,7 @@ mod tests {
         let b = handles.get(handles.open(inode.clone(), libc::O_RDWR, Mono(1))).unwrap();
         let mut state = inode.lock();
         assert_eq!(a.failure(&state, Reporter::SyncOrWrite), Ok(()));
-        state.file().failures += 1;
-        state.file().failure = Some(Errno::ENOSPC);
+        state.file().failures.record(Errno::ENOSPC);
         assert_eq!(a.failure(&state, Reporter::SyncOrWrite), Err(Errno::ENOSPC));
         assert_eq!(a.failure(&state, Reporter::SyncOrWrite), Ok(()));
         assert_eq!(b.failure(&state, Reporter::SyncOrWrite), Err(Errno::ENOSPC));

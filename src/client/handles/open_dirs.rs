@@ -14,7 +14,7 @@ struct Opened {
     since: Mono,
     /// Alive as long as the directory is open.
     open: Weak<()>,
-    /// Whether it counts in [`crate::client::cache::inode::FileData::opens`].
+    /// Whether it counts in [`crate::client::cache::file::FileData::opens`].
     counted: bool,
 }
 
@@ -24,15 +24,10 @@ impl Opened {
     fn recount(&mut self, before: Mono) -> bool {
         let is_open = self.open.strong_count() > 0;
         if is_open && !self.counted && self.since <= before {
-            let mut state = self.inode.lock();
-            let file = state.file();
-            if file.opens == 0 {
-                file.opened_at = self.since;
-            }
-            file.opens += 1;
+            self.inode.lock().file().opens.open(self.since, false);
             self.counted = true;
         } else if !is_open && self.counted {
-            self.inode.lock().file().opens -= 1;
+            self.inode.lock().file().opens.close(false);
         }
         is_open
     }
@@ -75,7 +70,7 @@ mod tests {
     #[test]
     fn a_directory_counts_as_open_from_a_while_after_its_opening_until_it_is_closed() {
         let inode = Table::new(16).get_or_new(InodeId(3));
-        let opens = || inode.lock().file().opens;
+        let opens = || inode.lock().file().opens.count();
         let dirs = OpenDirs::default();
         let (first, second) =
             (dirs.open(inode.clone(), Mono(10)), dirs.open(inode.clone(), Mono(20)));

@@ -3,7 +3,7 @@
 //! The kernel sends a close for each copy of a descriptor, also for one that a child process has inherited and drops
 //! unseen when it starts its program. So a close that fails may tell no program, and fsync must report the failure too.
 
-use crate::client::cache::inode::FileData;
+use crate::client::cache::file::FileData;
 use crate::errno::Errno;
 
 /// The kind of call that reports a failure.
@@ -34,19 +34,16 @@ impl Reports {
 
     /// Fails with the error of the file's last failed write-back if `by` has to report it, and records the report.
     pub fn write_back(&mut self, file: &FileData, by: Reporter) -> Result<(), Errno> {
-        let mut reported = std::mem::replace(&mut self.by_any, file.failures);
+        let mut reported = std::mem::replace(&mut self.by_any, file.failures.count());
         if crate::guard!(CHILDCLOSE, by == Reporter::SyncOrWrite) {
-            reported = std::mem::replace(&mut self.by_sync, file.failures);
+            reported = std::mem::replace(&mut self.by_sync, file.failures.count());
         }
-        match file.failure {
-            Some(errno) if file.failures > reported => Err(errno),
-            _ => Ok(()),
-        }
+        file.failures.after(reported).map_or(Ok(()), Err)
     }
 
     /// Whether the next fsync has to report a failed write-back of the file.
     pub fn owes_write_back(&self, file: &FileData) -> bool {
-        file.failures > self.by_sync
+        file.failures.count() > self.by_sync
     }
 
     /// Fails with EIO if `by` has to report lost changes of names or attributes. `lost` says whether the caller has
@@ -71,7 +68,8 @@ mod tests {
 
     #[test]
     fn fsync_repeats_the_report_of_a_close_and_no_call_repeats_that_of_fsync() {
-        let file = FileData { failures: 1, failure: Some(Errno::ENOSPC), ..FileData::default() };
+        let mut file = FileData::default();
+        file.failures.record(Errno::ENOSPC);
         for (calls, expected) in [
             ([Close, Close, SyncOrWrite, SyncOrWrite], [true, false, true, false]),
             ([SyncOrWrite, Close, SyncOrWrite, Close], [true, false, false, false]),

@@ -142,7 +142,7 @@ impl Frontend {
 
     /// Writes, and returns the length of `data`.
     pub async fn write(&self, writing: Writing, off: u64, data: Bytes) -> Result<usize, Errno> {
-        let outcome = self.client.write_so(writing.handle, off, data, writing.manner).await;
+        let outcome = self.client.write_with(writing.handle, off, data, writing.manner).await;
         self.answer(self.written(writing, off, outcome)).await
     }
 
@@ -174,7 +174,7 @@ impl Frontend {
         let Ok(open) = self.client.handles.get(writing.handle) else { return Default::default() };
         let (size, has_readers) = {
             let mut state = open.inode.lock();
-            (state.size(), state.file().page_readers > 0)
+            (state.size(), state.file().opens.any_page_reader())
         };
         let written_to = off.saturating_add(len);
         if !writing.from_cache && open.direct.load(Ordering::Relaxed) {

@@ -25,7 +25,7 @@ pub use opening::Opened;
 pub use requests::{Counters, Request};
 
 use crate::client::Client;
-use crate::client::cache::inode::FileData;
+use crate::client::cache::file::Opens;
 use crate::ids::InodeId;
 use calls::Callers;
 use directories::Directories;
@@ -48,14 +48,6 @@ pub trait KernelCache: Send + Sync {
 
 /// Ends when the kernel has dropped the pages.
 pub type Dropping = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-/// The open file descriptions of a file.
-#[derive(Default)]
-struct Opens {
-    all: u32,
-    /// See [`FileData::page_readers`].
-    page_readers: u32,
-}
 
 /// Answers the kernel's requests for one mount. Methods named `*_cached` and `*_buffered` never wait.
 pub struct Frontend {
@@ -97,20 +89,19 @@ impl Frontend {
     /// The kernel returns `lookups` of the answers that have named an inode. It may keep the inode all the same.
     pub fn forget(&self, ino: InodeId, lookups: u64) {
         self.counters.count(Request::Forget);
-        self.view.forget(ino, lookups, |ino| self.opens(ino).all > 0);
+        self.view.forget(ino, lookups, |ino| self.opens(ino).any());
     }
 
     /// Counts an answer that names an inode, for [`Frontend::forget`].
     fn names(&self, ino: InodeId) {
-        let (limits, is_open) = (&self.client.limits, |ino| self.opens(ino).all > 0);
+        let (limits, is_open) = (&self.client.limits, |ino| self.opens(ino).any());
         let (records_max, age_min) = (limits.inodes_cached_max * 3 / 4, limits.name_use_max());
         self.view.names(ino, &Pruning { records_max, age_min, is_open });
     }
 
     fn opens(&self, ino: InodeId) -> Opens {
-        let Some(inode) = self.client.meta.table.peek(ino) else { return Opens::default() };
+        let Some(inode) = self.client.cache.table.peek(ino) else { return Opens::default() };
         let state = inode.lock();
-        let of = |file: &FileData| Opens { all: file.opens, page_readers: file.page_readers };
-        state.file.as_deref().map(of).unwrap_or_default()
+        state.file.as_ref().map(|file| file.opens).unwrap_or_default()
     }
 }

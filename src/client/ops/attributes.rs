@@ -24,18 +24,18 @@ impl Client {
 
     /// [`Client::getattr`] from the cache; `None` if the cached attributes are missing or have expired.
     pub fn getattr_cached(&self, ino: InodeId) -> Option<Attr> {
-        self.meta.table.get(ino)?.lock().fresh(seam::now())
+        self.cache.table.get(ino)?.lock().fresh(seam::now())
     }
 
     /// The cached attributes of the inode, however old they are, including this mount's uncommitted writes.
     pub fn known_attr(&self, ino: InodeId) -> Option<Attr> {
-        self.meta.table.get(ino)?.lock().view()
+        self.cache.table.get(ino)?.lock().view()
     }
 
     /// Whether this mount made every change of the file since its change counter was `change`; `false` if that is not
     /// known.
     pub(in crate::client) fn is_own_since(&self, ino: InodeId, change: u64) -> bool {
-        let inode = self.meta.table.get(ino);
+        let inode = self.cache.table.get(ino);
         let is_own = |inode: &Inode| {
             inode.lock().file.as_ref().is_some_and(|file| file.extents.is_own_since(change))
         };
@@ -48,7 +48,7 @@ impl Client {
         if parent.is_some_and(|dir| self.judges_each_lookup(dir)) {
             return std::time::Duration::ZERO;
         }
-        self.meta.usable_for(parent, ino)
+        self.cache.usable_for(parent, ino)
     }
 
     /// The target of a symbolic link.
@@ -80,7 +80,7 @@ impl Client {
             return Err(Errno::EFBIG);
         }
         self.permit_setattr(setattr_op(ino, &set)).await?;
-        let inode = self.meta.table.get_or_new(ino);
+        let inode = self.cache.table.get_or_new(ino);
         if let Some(size) = set.size {
             return self.resize(&inode, set, size, thread).await;
         }
@@ -101,11 +101,11 @@ impl Client {
             // The error is ignored here, because the descriptors that are open for writing report it.
             let _ = self.writeback.commit_all(&inode).await;
         }
-        let flag_removed = sets
-            && inode.lock().file.as_mut().is_some_and(|file| std::mem::take(&mut file.kill_priv));
+        let flag_removed =
+            sets && inode.lock().file.as_mut().is_some_and(|file| file.privileges.take());
         let done = self.session.run(setattr_op(ino, &set)).await;
         if flag_removed && done.is_err() {
-            inode.lock().file().kill_priv = true;
+            inode.lock().file().privileges.clear_at_commit();
         }
         done?;
         let view = inode.lock().view();

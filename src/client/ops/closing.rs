@@ -7,7 +7,6 @@ use crate::client::handles::reported_errors::Reporter;
 use crate::client::types::Handle;
 use crate::client::writeback::closed::was_closed_early;
 use crate::errno::Errno;
-use crate::seam;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -23,9 +22,7 @@ impl Client {
         if self.sync_close.load(Ordering::Relaxed) {
             return false;
         }
-        let state = inode.lock();
-        let safe = state.hold.as_ref().is_some_and(|hold| hold.born && hold.lease.is_roomy());
-        safe && state.is_held(seam::now())
+        inode.lock().may_close_early()
     }
 
     /// Begins to write back everything that was written to the file so far.
@@ -34,7 +31,7 @@ impl Client {
             return;
         }
         let is_dirty = inode.lock().file.as_mut().is_some_and(|file| {
-            file.closed = file.written;
+            file.uncommitted.close_early();
             file.is_dirty()
         });
         if is_dirty {
@@ -66,7 +63,7 @@ impl Client {
     pub async fn release(&self, handle: Handle) {
         let Some((open, last)) = self.handles.close(handle) else { return };
         let inode = &open.inode;
-        self.meta.locks.closing(inode.id, handle);
+        self.cache.locks.closing(inode.id, handle);
         if !last {
             return self.unlock_closed(inode, handle).await;
         }
@@ -81,15 +78,15 @@ impl Client {
         } else if self.writeback.commit_all(inode).await.is_err() {
             {
                 let mut state = inode.lock();
-                if state.file().opens == 0 {
-                    self.meta.drop_dirty(&mut state);
+                if !state.file().opens.any() {
+                    self.cache.drop_dirty(&mut state);
                 }
             }
             inode.changed.notify_waiters();
         }
         self.unlock_closed(inode, handle).await;
-        self.meta.dirty.remove(inode);
-        self.meta.inline_kept.closed(inode);
+        self.cache.dirty.remove(inode);
+        self.cache.closed_extents.closed(inode);
         self.unpin(inode, unlinked);
     }
 
@@ -99,12 +96,10 @@ impl Client {
             {
                 let mut state = inode.lock();
                 let file = state.file();
-                if file.opens == 0 {
-                    let bytes = file.dirty_bytes();
-                    file.dirty.take();
-                    file.dirty_since = None;
-                    file.committed = file.written;
-                    self.meta.dirty.changed(bytes, 0);
+                if !file.opens.any() {
+                    let bytes = file.uncommitted.dirty_bytes();
+                    file.uncommitted.clear();
+                    self.cache.dirty.changed(bytes, 0);
                 }
             }
             self.writeback.thaw(inode);

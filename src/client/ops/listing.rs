@@ -87,7 +87,7 @@ impl Client {
     pub async fn open_dir(&self, ino: InodeId) -> Result<OpenDir, Errno> {
         self.permit(ino, crate::posix::rights::READ).await?;
         let bounds = self.bounds_now(ino).await?;
-        let open = self.handles.dirs.open(self.meta.table.get_or_new(ino), seam::now());
+        let open = self.handles.dirs.open(self.cache.table.get_or_new(ino), seam::now());
         let dir = OpenDir { _open: Some(open), ..OpenDir::new(ino) };
         dir.set_bounds(bounds);
         Ok(dir)
@@ -163,7 +163,7 @@ impl Client {
         }
         // The program may have rewound the directory since it was opened, which the kernel does not report. So the
         // listing also has the names that were added between opendir and this read.
-        let (parent, last) = self.meta.names_of(dir.inode, Dir::end).flatten()?;
+        let (parent, last) = self.cache.names_of(dir.inode, Dir::end).flatten()?;
         let bounds = Bounds { parent, last };
         self.names_are_fresh(dir.inode).then(|| {
             dir.set_bounds(bounds);
@@ -173,7 +173,7 @@ impl Client {
 
     /// The bounds of a listing that begins now.
     async fn bounds_now(&self, ino: InodeId) -> Result<Bounds, Errno> {
-        let end = || self.meta.names_of(ino, Dir::end).flatten();
+        let end = || self.cache.names_of(ino, Dir::end).flatten();
         if end().is_some() {
             // After the answer with the directory's attributes, the cached bounds are still there only if they are
             // valid.
@@ -185,7 +185,7 @@ impl Client {
             }
         }
         // Any page brings the last cookie of the directory. The first page that is not cached will be needed anyway.
-        let from = self.meta.names_of(ino, Dir::read_to).unwrap_or(0);
+        let from = self.cache.names_of(ino, Dir::read_to).unwrap_or(0);
         match self.page(ino, from, usize::MAX, true).await {
             Ok(page) => {
                 let last = last_cookie(from, &page).unwrap_or(u64::MAX);
@@ -203,12 +203,12 @@ impl Client {
     /// Whether the cached names of the directory have not expired.
     fn names_are_fresh(&self, ino: InodeId) -> bool {
         let now = seam::now();
-        now < self.meta.names_until(ino, now)
+        now < self.cache.names_until(ino, now)
     }
 
     /// Whether this mount holds the directory, so that no other mount can have changed or removed it.
     fn is_held(&self, ino: InodeId) -> bool {
-        self.meta.table.get(ino).is_some_and(|inode| inode.lock().is_held(seam::now()))
+        self.cache.table.get(ino).is_some_and(|inode| inode.lock().is_held(seam::now()))
     }
 
     /// Cached entries after the first cookie, for a listing that ends with the second one. With attributes, ends before
@@ -223,7 +223,7 @@ impl Client {
         if cookie >= last {
             return Next::End;
         }
-        let names = match self.meta.names_of(ino, |dir| dir.after(cookie, last, count)) {
+        let names = match self.cache.names_of(ino, |dir| dir.after(cookie, last, count)) {
             Some(Next::Names(names)) => names,
             Some(Next::End) => return Next::End,
             Some(Next::Ask(from)) => return Next::Ask(from),
@@ -265,10 +265,10 @@ impl Client {
         parent: InodeId,
         name: &[u8],
     ) -> Option<Result<Attr, Errno>> {
-        if !self.meta.names_of(parent, Dir::is_reading)? {
+        if !self.cache.names_of(parent, Dir::is_reading)? {
             return None;
         }
-        let inode = self.meta.table.get(parent)?;
+        let inode = self.cache.table.get(parent)?;
         let done = inode.wait_until(|state| (!state.dir().is_reading()).then_some(()));
         // If the page takes longer, the caller asks the masters for this one name.
         tokio::time::timeout(self.limits.attr_ttl, done).await.ok()?;
@@ -278,8 +278,8 @@ impl Client {
     /// Must be called after a lookup that missed the cache. If there were several such lookups in this directory, this
     /// starts to read a page of it, with the attributes of its entries.
     pub(super) fn maybe_prefetch(&self, parent: InodeId, name: &[u8]) {
-        let Some(inode) = self.meta.table.get(parent) else { return };
-        let (now, names) = (seam::now(), self.meta.page_entries());
+        let Some(inode) = self.cache.table.get(parent) else { return };
+        let (now, names) = (seam::now(), self.cache.page_entries());
         let cookie = inode.lock().dir().missed(name, now, self.limits.attr_ttl, names);
         let (Some(cookie), Some(me)) = (cookie, self.me.upgrade()) else { return };
         crate::mark!("directory read ahead");
@@ -316,13 +316,13 @@ impl Client {
         let query = Query::Readdir(pb::ReaddirQuery {
             inode: ino.get(),
             cookie,
-            limit: limit.clamp(1, self.meta.page_entries()) as u32,
+            limit: limit.clamp(1, self.cache.page_entries()) as u32,
             with_attrs,
         });
         let answer = self.loader.ask_nearest(query).await?;
         let dir = answer.result.dir;
         let Some(Found::Readdir(page)) = answer.result.result else { return Err(Errno::EIO) };
-        self.meta.listed(ino, cookie, dir.as_ref(), &page, answer.asked);
+        self.cache.listed(ino, cookie, dir.as_ref(), &page, answer.asked);
         Ok(page)
     }
 }

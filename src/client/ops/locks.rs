@@ -117,7 +117,7 @@ impl Client {
         let mut signal = pin!(signal.fuse());
         let held = UnlockOp { handle: 0, ..unlock_of(&request.lock()) };
         let is_exclusive = request.kind == Some(LockKind::Exclusive);
-        if request.family == LockFamily::Flock && is_exclusive && self.meta.locks.has(&held) {
+        if request.family == LockFamily::Flock && is_exclusive && self.cache.locks.has(&held) {
             // As on Linux, flock(2) gives up a shared lock that it cannot make exclusive at once. Otherwise two
             // programs that both try it would wait for each other.
             match self.change_lock(request, false, signal.as_mut()).await {
@@ -146,25 +146,25 @@ impl Client {
             // The session may have ended before the unlock, and the lock with it.
             return open.check_lock(|| self.session.writing());
         }
-        if lock.kind() == LockKind::Shared && self.meta.locks.has_exclusive(&lock) {
+        if lock.kind() == LockKind::Shared && self.cache.locks.has_exclusive(&lock) {
             // Other programs may read the file from now on.
             self.commit_locked(&open.inode).await?;
         }
         loop {
             if !waits {
-                self.meta.locks.closed(&lock).await;
+                self.cache.locks.closed(&lock).await;
             }
             let (session, number) = self.session.grants.draw();
             open.check_lock(|| session)?;
             let op = LockOp { lock: Some(lock), request: if waits { number } else { 0 } };
-            let replaced = self.meta.locks.handles(&UnlockOp { handle: 0, ..unlock_of(&lock) });
+            let replaced = self.cache.locks.handles(&UnlockOp { handle: 0, ..unlock_of(&lock) });
             match self.take_lock(session, op, signal.as_mut()).await {
                 // The session has just ended, and the new lock with it. The program has no answer yet, so retry.
                 Ok(_) if self.session.writing() != session => {}
                 Err(Refused::SessionOver) => {}
                 // close(2) does not wait for the answer to RELEASE. So a program that has closed a file may lock it
                 // again while the masters still have its old lock.
-                Err(Refused::With(Errno::EAGAIN)) if self.meta.locks.is_closing(&lock) => {}
+                Err(Refused::With(Errno::EAGAIN)) if self.cache.locks.is_closing(&lock) => {}
                 Err(Refused::With(errno)) => return Err(errno),
                 Err(Refused::Unknown) => {
                     self.forsake(&open, session, &op);
@@ -176,7 +176,7 @@ impl Client {
                     let ino = open.inode.id;
                     if result.attr.is_none() && self.loader.getattr_fresh(ino).await.is_err() {
                         // The next read asks the masters again.
-                        self.meta.forget(ino);
+                        self.cache.forget(ino);
                     }
                     return Ok(());
                 }
@@ -219,7 +219,7 @@ impl Client {
                 refused => return refused,
             }
         }
-        self.meta.locks.granted(lock);
+        self.cache.locks.granted(lock);
         Ok(OpResult::default())
     }
 
@@ -234,7 +234,7 @@ impl Client {
     /// the program had a lock in this range before, it may lose that too.
     fn forsake(&self, open: &OpenFile, session: NthSession, op: &LockOp) {
         let unlock = unlock_of(&op.lock.unwrap_or_default());
-        if self.meta.locks.has(&unlock) {
+        if self.cache.locks.has(&unlock) {
             open.lose_lock();
         }
         if op.request != 0 {
@@ -252,13 +252,13 @@ impl Client {
             return Err(Errno::EINVAL);
         }
         let lock = request.lock();
-        self.meta.locks.closed(&lock).await;
+        self.cache.locks.closed(&lock).await;
         let session = self.session.current().id.get();
         let query = Query::Lock(pb::LockQuery { lock: Some(lock), session, request: 0 });
         let Some(Found::Lock(found)) = self.loader.ask(query).await?.result.result else {
             return Err(Errno::EIO);
         };
-        let is_here = self.meta.locks.has(&unlock_of(&found));
+        let is_here = self.cache.locks.has(&unlock_of(&found));
         Ok((found.kind() != LockKind::Unspecified).then(|| LockFound {
             kind: found.kind(),
             start: found.start,
@@ -289,7 +289,7 @@ impl Client {
     /// Ends the locks that were taken through an open file description which is closed now.
     pub(super) async fn unlock_closed(&self, inode: &Arc<Inode>, handle: Handle) {
         let all = UnlockOp { handle: handle.0, ..unlock_all(inode) };
-        if !self.meta.locks.has(&all) {
+        if !self.cache.locks.has(&all) {
             return;
         }
         if let Err(errno) = self.commit_locked(inode).await {
@@ -298,12 +298,12 @@ impl Client {
         }
         // Unlock even if other programs have made the file dirty again since the commit.
         let _ = self.unlock(inode, all).await;
-        self.meta.locks.end(&all);
+        self.cache.locks.end(&all);
     }
 
     /// If this mount has locks that `op` names, commits the file's dirty bytes and then releases these locks.
     async fn end_locks(&self, inode: &Arc<Inode>, op: UnlockOp) -> Result<(), Errno> {
-        if !self.meta.locks.has(&op) {
+        if !self.cache.locks.has(&op) {
             return Ok(());
         }
         self.commit_locked(inode).await?;
@@ -312,12 +312,12 @@ impl Client {
 
     /// Ends the locks that `op` names.
     async fn unlock(&self, inode: &Inode, op: UnlockOp) -> Result<(), Errno> {
-        let handles = self.meta.locks.handles(&op);
+        let handles = self.cache.locks.handles(&op);
         let session = self.session.writing();
         match self.operate(session, Op::Unlock(op)).await {
             Ok(_) | Err(Refused::SessionOver) => {}
             // The file has been deleted.
-            Err(Refused::With(Errno::ESTALE)) => self.meta.locks.end(&op),
+            Err(Refused::With(Errno::ESTALE)) => self.cache.locks.end(&op),
             Err(Refused::With(errno)) => return Err(errno),
             Err(Refused::Unknown) => {
                 // The stream drops an operation whose caller has given up. But the locks must end.
@@ -334,7 +334,7 @@ impl Client {
         for handle in handles {
             if let Ok(open) = self.handles.get(handle) {
                 let unlocked = || open.unlocked(self.session.writing());
-                self.meta.locks.if_none(inode.id, handle, unlocked);
+                self.cache.locks.if_none(inode.id, handle, unlocked);
             }
         }
     }

@@ -58,14 +58,14 @@ impl Client {
         let errno = answer.result.errno;
         let dir = answer.result.dir.as_ref();
         if found.is_some() || errno == Errno::ENOENT.get() {
-            self.meta.looked_up(parent, name, dir, found.as_ref(), answer.asked);
-            dir.filter(|_| answer.age.is_zero()).inspect(|dir| self.meta.exact(dir, answer.asked));
+            self.cache.looked_up(parent, name, dir, found.as_ref(), answer.asked);
+            dir.filter(|_| answer.age.is_zero()).inspect(|dir| self.cache.exact(dir, answer.asked));
             self.maybe_prefetch(parent, name);
         }
         Errno::check(errno)?;
         let attr = found.ok_or(Errno::EIO)?;
         self.found_dir(parent, name, &attr);
-        let Some(inode) = self.meta.table.get(InodeId(attr.inode)) else { return Ok(attr) };
+        let Some(inode) = self.cache.table.get(InodeId(attr.inode)) else { return Ok(attr) };
         let (view, ahead) = {
             let state = inode.lock();
             (state.view(), state.ahead.early > 0 && state.fresh(seam::now()).is_none())
@@ -80,7 +80,7 @@ impl Client {
 
     /// Finds a name in the caches. `None` means that only the masters can tell.
     pub fn lookup_cached(&self, parent: InodeId, name: &[u8]) -> Option<Result<Attr, Errno>> {
-        let found = self.meta.find(parent, name)?;
+        let found = self.cache.find(parent, name)?;
         if found.as_ref().is_err_and(|errno| self.is_gone(parent, *errno)) {
             // The path may lead to another directory by now.
             return None;
@@ -140,7 +140,7 @@ impl Client {
                 return Ok((self.getattr(ino).await?, handle));
             }
         };
-        let inode = self.meta.table.get_or_new(InodeId(attr.inode));
+        let inode = self.cache.table.get_or_new(InodeId(attr.inode));
         if !self.classes.knows(attr.class) {
             // The new file inherits the storage class of its directory. This class was created after the mount read the
             // list of classes, so the client must read the list again to know how to store the file's data.
@@ -203,11 +203,11 @@ impl Client {
     /// Gives an inode another name. Data that was written to it is committed first (rule B5).
     pub async fn link(&self, ino: InodeId, parent: InodeId, name: &[u8]) -> Result<Attr, Errno> {
         self.permit_link(ino, parent).await?;
-        if let Some(inode) = self.meta.table.get(ino) {
+        if let Some(inode) = self.cache.table.get(ino) {
             self.early.commit(&inode);
         }
         let session = self.session.unapplied();
-        if let Some(inode) = self.meta.table.get(ino) {
+        if let Some(inode) = self.cache.table.get(ino) {
             self.writeback.commit_to_name(&inode).await?;
         }
         let name = Bytes::copy_from_slice(name);
@@ -262,7 +262,7 @@ impl Client {
             };
             self.early.rename((parent, name), (new_parent, new_name), replaces)
         };
-        if let Some(inode) = self.meta.hint(parent, name) {
+        if let Some(inode) = self.cache.hint(parent, name) {
             self.early.commit(&inode);
         }
         if early().is_some() {
@@ -299,13 +299,13 @@ impl Client {
     /// all dirty files.
     async fn commit_named(&self, parent: InodeId, name: &[u8]) -> Result<(), Errno> {
         // No file has data to commit or a loss of data to report.
-        if self.meta.dirty.bytes() == 0 && self.meta.dirty.losses() == 0 {
+        if self.cache.dirty.bytes() == 0 && self.cache.dirty.losses() == 0 {
             return Ok(());
         }
-        let known = match self.meta.hint(parent, name) {
+        let known = match self.cache.hint(parent, name) {
             Some(inode) => Some(inode),
             None => match self.lookup(parent, name).await {
-                Ok(attr) => self.meta.table.get(InodeId(attr.inode)),
+                Ok(attr) => self.cache.table.get(InodeId(attr.inode)),
                 Err(Errno::ENOENT) => return Ok(()),
                 Err(_) => None,
             },
@@ -328,10 +328,10 @@ impl Client {
     fn prepare_removal(&self, parent: InodeId, name: &[u8]) -> (bool, Option<Removal<'_>>) {
         // The client does not know which inode has this name, so the masters pin it in any case. `settle_pin` drops
         // the pin again if the inode is not open here.
-        let Some(inode) = self.meta.hint(parent, name) else { return (true, None) };
+        let Some(inode) = self.cache.hint(parent, name) else { return (true, None) };
         let removal = self.removals.begin(inode.id);
         // The hint may be out of date, and then the name belongs to an unknown inode that may be open.
-        let is_certain = || matches!(self.meta.find(parent, name), Some(Ok(_)));
+        let is_certain = || matches!(self.cache.find(parent, name), Some(Ok(_)));
         (is_open(&inode) || !is_certain(), Some(removal))
     }
 
@@ -339,7 +339,7 @@ impl Client {
     /// were asked to pin it. Drops the pin unless the inode is open on this mount.
     fn settle_pin(&self, victim: Option<Attr>, pinned: bool) {
         let Some(victim) = victim.filter(|_| pinned) else { return };
-        let inode = self.meta.table.get_or_new(InodeId(victim.inode));
+        let inode = self.cache.table.get_or_new(InodeId(victim.inode));
         // An opening of this inode that is under way learns through the removal that the pin may be dropped.
         let _removal = self.removals.begin(inode.id);
         self.unpin(&inode, victim.nlink == 0);

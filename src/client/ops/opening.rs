@@ -30,19 +30,19 @@ impl Client {
         attempt: Attempt,
     ) -> Result<Handle, Errno> {
         self.permit_open(ino, flags).await?;
-        let inode = self.meta.table.get_or_new(ino);
+        let inode = self.cache.table.get_or_new(ino);
         let opening = self.removals.open();
         let held = inode.lock().held_content(seam::now());
         let loaded = match held {
             Some(attr) => Ok(attr),
-            None => self.loader.load_extents(&inode, 0, self.meta.aged.open_age()).await,
+            None => self.loader.load_extents(&inode, 0, self.cache.aged.open_age()).await,
         };
         let attr = match loaded {
             Ok(attr) => attr,
             // The masters have deleted the file. It cannot be opened from the cache either, because the cache may have
             // an older version than the last one.
             Err(Errno::ESTALE) => {
-                self.meta.deleted(&inode);
+                self.cache.deleted(&inode);
                 return Err(Errno::ESTALE);
             }
             Err(errno) => return Err(errno),
@@ -79,7 +79,7 @@ impl Client {
     /// now, so the kernel must repeat the call. `false` if the file is open here, because the call may have used a
     /// descriptor.
     pub fn was_in_vain(&self, ino: InodeId) -> bool {
-        self.meta.table.get(ino).is_some_and(|inode| {
+        self.cache.table.get(ino).is_some_and(|inode| {
             let nameless = inode.lock().attr.is_some_and(|attr| attr.nlink == 0);
             nameless && !is_open(&inode)
         })
@@ -96,7 +96,7 @@ impl Client {
     pub(super) fn unpin(&self, inode: &Arc<Inode>, now: bool) {
         let (release, session) = {
             let mut state = inode.lock();
-            (state.file().release_pin(), self.session.writing())
+            (state.file().opens.release_pin(), self.session.writing())
         };
         if release {
             let unpin = Op::Unpin(pb::UnpinOp { inode: inode.id.get() });
@@ -116,8 +116,8 @@ impl Client {
             let (request, session) = {
                 let mut state = inode.lock();
                 let file = state.file();
-                let old = now.since(file.opened_at) >= PIN_AFTER;
-                (crate::guard!(UNPINNED, old) && file.request_pin(), self.session.writing())
+                let old = now.since(file.opens.since()) >= PIN_AFTER;
+                (crate::guard!(UNPINNED, old) && file.opens.request_pin(), self.session.writing())
             };
             if request {
                 let pin = Op::Pin(pb::PinOp { inode: inode.id.get() });
@@ -129,5 +129,5 @@ impl Client {
 
 /// Whether the inode is open on this mount.
 pub(super) fn is_open(inode: &Inode) -> bool {
-    inode.lock().file.as_ref().is_some_and(|file| file.opens > 0)
+    inode.lock().file.as_ref().is_some_and(|file| file.opens.any())
 }

@@ -80,7 +80,7 @@ impl Client {
     }
 }
 
-/// [`State::plan_old`] for an open file. A file opened with `O_APPEND` or `O_DIRECT` bypasses the page cache, so the
+/// `InodeState::plan_old` for an open file. A file opened with `O_APPEND` or `O_DIRECT` bypasses the page cache, so the
 /// kernel fills no short answer with zeros, and no old bytes are needed.
 fn plan_old(open: &OpenFile, read: PageRead) -> Option<(Vec<Part>, bool)> {
     let direct = open.bypasses_pages();

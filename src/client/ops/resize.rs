@@ -43,14 +43,11 @@ impl Client {
         {
             let mut state = inode.lock();
             let file = state.file();
-            let dropped = file.dirty.truncate(size);
-            if !file.is_dirty() {
-                file.committed = file.written;
-                file.dirty_since = None;
-            }
-            self.meta.dirty.changed(dropped, 0);
+            let dropped = file.uncommitted.truncate(size);
+            file.uncommitted.settle_if_clean();
+            self.cache.dirty.changed(dropped, 0);
         }
-        self.meta.dirty.remove(inode);
+        self.cache.dirty.remove(inode);
         drop(resizing);
         let view = inode.lock().view();
         view.ok_or(Errno::EIO)
@@ -98,13 +95,13 @@ impl Client {
             state.modified(self.masters.clock.now_ns());
             let file = state.file();
             let kills = file.complete_commit(&mut commit);
-            (commit.mtime_ns, commit.keep_mtime) = (Some(file.written_at), false);
+            (commit.mtime_ns, commit.keep_mtime) = (Some(file.uncommitted.written_at()), false);
             kills
         };
         let op = Operation::of(self.session.writing(), Op::Commit(commit));
         let outcome = self.session.run(op).await;
         if kills {
-            inode.lock().file().kill_priv_answered(outcome.is_ok());
+            inode.lock().file().privileges.commit_answered(outcome.is_ok());
         }
         outcome.map(drop)
     }
@@ -118,7 +115,8 @@ impl Client {
         size: u64,
         mut answer: impl Future<Output = Result<OpResult, Lost>> + Unpin + Send + 'static,
     ) {
-        let reaches_behind = crate::guard!(AFTERMATH, inode.lock().file().dirty.end() > size);
+        let reaches_behind =
+            crate::guard!(AFTERMATH, inode.lock().file().uncommitted.dirty().end() > size);
         if !reaches_behind {
             return;
         }
@@ -135,7 +133,7 @@ impl Client {
                     return me.writeback.send_held(inode, held, end).await;
                 }
                 // Callers that wait for the held bytes get an error, as after a failed write-back.
-                me.meta.failed(inode.lock().file(), Errno::EIO);
+                me.cache.failed(inode.lock().file(), Errno::EIO);
                 inode.changed.notify_waiters();
             }
         });

@@ -5,7 +5,7 @@
 //! the closed files that it created there, so that a listing with attributes on another mount needs only one recall.
 
 use crate::client::Client;
-use crate::client::cache::inode::{Inode, State};
+use crate::client::cache::inode::{Inode, InodeState};
 use crate::client::session::Operation;
 use crate::client::writeback::closed::GIVEN_UP_AFTER;
 use crate::errno::Errno;
@@ -42,21 +42,21 @@ pub(in crate::client) async fn run(client: Weak<Client>) {
     }
 }
 
-impl State {
+impl InodeState {
     /// Whether this mount has not used its lease for a while, and nothing is left to commit. `crowded`: the client
     /// holds more than half of the leases that it may hold.
     fn is_idle(&self, now: Mono, crowded: bool) -> bool {
-        let Some(hold) = self.hold.as_ref().filter(|hold| !hold.leaving) else { return false };
+        let Some(used) = self.last_use() else { return false };
         // Check the kind, because `self.file` is also set for a directory that was open for a while.
         let is_file = self.attr.is_some_and(|attr| attr.kind() == FileKind::Regular);
-        let closed = is_file && self.file.as_ref().is_none_or(|file| file.opens == 0);
+        let closed = is_file && self.file.as_ref().is_none_or(|file| !file.opens.any());
         let kept = match (crowded, closed) {
             (false, _) => IDLE_KEPT,
             (true, true) => CROWDED_CLOSED_KEPT,
             (true, false) => CROWDED_KEPT,
         };
         let busy = self.ahead.early > 0 || self.ahead.unknown > 0 || self.is_dirty();
-        !busy && now.since(hold.used) >= kept
+        !busy && now.since(used) >= kept
     }
 }
 
@@ -68,7 +68,7 @@ impl Client {
         let mut dirs = BTreeSet::new();
         for id in wanted {
             // The masters may record this mount as the holder of an inode that the client has not cached.
-            let Some(inode) = self.meta.table.get(id) else {
+            let Some(inode) = self.cache.table.get(id) else {
                 clean.push(id.get());
                 continue;
             };
@@ -102,7 +102,7 @@ impl Client {
         if crate::guard!(LOOSE, state.is_dirty()) {
             return false;
         }
-        state.leave(now, self.meta.until(now));
+        state.leave(now, self.cache.until(now));
         true
     }
 
@@ -115,13 +115,11 @@ impl Client {
         let mut found = Vec::new();
         self.session.leases.sweep(|inode| {
             let mut state = inode.lock();
-            let is_open = state.file.as_ref().is_some_and(|file| file.opens > 0);
-            let Some(hold) = &mut state.hold else { return false };
-            let is_there = hold.home.take_if(|home| dirs.contains(home)).is_some();
-            if is_there && !hold.leaving && !is_open {
+            let is_open = state.file.as_ref().is_some_and(|file| file.opens.any());
+            if state.leave_home(dirs) && !is_open {
                 found.push(inode.clone());
             }
-            true
+            state.has_hold()
         });
         found.iter().for_each(closed);
     }
@@ -129,9 +127,7 @@ impl Client {
     /// Commits the dirty bytes of a file, and gives the file back.
     async fn give_back_file(self: Arc<Client>, inode: Arc<Inode>) {
         // From now on close(2) waits for the commit, because the next mount must see all bytes written before a close.
-        if let Some(hold) = &mut inode.lock().hold {
-            hold.born = false;
-        }
+        inode.lock().end_early_closes();
         let mut errno = Errno::EIO;
         let committed = async {
             while let Err(failed) = self.writeback.commit_all(&inode).await {
@@ -147,7 +143,7 @@ impl Client {
         }
         // The client commits later writes without a lease.
         let now = seam::now();
-        inode.lock().leave(now, self.meta.until(now));
+        inode.lock().leave(now, self.cache.until(now));
         self.submit_release(vec![inode.id.get()]);
     }
 
@@ -174,12 +170,12 @@ impl Client {
         self.session.leases.sweep(|inode| {
             let mut state = inode.lock();
             if idle.len() < IDLE_MAX && state.is_idle(now, crowded) {
-                state.leave(now, self.meta.until(now));
+                state.leave(now, self.cache.until(now));
                 idle.push(inode.id.get());
                 let is_dir = state.attr.is_some_and(|attr| attr.kind() == FileKind::Directory);
                 dirs.extend(is_dir.then_some(inode.id));
             }
-            state.hold.is_some()
+            state.has_hold()
         });
         self.leave_homes(&dirs, |_| {});
         self.submit_release(idle);

@@ -90,7 +90,7 @@ impl Client {
         }
         self.vet(dir, |user, dir| user.may(dir, WRITE | SEARCH)).await?;
         // The kernel has just looked the name up.
-        let named = name.and_then(|name| self.meta.hint(dir, name)?.lock().view());
+        let named = name.and_then(|name| self.cache.hint(dir, name)?.lock().view());
         match (self.masters.user(), named, self.known_attr(dir)) {
             (Some(user), Some(named), Some(dir)) => user.may_unname(&dir, &named, moves),
             _ => Ok(()),

@@ -73,9 +73,9 @@ impl Client {
 
     /// Whether [`Client::sync_all`] would succeed at once.
     pub fn is_durable(&self) -> bool {
-        self.meta.dirty.bytes() == 0
+        self.cache.dirty.bytes() == 0
             && self.session.unapplied().is_none()
-            && *self.meta.dirty.untold.lock() == Untold::default()
+            && *self.cache.dirty.untold.lock() == Untold::default()
     }
 
     /// [`Client::shutdown`] that fails as [`Client::sync_all`] does, and also if programs have written meanwhile.
@@ -86,14 +86,14 @@ impl Client {
 
     /// Adds the unreported losses to the outcome of a write-back. They count as reported afterwards.
     fn account(&self, outcome: Result<(), Errno>) -> Result<(), NotDurable> {
-        let untold = std::mem::take(&mut *self.meta.dirty.untold.lock());
+        let untold = std::mem::take(&mut *self.cache.dirty.untold.lock());
         if outcome.is_ok() && untold == Untold::default() {
             return Ok(());
         }
         Err(NotDurable {
             errno: outcome.err().unwrap_or(Errno::EIO),
-            files: self.meta.dirty.all().iter().map(|inode| inode.id).collect(),
-            waiting_bytes: self.meta.dirty.bytes() as u64,
+            files: self.cache.dirty.all().iter().map(|inode| inode.id).collect(),
+            waiting_bytes: self.cache.dirty.bytes() as u64,
             changes_wait: self.session.unapplied().is_some(),
             lost_bytes: untold.bytes,
             lost_changes: untold.changes,
@@ -110,6 +110,6 @@ impl Client {
     /// lost meanwhile, or if this inode has an earlier, unreported loss.
     async fn settle(&self, ino: InodeId) -> Result<(), Errno> {
         let applied = self.session.early_applied().await;
-        if self.meta.losses.take(ino) { Err(Errno::EIO) } else { applied }
+        if self.cache.losses.take(ino) { Err(Errno::EIO) } else { applied }
     }
 }

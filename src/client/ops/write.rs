@@ -35,11 +35,11 @@ impl Client {
     /// `data`.
     pub async fn write(&self, handle: Handle, off: u64, data: Bytes) -> Result<usize, Errno> {
         let manner = self.handles.get(handle)?.manner();
-        self.write_so(handle, off, data, manner).await
+        self.write_with(handle, off, data, manner).await
     }
 
     /// [`Client::write`], but done as `manner` says, whatever flags the handle was opened with.
-    pub async fn write_so(
+    pub async fn write_with(
         &self,
         handle: Handle,
         off: u64,
@@ -62,7 +62,19 @@ impl Client {
         Ok(len)
     }
 
-    /// [`Client::write_so`] if it can be done without waiting. Otherwise writes nothing and returns `None`.
+    /// The former name of [`Client::write_with`].
+    #[deprecated = "renamed to `write_with`"]
+    pub async fn write_so(
+        &self,
+        handle: Handle,
+        off: u64,
+        data: Bytes,
+        manner: Manner,
+    ) -> Result<usize, Errno> {
+        self.write_with(handle, off, data, manner).await
+    }
+
+    /// [`Client::write_with`] if it can be done without waiting. Otherwise writes nothing and returns `None`.
     pub fn write_buffered(
         &self,
         handle: Handle,
@@ -99,7 +111,7 @@ impl Client {
     /// Whether `len` bytes more may be dirty. If nothing is dirty, a write may exceed the limit, because it would
     /// otherwise wait for ever.
     fn has_room(&self, len: usize) -> bool {
-        let bytes = self.meta.dirty.bytes();
+        let bytes = self.cache.dirty.bytes();
         bytes == 0 || bytes + len <= self.writers.dirty_bytes_max()
     }
 
@@ -113,7 +125,7 @@ impl Client {
         let began = seam::now();
         let waiting = async {
             loop {
-                let room = self.meta.dirty.room.notified();
+                let room = self.cache.dirty.room.notified();
                 let mut room = std::pin::pin!(room);
                 room.as_mut().enable();
                 if self.has_room(len) {
@@ -157,26 +169,24 @@ impl Client {
             state.end_own_cut();
             state.modified(self.masters.clock.now_ns());
             let file = state.file();
-            let (before, was_dirty) = (file.dirty.bytes(), file.is_dirty());
+            let (before, was_dirty) = (file.uncommitted.dirty().bytes(), file.is_dirty());
             if !was_dirty {
-                file.session = self.session.writing();
+                file.uncommitted.begin_in(self.session.writing());
             }
-            open.check_lock(|| file.session)?;
+            open.check_lock(|| file.uncommitted.session())?;
             match data {
-                Data::Borrowed(data) => file.dirty.write(off, data),
-                Data::Owned(data) => file.dirty.insert(off, data),
+                Data::Borrowed(data) => file.uncommitted.write(off, data, now),
+                Data::Owned(data) => file.uncommitted.insert(off, data, now),
             }
-            file.written += 1;
-            file.dirty_since.get_or_insert(now);
-            let after = file.dirty.bytes();
-            self.meta.dirty.changed(before, after);
+            let after = file.uncommitted.dirty().bytes();
+            self.cache.dirty.changed(before, after);
             if !was_dirty {
                 drop(state);
-                self.meta.dirty.add(&open.inode);
+                self.cache.dirty.add(&open.inode);
             }
             after >= self.limits.flush_bytes
         };
-        if enough || self.meta.dirty.bytes() > self.writers.dirty_bytes_max() / 2 {
+        if enough || self.cache.dirty.bytes() > self.writers.dirty_bytes_max() / 2 {
             self.writeback.advance(&open.inode);
         }
         Ok(len)
@@ -189,7 +199,7 @@ impl Client {
         let mut state = open.inode.lock();
         // Before the flag is set: if the file has uncommitted bytes, the flag already changes the mode that is shown.
         let shown = state.view();
-        state.file().kill_priv = true;
+        state.file().privileges.clear_at_commit();
         let mode = shown?.mode;
         (without_privileges(mode) != mode).then_some(open.inode.id)
     }
@@ -209,7 +219,7 @@ impl Client {
         let applied = self.session.early_applied().await;
         // The loss is taken under this lock, so that an fsync beside a close finds it in one of the two places.
         let mut reports = open.reports.lock();
-        let kept = reports.changes(self.meta.losses.take(open.inode.id), by);
+        let kept = reports.changes(self.cache.losses.take(open.inode.id), by);
         committed.and(kept).and(applied)
     }
 
@@ -226,7 +236,7 @@ impl Client {
             && let Some(file) = &mut state.file
             && !open.reports.lock().owes_write_back(file)
         {
-            file.lost = None;
+            file.failures.take_lost();
         }
         committed
     }

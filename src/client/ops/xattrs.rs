@@ -31,7 +31,7 @@ impl Client {
             Err(Errno::ENODATA) => None,
             Err(errno) => return Err(*errno),
         };
-        if let Some(inode) = self.meta.table.get(ino) {
+        if let Some(inode) = self.cache.table.get(ino) {
             inode.lock().learn_xattr(change, name, value);
         }
         found
@@ -42,14 +42,14 @@ impl Client {
         if !(1..=XATTR_NAME_BYTES_MAX).contains(&name.len()) {
             return Some(Err(Errno::ERANGE));
         }
-        let known = self.meta.table.get(ino)?.lock().xattr(name)?;
+        let known = self.cache.table.get(ino)?.lock().xattr(name)?;
         Some(known.ok_or(Errno::ENODATA))
     }
 
     /// Names of the extended attributes.
     pub async fn listxattr(&self, ino: InodeId) -> Result<Vec<Bytes>, Errno> {
         let none = |inode: &Inode| inode.lock().has_no_xattrs();
-        if self.meta.table.get(ino).is_some_and(|inode| none(&inode)) {
+        if self.cache.table.get(ino).is_some_and(|inode| none(&inode)) {
             return Ok(Vec::new());
         }
         let change = self.known_attr(ino).map(|attr| attr.change);
@@ -59,7 +59,7 @@ impl Client {
             None => Vec::new(),
             _ => return Err(Errno::EIO),
         };
-        if let Some(inode) = self.meta.table.get(ino) {
+        if let Some(inode) = self.cache.table.get(ino) {
             let mut state = inode.lock();
             if names.is_empty()
                 && change.is_some_and(|at| state.attr.is_some_and(|a| a.change == at))
@@ -82,7 +82,7 @@ impl Client {
         flags: u32,
     ) -> Result<(), Errno> {
         if name == CAPABILITY
-            && let Some(inode) = self.meta.table.get(ino)
+            && let Some(inode) = self.cache.table.get(ino)
         {
             // If data that was written before were committed later, it would remove the new capabilities. The error is
             // ignored here, because the descriptors that are open for writing report it.
@@ -107,7 +107,7 @@ impl Client {
         self.permit(ino, crate::posix::rights::WRITE).await?;
         // Keeps the inode cached until the answer is there. It tells whether the inode still has a name; otherwise the
         // kernel must repeat the call (see `was_in_vain`).
-        let inode = self.meta.table.get_or_new(ino);
+        let inode = self.cache.table.get_or_new(ino);
         let done = self.session.run(op).await;
         // The cache is dropped after an error too, because the outcome may be unknown.
         inode.lock().xattrs = None;

@@ -1,7 +1,7 @@
 //! The batching delay: operations wait briefly, so that one batch carries many of them.
 
 use super::Session;
-use super::queue::State;
+use super::queue::Stream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,14 +31,14 @@ impl Session {
         self.hurry(&mut self.state());
     }
 
-    pub(super) fn hurry(&self, state: &mut State) {
+    pub(super) fn hurry(&self, state: &mut Stream) {
         if !std::mem::replace(&mut state.hurried, true) {
             self.hurried.notify_waiters();
         }
     }
 
     /// Whether so many operations wait that there is no use in gathering more.
-    pub(super) fn fills_batch(&self, state: &State) -> bool {
+    pub(super) fn fills_batch(&self, state: &Stream) -> bool {
         state.queue.len() >= self.limits.batch_ops_max / 2
     }
 

@@ -18,7 +18,7 @@ pub mod watch;
 
 use crate::client::cache::leases::{Lease, Leases};
 use crate::client::cache::pending::{Changes, WaitingRename};
-use crate::client::cache::{Meta, kept_by};
+use crate::client::cache::{Cache, kept_by};
 use crate::client::masters::{MasterError, Masters};
 use crate::errno::Errno;
 use crate::ids::{InodeId, NthSession, SessionId};
@@ -26,7 +26,7 @@ use crate::limits::Limits;
 use crate::pb::{self, op};
 use crate::seam::{self, Mono, Mutex, MutexGuard};
 use crate::wire::{Way, calls};
-use queue::{Queued, State, finish, op_len};
+use queue::{Queued, Stream, finish, op_len};
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use watch::Grants;
@@ -91,12 +91,12 @@ pub struct Current {
 /// A client's session and its stream.
 pub struct Session {
     masters: Arc<Masters>,
-    meta: Arc<Meta>,
+    cache: Arc<Cache>,
     limits: Arc<Limits>,
     host: String,
     /// The stream runs on this runtime, even if a thread that reads kernel requests starts it.
     runtime: tokio::runtime::Handle,
-    state: Mutex<State>,
+    state: Mutex<Stream>,
     confirmed: doubt::Confirmed,
     /// Notified when operations have ended.
     progress: Notify,
@@ -135,13 +135,13 @@ impl Session {
     /// Opens a session. Gives up at `until`.
     pub async fn open(
         masters: Arc<Masters>,
-        meta: Arc<Meta>,
+        cache: Arc<Cache>,
         host: String,
         until: Mono,
     ) -> Result<Arc<Session>, MasterError> {
         let limits = masters.limits.clone();
         let (opened, nonce, asked) = renewal::open_session(&masters, &host, until).await?;
-        let mut state = State::new();
+        let mut state = Stream::new();
         state.begin(&opened, nonce);
         masters.opened(&opened);
         let leases = Leases::new(limits.inodes_held_max);
@@ -150,7 +150,7 @@ impl Session {
             room: Semaphore::new(limits.batch_ops_max * WAITING_BATCHES),
             waiting_max: limits.batch_ops_max * WAITING_BATCHES,
             masters,
-            meta,
+            cache,
             limits,
             host,
             runtime: tokio::runtime::Handle::current(),
@@ -166,7 +166,7 @@ impl Session {
         Ok(session)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Stream> {
         self.state.lock()
     }
 
@@ -283,7 +283,7 @@ impl Session {
     ) -> Result<oneshot::Receiver<Result<pb::OpResult, Lost>>, Lost> {
         let (done, outcome) = oneshot::channel();
         let wanted = self.lease_with(&mut op.op);
-        let (changes, follows) = (self.meta.begun(&op.op), self.meta.follows_only(&op.op));
+        let (changes, follows) = (self.cache.begun(&op.op), self.cache.follows_only(&op.op));
         let (at_ns, rename, patient) = (self.masters.clock.now_ns(), op.rename, op.patient);
         // A commit may hold the writes of other users.
         let by_root = !matches!(op.op, op::Op::Commit(_)) && self.masters.is_squashed_root();
@@ -291,7 +291,7 @@ impl Session {
         let mut state = self.state();
         if let Some(lost) = state.refuses(entry.session) {
             drop(state);
-            self.meta.ended(&entry.changes);
+            self.cache.ended(&entry.changes);
             return Err(lost);
         }
         match (rename, follows) {
@@ -346,10 +346,10 @@ impl Session {
         }
         let now = seam::now();
         let is_wanted = |dir: &InodeId| {
-            let (is_held, listed) = self.meta.table.get(*dir).map_or((false, false), |inode| {
+            let (is_held, listed) = self.cache.table.get(*dir).map_or((false, false), |inode| {
                 let state = inode.lock();
                 let listed = state.dir.as_ref().is_some_and(|names| names.is_listed(now));
-                (state.hold.is_some(), listed)
+                (state.has_hold(), listed)
             });
             !is_held && self.leases.wants(*dir, listed, now)
         };
@@ -359,7 +359,7 @@ impl Session {
     /// Queues an operation that no caller waits for. It is sent with the next one that a caller waits for, or at the
     /// next [`Session::kick`].
     pub fn submit_lazy(self: &Arc<Session>, op: Operation) {
-        let follows = self.meta.follows_only(&op.op);
+        let follows = self.cache.follows_only(&op.op);
         let entry = Queued::new(op, None, self.masters.clock.now_ns());
         let mut state = self.state();
         // An operation of a session that is over is dropped: the masters have released all that the session held.
@@ -423,7 +423,7 @@ impl Session {
         Some(place)
     }
 
-    /// See [`State::unapplied`].
+    /// See [`Stream::unapplied`].
     pub fn unapplied(&self) -> Option<NthSession> {
         self.state().unapplied()
     }
@@ -651,9 +651,9 @@ impl Session {
                 self.state().granted(&result);
             }
             if entry.early {
-                self.meta.confirmed(&entry.changes, &entry.op, &result, entry.asked);
+                self.cache.confirmed(&entry.changes, &entry.op, &result, entry.asked);
             } else {
-                self.meta.applied(&entry.op, &result, entry.asked);
+                self.cache.applied(&entry.op, &result, entry.asked);
                 self.lease_changed(batch.nth, &entry.op, &result, &reply.unseen);
                 self.settled(&entry);
             }
@@ -662,7 +662,7 @@ impl Session {
             // The caller has given up and will not release the pin that its operation made.
             if !heard
                 && let Some(inode) = kept
-                && self.meta.let_go(inode)
+                && self.cache.let_go(inode)
             {
                 crate::mark!("reply kept for a caller that gave up");
                 let unpin = op::Op::Unpin(pb::UnpinOp { inode: inode.get() });
@@ -672,7 +672,7 @@ impl Session {
         // If the session ended before this answer came, the masters have dropped the pins and leases that the answer
         // brought.
         if self.is_over(batch.nth) {
-            self.meta.keep_nothing();
+            self.cache.keep_nothing();
         }
         self.state().done += count;
     }
@@ -682,7 +682,7 @@ impl Session {
         if entry.changes.blind {
             self.state().blind -= 1;
         }
-        self.meta.ended(&entry.changes);
+        self.cache.ended(&entry.changes);
     }
 
     /// Records what an operation has changed about the inodes that this mount holds. `unseen` are directories whose
@@ -690,7 +690,7 @@ impl Session {
     fn lease_changed(&self, nth: NthSession, op: &op::Op, result: &pb::OpResult, unseen: &[u64]) {
         match op {
             op::Op::Release(op) => {
-                self.meta.released(&op.inodes);
+                self.cache.released(&op.inodes);
                 self.leases.returned(&op.inodes);
             }
             op::Op::Hold(op) if !result.holds => {
@@ -703,7 +703,7 @@ impl Session {
             && let Some(attr) = &result.attr
         {
             let seen = matches!(op, op::Op::Hold(_)) && !unseen.contains(&attr.inode);
-            self.meta.held(op, attr, seen, &self.leases);
+            self.cache.held(op, attr, seen, &self.leases);
         }
     }
 
@@ -712,10 +712,10 @@ impl Session {
         self.state().done += entries.len() as u64;
         for entry in entries {
             if entry.early {
-                self.meta.broken(&entry.changes, &entry.op);
+                self.cache.broken(&entry.changes, &entry.op);
                 self.state().broken += 1;
             } else {
-                self.meta.unknown(&entry.op);
+                self.cache.unknown(&entry.op);
                 self.settled(&entry);
             }
             finish(entry.done, Err(why));

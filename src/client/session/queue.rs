@@ -77,7 +77,7 @@ impl Queued {
 }
 
 /// The state of a session and its stream.
-pub struct State {
+pub struct Stream {
     pub current: Current,
     /// The session is over, and another one is to be opened.
     pub ended: bool,
@@ -119,9 +119,9 @@ pub struct State {
     pub broken: u64,
 }
 
-impl State {
-    pub fn new() -> State {
-        State {
+impl Stream {
+    pub fn new() -> Stream {
+        Stream {
             current: Current { id: SessionId(0), nth: NthSession(0) },
             ended: false,
             nonce: 0,
@@ -199,7 +199,7 @@ impl State {
         late.then_some(Lost::Expired)
     }
 
-    /// Queues an operation that [`State::refuses`] has let pass. Returns its place in the stream.
+    /// Queues an operation that [`Stream::refuses`] has let pass. Returns its place in the stream.
     pub fn push(&mut self, mut entry: Queued) -> u64 {
         self.last += 1;
         entry.place = self.last;
@@ -377,9 +377,9 @@ mod tests {
     /// afterwards.
     #[test]
     fn a_commit_does_not_move_to_another_session() {
-        let mut state = State::new();
+        let mut state = Stream::new();
         let opened = pb::OpenSessionReply { session: 7, ..Default::default() };
-        let refuses = |state: &State, nth| state.refuses(Some(NthSession(nth)));
+        let refuses = |state: &Stream, nth| state.refuses(Some(NthSession(nth)));
         state.begin(&opened, 1);
         assert_eq!(refuses(&state, 1), None);
         state.ended = true;
@@ -396,7 +396,7 @@ mod tests {
     /// A request for inode ids goes ahead of the queue, so a count of ended operations would be one too high.
     #[test]
     fn an_operation_has_ended_when_neither_it_nor_an_older_one_is_left() {
-        let mut state = State::new();
+        let mut state = Stream::new();
         let [first, second] = [(); 2].map(|()| state.push(commit(0)));
         assert!(!state.has_ended(first));
         let mut entries = Vec::new();
@@ -419,8 +419,8 @@ mod tests {
 
     /// The queue after a program has renamed a file with uncommitted data and then created another file. Also returns
     /// the place of the rename.
-    fn renamed() -> (State, u64) {
-        let mut state = State::new();
+    fn renamed() -> (Stream, u64) {
+        let mut state = Stream::new();
         let opened = pb::OpenSessionReply { first_inode: 5, inode_count: 9, ..Default::default() };
         state.begin(&opened, 1);
         let rename = early(op::Op::Rename(pb::RenameOp::default()));

@@ -29,8 +29,8 @@ impl Session {
             state.losing = bound.first().map(|entry| entry.place);
             bound
         };
-        self.meta.keep_nothing();
-        self.meta.session_lost(nth);
+        self.cache.keep_nothing();
+        self.cache.session_lost(nth);
         self.lose(bound, Lost::Expired);
         self.state().losing = None;
         self.progress.notify_waiters();
@@ -48,7 +48,7 @@ impl Session {
             match open_session(&self.masters, &self.host, until).await {
                 Ok((opened, nonce, asked)) => {
                     if opened.epoch > self.masters.epoch() {
-                        self.meta.forget_history();
+                        self.cache.forget_history();
                     }
                     self.masters.opened(&opened);
                     self.was_alive(asked);

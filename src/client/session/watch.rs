@@ -256,7 +256,7 @@ impl Watcher {
                 self.session.was_alive(seam::now().min(began + wait));
                 if lease.session == session.nth {
                     lease.renewed(began);
-                    lease.set_roomy(reply.roomy);
+                    lease.set_has_space(reply.roomy);
                 }
                 if reply.roster_version > 0 {
                     pool.trust().hint(vec![master.to_owned()]);

@@ -118,7 +118,7 @@ fn the_kernel_repeats_a_call_on_a_removed_file_that_the_client_has_forgotten() {
         };
         let others = async {
             for other in 0..20_000 {
-                b.meta.table.get_or_new(InodeId((1 << 40) + other));
+                b.cache.table.get_or_new(InodeId((1 << 40) + other));
                 tokio::task::yield_now().await;
             }
         };

@@ -25,7 +25,7 @@ fn start(name: &str) -> Cluster {
 }
 
 fn is_held(client: &Client, inode: InodeId) -> bool {
-    client.meta.table.get(inode).is_some_and(|inode| inode.lock().is_held(seam::now()))
+    client.cache.table.get(inode).is_some_and(|inode| inode.lock().is_held(seam::now()))
 }
 
 async fn mkdir(client: &Client, name: &str) -> InodeId {
@@ -168,7 +168,7 @@ fn the_next_mount_keeps_trying_to_end_a_dead_session_while_no_master_answers() {
 /// Waits until the masters have said that there is room for early answers.
 async fn wait_for_room(client: &Client) {
     let until = seam::now() + Duration::from_secs(10);
-    while !client.session.leases.current().is_roomy() {
+    while !client.session.leases.current().has_space() {
         assert!(seam::now() < until, "the masters have no room");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -222,8 +222,8 @@ fn close_waits_while_another_mount_wants_the_file() {
     let reading = cluster.spawn(async move { contents(&b, "f").await });
     cluster.block_on(async {
         tokio::time::sleep(Duration::from_millis(700)).await;
-        let inode = a.meta.table.get(file).unwrap();
-        assert!(a.session.leases.current().is_roomy() && !a.closes_early(&inode));
+        let inode = a.cache.table.get(file).unwrap();
+        assert!(a.session.leases.current().has_space() && !a.closes_early(&inode));
         let released = tokio::time::timeout(Duration::from_secs(1), a.release(handle)).await;
         assert!(released.is_ok(), "the program has closed the file already");
     });
@@ -456,7 +456,7 @@ fn a_rename_is_lost_with_the_data_and_the_session_stays() {
     let (mut cluster, [a, b], dir) = replace("lost-rename", &before, &after);
     cluster.block_on(async {
         let file = a.lookup(dir, b"old").await.unwrap().inode;
-        a.writeback.give_up(&a.meta.table.get(InodeId(file)).unwrap(), Errno::EIO);
+        a.writeback.give_up(&a.cache.table.get(InodeId(file)).unwrap(), Errno::EIO);
         assert_eq!(a.fsync_dir(dir).await, Err(Errno::EIO));
         assert_eq!(a.fsync_dir(dir).await, Ok(()));
     });

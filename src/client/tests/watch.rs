@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::*;
-use crate::client::cache::Meta;
+use crate::client::cache::Cache;
 use crate::client::masters::Masters;
 use crate::client::masters::query::Queries;
 use crate::client::ops::locks;
@@ -99,8 +99,8 @@ async fn session(rules_known: u32) -> (Arc<Master>, Server, Arc<Masters>, Arc<Se
     let pool = Pool::new(identity(Role::Client, 0), limits.clone());
     let address = server.local_addr().to_string();
     let masters = Arc::new(Masters::new(pool, limits.clone(), vec![address]));
-    let meta = Arc::new(Meta::new(limits));
-    let opening = Session::open(masters.clone(), meta, "test".into(), seam::now() + LONG);
+    let cache = Arc::new(Cache::new(limits));
+    let opening = Session::open(masters.clone(), cache, "test".into(), seam::now() + LONG);
     let session = opening.await.unwrap();
     (master, server, masters, session)
 }

@@ -2,7 +2,9 @@
 //! If the client cannot commit such data for too long, it discards the data.
 
 use super::{Mount, WriteBack};
-use crate::client::cache::inode::{Fate, FileData, Inode, State};
+use crate::client::cache::file::FileData;
+use crate::client::cache::inode::{Inode, InodeState};
+use crate::client::cache::uncommitted::Fate;
 use crate::errno::Errno;
 use crate::seam;
 use std::sync::{Arc, Weak};
@@ -47,23 +49,23 @@ impl WriteBack {
     /// Whether to discard data that has blocked the stream for a long time: its write-back is failing, or other mounts
     /// have recalled a lease that this mount cannot give back while the stream is blocked.
     fn is_hopeless(&self, file: &Inode) -> bool {
-        let fails = |data: &FileData| data.failing_since.is_some();
+        let fails = |data: &FileData| data.failures.is_failing();
         file.lock().file.as_deref().is_some_and(fails) || self.session.leases.any_wanted()
     }
 
     /// Must be called when a write-back of the file has failed or succeeded. Drops the dirty bytes of a closed file
     /// whose write-backs have failed for too long. The next descriptor of the file reports the loss.
-    pub fn give_up_closed(&self, state: &mut State, failed: bool) {
+    pub fn give_up_closed(&self, state: &mut InodeState, failed: bool) {
         let Some(file) = &mut state.file else { return };
         if !failed {
-            file.failing_since = None;
+            file.failures.end_row();
             return;
         }
         let now = seam::now();
-        let since = *file.failing_since.get_or_insert(now);
-        let unwatched = file.opens == 0 && file.closed > file.committed;
+        let since = file.failures.extend_row(now);
+        let unwatched = !file.opens.any() && file.uncommitted.was_closed_early();
         if unwatched && now.since(since) >= GIVEN_UP_AFTER {
-            self.meta.drop_dirty(state);
+            self.cache.drop_dirty(state);
         }
     }
 
@@ -73,7 +75,7 @@ impl WriteBack {
         let began = seam::now();
         loop {
             let committed = self.commit_everything().await;
-            let promised = self.meta.dirty.all().iter().any(|inode| was_closed_early(inode));
+            let promised = self.cache.dirty.all().iter().any(|inode| was_closed_early(inode));
             let is_late = seam::now().since(began) >= GIVEN_UP_AFTER;
             if committed.is_ok() || !promised || is_late {
                 return committed;
@@ -84,8 +86,8 @@ impl WriteBack {
 
     /// Discards the file's uncommitted bytes. Its open file descriptions report `errno`.
     pub fn give_up(&self, inode: &Arc<Inode>, errno: Errno) {
-        self.meta.give_up(&mut inode.lock(), errno);
-        self.meta.dirty.remove(inode);
+        self.cache.give_up(&mut inode.lock(), errno);
+        self.cache.dirty.remove(inode);
         inode.changed.notify_waiters();
     }
 }
@@ -93,14 +95,14 @@ impl WriteBack {
 /// Whether close(2) has returned before everything was committed. Then the client must not give up after the first
 /// failure, even if another mount wants the file by now.
 pub fn was_closed_early(inode: &Inode) -> bool {
-    inode.lock().file.as_ref().is_some_and(|file| file.closed > file.committed)
+    inode.lock().file.as_ref().is_some_and(|file| file.uncommitted.was_closed_early())
 }
 
 /// Unblocks the rename at this place when the data is committed. If the data is lost, drops the rename.
 async fn follow(mount: Weak<dyn Mount>, file: Arc<Inode>, place: u64) {
     let mut held_up_since = seam::now();
     loop {
-        let fate = file.wait_until(|state| state.file().fate_of_data(place));
+        let fate = file.wait_until(|state| state.file().uncommitted.fate_of_data(place));
         let fate = tokio::time::timeout(LOOKED_AT_EVERY, fate).await;
         let Some(mount) = mount.upgrade() else { return };
         let writeback = mount.write_back();

@@ -3,7 +3,8 @@
 
 use super::WriteBack;
 use crate::client::cache::dirty_map::{Run, runs};
-use crate::client::cache::inode::{Flight, Inode, State};
+use crate::client::cache::inode::{Inode, InodeState};
+use crate::client::cache::uncommitted::Flight;
 use crate::client::chunks::encode::{Rope, partial_layout};
 use crate::client::chunks::writers::Placed;
 use crate::client::session::Operation;
@@ -131,8 +132,8 @@ impl WriteBack {
     /// Waits until all earlier flights of the inode have ended, because flights commit in their order. Fails with EIO
     /// if this flight was given up meanwhile.
     async fn wait_for_turn(&self, inode: &Inode, flight: &Flight) -> Result<(), Errno> {
-        let ready = |state: &mut State| {
-            let flights = &state.file.as_ref()?.flights;
+        let ready = |state: &mut InodeState| {
+            let flights = state.file.as_ref()?.uncommitted.flights();
             if !flights.iter().any(|other| other.number == flight.number) {
                 return Some(Err(Errno::EIO));
             }
@@ -189,7 +190,7 @@ impl WriteBack {
         }
         let window = self.limits.inline_total_bytes_max as u64 * INLINE_WINDOW;
         let from = to.saturating_sub(window);
-        let known = |state: &mut State| {
+        let known = |state: &mut InodeState| {
             let extents = &state.file().extents;
             extents.inline_within(from, to).map(|before| (before, extents.change))
         };
@@ -384,15 +385,19 @@ impl WriteBack {
             // because the commit would replace that time.
             state.ahead.unknown += 1;
             let file = state.file();
-            let patient = file.wanted <= file.committed;
-            (file.complete_commit(&mut commit), file.waiting_rename(flight, is_all), patient)
+            let patient = !file.uncommitted.is_wanted();
+            (
+                file.complete_commit(&mut commit),
+                file.uncommitted.waiting_rename(flight, is_all),
+                patient,
+            )
         };
         let commit = Operation::of(flight.session, op::Op::Commit(commit));
         let outcome = self.session.run(Operation { rename, patient, ..commit }).await;
         let mut state = inode.lock();
         state.ahead.unknown -= 1;
         if kills {
-            state.file().kill_priv_answered(outcome.is_ok());
+            state.file().privileges.commit_answered(outcome.is_ok());
         }
         outcome.map(|_| ())
     }

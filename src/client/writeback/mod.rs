@@ -4,7 +4,7 @@ pub mod closed;
 pub mod commit;
 pub mod flights;
 
-use crate::client::cache::Meta;
+use crate::client::cache::Cache;
 use crate::client::cache::inode::Inode;
 use crate::client::chunks::writers::Writers;
 use crate::client::loader::Loader;
@@ -28,7 +28,7 @@ pub struct WriteBack {
     limits: Arc<Limits>,
     runtime: tokio::runtime::Handle,
     masters: Arc<Masters>,
-    meta: Arc<Meta>,
+    cache: Arc<Cache>,
     session: Arc<Session>,
     writers: Arc<Writers>,
     classes: Arc<Classes>,
@@ -44,7 +44,7 @@ impl WriteBack {
     pub fn new(
         mount: Weak<dyn Mount>,
         masters: Arc<Masters>,
-        meta: Arc<Meta>,
+        cache: Arc<Cache>,
         session: Arc<Session>,
         writers: Arc<Writers>,
         classes: Arc<Classes>,
@@ -52,10 +52,10 @@ impl WriteBack {
     ) -> WriteBack {
         WriteBack {
             mount,
-            limits: meta.limits.clone(),
+            limits: cache.limits.clone(),
             runtime: tokio::runtime::Handle::current(),
             masters,
-            meta,
+            cache,
             session,
             writers,
             classes,

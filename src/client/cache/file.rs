@@ -1,0 +1,309 @@
+//! What the cache holds of a regular file. The lock of its inode guards all of it.
+
+use super::extents::ExtentMap;
+use super::truncated_tail::TruncatedTail;
+use super::uncommitted::Uncommitted;
+use crate::errno::Errno;
+use crate::pb::CommitOp;
+use crate::seam::Mono;
+
+/// What the cache holds of a regular file.
+#[derive(Debug, Default)]
+pub struct FileData {
+    /// Where the committed bytes are stored.
+    pub extents: ExtentMap,
+    /// Written bytes that are not committed yet.
+    pub uncommitted: Uncommitted,
+    /// Failed write-backs and lost bytes.
+    pub failures: Failures,
+    /// The open file descriptions on this mount, and the pin that they need.
+    pub opens: Opens,
+    /// Whether commits clear setuid and setgid.
+    pub privileges: Privileges,
+    /// Number of the file's entry among the closed files with extents (`ClosedExtents`), if the file ever had one.
+    pub closed_entry: Option<u64>,
+    /// The masters have refused to keep more bytes of the file inline.
+    pub inline_full: bool,
+    /// Number of changes of size by this mount that are under way.
+    pub resizing: u32,
+    /// Bytes that the last truncation cut off, for page reads of a kernel that does not know the new size yet.
+    pub cut: Option<Box<TruncatedTail>>,
+}
+
+impl FileData {
+    /// Whether the file has uncommitted bytes.
+    pub fn is_dirty(&self) -> bool {
+        self.uncommitted.is_dirty()
+    }
+
+    /// Whether an uncommitted write clears setuid and setgid.
+    pub fn kills_priv(&self) -> bool {
+        (self.privileges.to_clear && self.is_dirty()) || self.privileges.is_clearing()
+    }
+
+    /// Adds the file's new mtime to the commit of the oldest flight, unless the commit has one, and makes the commit
+    /// clear setuid and setgid if a write has asked for that. Returns whether it clears them. If so, the caller must
+    /// report the outcome of the commit to [`Privileges::commit_answered`].
+    #[must_use]
+    pub fn complete_commit(&mut self, commit: &mut CommitOp) -> bool {
+        let (written_at, keep_mtime) = match self.uncommitted.flights().front() {
+            Some(flight) => (flight.mtime_ns, flight.keep_mtime),
+            None => (self.uncommitted.written_at(), self.uncommitted.keeps_mtime()),
+        };
+        commit.mtime_ns.get_or_insert(written_at);
+        commit.keep_mtime = keep_mtime;
+        commit.kill_priv = self.privileges.take();
+        self.privileges.clearing += u32::from(commit.kill_priv);
+        commit.kill_priv
+    }
+}
+
+/// The failed write-backs of a file, and what is left to report of them.
+#[derive(Debug, Default)]
+pub struct Failures {
+    /// Number of failed write-backs. Each open file description reports each failure once.
+    count: u64,
+    /// Error of the latest failed write-back.
+    last: Option<Errno>,
+    /// Why written bytes were lost. The next rename or link of the file fails with this error, once, unless the file is
+    /// synced or emptied before.
+    lost: Option<Errno>,
+    /// A failed write-back is not repeated before this time, unless a caller waits for it.
+    retry_at: Mono,
+    /// When the first of the write-backs failed that have failed in a row.
+    failing_since: Option<Mono>,
+    /// Bytes were lost after a close(2) that did not wait. The next descriptor reports that.
+    untold: bool,
+}
+
+impl Failures {
+    /// Number of failed write-backs.
+    pub fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// The error of the latest failed write-back, if more than `count` have failed.
+    pub fn after(&self, count: u64) -> Option<Errno> {
+        self.last.filter(|_| self.count > count)
+    }
+
+    /// Why written bytes were lost, if the next rename or link must report that.
+    pub fn lost(&self) -> Option<Errno> {
+        self.lost
+    }
+
+    /// Whether a later call must report a loss.
+    pub fn is_unreported(&self) -> bool {
+        self.lost.is_some() || self.untold
+    }
+
+    /// Whether the latest write-back has failed.
+    pub fn is_failing(&self) -> bool {
+        self.failing_since.is_some()
+    }
+
+    /// Whether it is too soon to repeat a failed write-back that no caller waits for.
+    pub fn is_paused(&self, now: Mono) -> bool {
+        now < self.retry_at
+    }
+
+    /// Records a failed write-back.
+    pub fn record(&mut self, errno: Errno) {
+        self.count += 1;
+        self.last = Some(errno);
+    }
+
+    /// Delays the next write-back until this time, unless a caller waits for it.
+    pub fn pause_until(&mut self, at: Mono) {
+        self.retry_at = at;
+    }
+
+    /// Adds a failure to those in a row. Returns when the first of them happened.
+    pub fn extend_row(&mut self, now: Mono) -> Mono {
+        *self.failing_since.get_or_insert(now)
+    }
+
+    /// A write-back has succeeded.
+    pub fn end_row(&mut self) {
+        self.failing_since = None;
+    }
+
+    /// Records that written bytes were lost, for the next rename or link.
+    pub fn lose(&mut self, errno: Errno) {
+        self.lost = Some(errno);
+    }
+
+    /// [`Failures::lose`] with the error of the latest failed write-back.
+    pub fn lose_by_last(&mut self) {
+        self.lose(self.last.unwrap_or(Errno::EIO));
+    }
+
+    /// Returns the loss that the next rename or link would report, and forgets it.
+    pub fn take_lost(&mut self) -> Option<Errno> {
+        self.lost.take()
+    }
+
+    /// Makes the next open file description report the latest failure.
+    pub fn tell_next_open(&mut self) {
+        self.untold = true;
+    }
+
+    /// Must be called for a new open file description. Returns how many failures it need not report.
+    pub fn opened(&mut self) -> u64 {
+        self.count.saturating_sub(std::mem::take(&mut self.untold).into())
+    }
+}
+
+/// State of this mount's pin on a file. The masters keep a pinned file when its last name is removed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Pin {
+    /// The masters hold no pin.
+    #[default]
+    None,
+    /// The client has asked for a pin.
+    Requested,
+    /// The masters hold the pin.
+    Held,
+    /// The client has told the masters to drop the pin, because the file is not open here any more. This also cancels
+    /// a pin that was requested before.
+    Released,
+}
+
+/// The open file descriptions of an inode on this mount, and its pin.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Opens {
+    /// Open file descriptions on this mount. Of a directory only those count that have been open for a while.
+    count: u32,
+    /// Those of them that read through the kernel's page cache on every kernel.
+    page_readers: u32,
+    /// Since when the file has been open on this mount without a break.
+    since: Mono,
+    /// This mount's pin on the file.
+    pin: Pin,
+}
+
+impl Opens {
+    /// Number of open file descriptions.
+    pub fn count(&self) -> u32 {
+        self.count
+    }
+
+    /// Whether the inode is open on this mount.
+    pub fn any(&self) -> bool {
+        self.count() > 0
+    }
+
+    /// Whether an open file description reads through the kernel's page cache on every kernel.
+    pub fn any_page_reader(&self) -> bool {
+        self.page_readers > 0
+    }
+
+    /// Since when the inode has been open without a break.
+    pub fn since(&self) -> Mono {
+        self.since
+    }
+
+    /// The state of this mount's pin.
+    pub fn pin(&self) -> Pin {
+        self.pin
+    }
+
+    /// Counts an open file description that was opened at this time.
+    pub fn open(&mut self, at: Mono, reads_pages: bool) {
+        if self.count == 0 {
+            self.since = at;
+        }
+        self.count += 1;
+        self.page_readers += u32::from(reads_pages);
+    }
+
+    /// Undoes one [`Opens::open`].
+    pub fn close(&mut self, reads_pages: bool) {
+        self.count -= 1;
+        self.page_readers -= u32::from(reads_pages);
+    }
+
+    /// Whether the client must ask the masters for a pin now, because the file is open. Returns true once for each
+    /// pin.
+    pub fn request_pin(&mut self) -> bool {
+        let request = self.count > 0 && self.pin == Pin::None;
+        if request {
+            self.pin = Pin::Requested;
+        }
+        request
+    }
+
+    /// The masters have executed an operation that pins the file. If the client has released the pin since, the
+    /// masters will still drop it.
+    pub fn pinned(&mut self) {
+        if self.pin != Pin::Released {
+            self.pin = Pin::Held;
+        }
+    }
+
+    /// Whether the client must tell the masters to drop the pin, because the file is not open any more. Returns true
+    /// once for each pin.
+    pub fn release_pin(&mut self) -> bool {
+        let release = self.count == 0 && matches!(self.pin, Pin::Requested | Pin::Held);
+        if release {
+            self.pin = Pin::Released;
+        }
+        release
+    }
+
+    /// The masters have dropped the pin. If the file is open again, the client requests a new one.
+    pub fn unpinned(&mut self) {
+        if self.pin == Pin::Released {
+            self.pin = Pin::None;
+        }
+    }
+
+    /// The operation that requested the pin may be lost.
+    pub fn lose_pin_request(&mut self) {
+        if self.pin == Pin::Requested {
+            self.pin = Pin::None;
+        }
+    }
+
+    /// The session has ended, and the pin with it.
+    pub fn lose_pin(&mut self) {
+        self.pin = Pin::None;
+    }
+}
+
+/// Whether commits of a file clear setuid and setgid.
+#[derive(Debug, Default)]
+pub struct Privileges {
+    /// The next commit clears setuid and setgid.
+    to_clear: bool,
+    /// Number of commits under way that clear setuid and setgid.
+    clearing: u32,
+}
+
+impl Privileges {
+    /// Whether the next commit clears setuid and setgid.
+    pub fn are_to_clear(&self) -> bool {
+        self.to_clear
+    }
+
+    /// Whether a commit that clears them is under way.
+    pub fn is_clearing(&self) -> bool {
+        self.clearing > 0
+    }
+
+    /// Makes the next commit clear them.
+    pub fn clear_at_commit(&mut self) {
+        self.to_clear = true;
+    }
+
+    /// Returns whether the next commit was to clear them. Afterwards it does not.
+    pub fn take(&mut self) -> bool {
+        std::mem::take(&mut self.to_clear)
+    }
+
+    /// A commit that clears setuid and setgid was answered. If it failed, the next commit clears them.
+    pub fn commit_answered(&mut self, done: bool) {
+        self.clearing -= 1;
+        self.to_clear |= !done;
+    }
+}

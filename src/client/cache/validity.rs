@@ -1,0 +1,336 @@
+//! Whether a cached fact about an inode is valid: its time to live has not ended, or this mount holds the inode.
+//!
+//! **Invariant:** only this file reads and changes an inode's lease and the expiry of its attributes.
+
+use super::Cache;
+use super::inode::InodeState;
+use super::leases::{Lease, Leases};
+use crate::ids::{InodeId, NthSession};
+use crate::pb::{Attr, FileKind, op};
+use crate::seam::{self, Mono};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// What makes the cached state of an inode valid.
+#[derive(Debug, Default)]
+pub struct Validity {
+    /// Until when the attributes may be used without asking the masters.
+    attr_until: Mono,
+    /// This mount's lease of the inode.
+    hold: Option<Hold>,
+}
+
+/// This mount's lease of one inode.
+#[derive(Debug)]
+struct Hold {
+    /// State shared by all leases of the session that holds the inode.
+    lease: Arc<Lease>,
+    /// Whether this mount created the inode and has held it ever since.
+    born: bool,
+    /// Until when other mounts may have cached names of this directory.
+    seen_until: Mono,
+    /// The directory that has the only name of this file, if this mount holds that directory too. Then no other mount
+    /// can rename or remove the file.
+    home: Option<InodeId>,
+    /// Whether the cached attributes are those that the masters have when all queued operations are applied.
+    exact: bool,
+    /// The client is giving the inode back.
+    leaving: bool,
+    /// When this mount last changed the inode.
+    used: Mono,
+}
+
+impl Hold {
+    /// Whether no other mount can have changed the inode. If the leader has not answered for long, it may have ended
+    /// the session.
+    fn is_alone(&self) -> bool {
+        !self.leaving && seam::now() < self.lease.until()
+    }
+}
+
+impl InodeState {
+    /// [`InodeState::view`], unless the cached attributes have expired.
+    pub fn fresh(&self, now: Mono) -> Option<Attr> {
+        if now < self.validity.attr_until || self.knows_attr(now) { self.view() } else { None }
+    }
+
+    /// Whether the cached names, content and extents are valid because this mount holds the inode. For attributes see
+    /// [`InodeState::knows_attr`].
+    pub fn is_held(&self, now: Mono) -> bool {
+        let serves = |hold: &Hold| hold.exact && !hold.leaving && now < hold.lease.until();
+        self.validity.hold.as_ref().is_some_and(serves)
+    }
+
+    /// Whether the cached attributes are valid because this mount holds the inode. Other mounts can link, rename and
+    /// remove a held file, unless this mount also holds the directory that has its only name.
+    pub fn knows_attr(&self, now: Mono) -> bool {
+        self.is_changed_alone() && self.is_held(now)
+    }
+
+    /// Whether the cached size and content of the file are valid: this mount holds the file, or their time to live has
+    /// not expired.
+    pub fn knows_content(&self, now: Mono) -> bool {
+        self.is_held(now) || self.fresh(now).is_some()
+    }
+
+    /// The attributes of a file that this mount holds and whose extents are all cached. The client need not ask the
+    /// masters about such a file.
+    pub fn held_content(&self, now: Mono) -> Option<Attr> {
+        let complete = self.file.as_ref().is_some_and(|file| file.extents.is_complete());
+        self.attr.filter(|_| complete && self.knows_attr(now))
+    }
+
+    /// When a cache entry of this inode expires whose own time to live ends at `until`. The lease may extend that time.
+    pub fn valid_until(&self, until: Mono, now: Mono) -> Mono {
+        let held = self.validity.hold.as_ref().filter(|_| self.knows_attr(now));
+        held.map_or(until, |hold| until.max(hold.lease.until()))
+    }
+
+    /// Until when the cached attributes are valid, by their time to live or by the lease.
+    pub fn attr_valid_until(&self, now: Mono) -> Mono {
+        self.valid_until(self.validity.attr_until, now)
+    }
+
+    /// When the time to live of the cached attributes ends, regardless of a lease.
+    pub(super) fn attr_expiry(&self) -> Mono {
+        self.validity.attr_until
+    }
+
+    /// Whether only this mount can change the attributes. Another mount can change the link count and ctime of a held
+    /// file if it can reach one of the file's names.
+    pub fn is_changed_alone(&self) -> bool {
+        let is_dir = |attr: &Attr| attr.kind() == FileKind::Directory;
+        let has_home = self.validity.hold.as_ref().is_some_and(|hold| hold.home.is_some());
+        self.attr.is_some_and(|attr| is_dir(&attr) || (attr.nlink == 1 && has_home))
+    }
+
+    /// Whether this mount holds the file and the directory `home`, which has its only name. Then no other mount can
+    /// change the file in any way.
+    pub fn is_at_home(&self, home: InodeId, now: Mono) -> bool {
+        let there = self.validity.hold.as_ref().is_some_and(|hold| hold.home == Some(home));
+        there && self.is_held(now) && self.attr.is_some_and(|attr| attr.nlink == 1)
+    }
+
+    /// The lease under which an operation that changes this inode may be answered early; `None` if the operation must
+    /// wait for the masters.
+    pub fn may_answer(&self, now: Mono) -> Option<Arc<Lease>> {
+        let lease = &self.validity.hold.as_ref()?.lease;
+        let unsure = crate::guard!(BLINDEARLY, self.ahead.unknown > 0);
+        let late = crate::fault!("client: nothing answered early");
+        let may = self.is_held(now) && lease.has_space() && !unsure && !late;
+        may.then(|| lease.clone())
+    }
+
+    /// Whether no other mount can have changed the inode, because this mount relies on its lease.
+    pub(super) fn is_alone(&self) -> bool {
+        self.validity.hold.as_ref().is_some_and(Hold::is_alone)
+    }
+
+    /// Whether the inode is held, and its cached attributes are those that the masters have when all queued operations
+    /// are applied.
+    pub(super) fn is_exact(&self) -> bool {
+        self.validity.hold.as_ref().is_some_and(|hold| hold.exact)
+    }
+
+    /// Whether a lease of the inode is recorded, even one that the client may not rely on now.
+    pub fn has_hold(&self) -> bool {
+        self.validity.hold.is_some()
+    }
+
+    /// The session that holds the inode.
+    pub fn holding_session(&self) -> Option<NthSession> {
+        self.validity.hold.as_ref().map(|hold| hold.lease.session)
+    }
+
+    /// Whether other mounts may have cached names of this directory.
+    pub fn may_be_cached_elsewhere(&self, now: Mono) -> bool {
+        self.validity.hold.as_ref().is_none_or(|hold| now < hold.seen_until)
+    }
+
+    /// Whether close(2) need not wait for the commit: this mount has held the file since creating it, and the masters
+    /// have space.
+    pub fn may_close_early(&self) -> bool {
+        let safe =
+            self.validity.hold.as_ref().is_some_and(|hold| hold.born && hold.lease.has_space());
+        safe && self.is_held(seam::now())
+    }
+
+    /// When this mount last changed the inode; `None` if it does not hold the inode, or is giving it back.
+    pub fn last_use(&self) -> Option<Mono> {
+        self.validity.hold.as_ref().filter(|hold| !hold.leaving).map(|hold| hold.used)
+    }
+
+    // ---- changes ----
+
+    /// Records attributes from the masters, unless newer ones are cached.
+    pub fn learn(&mut self, attr: &Attr, until: Mono) {
+        let known = self.attr.map_or(0, |known| known.change);
+        let is_older = self.attr.is_some() && attr.change < known;
+        // The masters have not yet applied everything that is cached.
+        if is_older || self.ahead.early > 0 {
+            return;
+        }
+        let until = self.validity.attr_until.max(until);
+        if self.attr.is_some_and(|known| attr.size < known.size) {
+            let file = self.file.as_ref().filter(|file| file.is_dirty() && file.resizing == 0);
+            let written = file.map_or(0, |file| file.uncommitted.dirty_end());
+            // The kernel uses the old size until `until` at the latest.
+            self.keep_cut(attr.size.max(written), until);
+        }
+        self.attr = Some(*attr);
+        self.validity.attr_until = until;
+        let is_alone = self.is_alone();
+        if let Some(hold) = &mut self.validity.hold {
+            hold.exact = true;
+        }
+        if let Some(file) = &mut self.file
+            && file.extents.change != attr.change
+        {
+            if !is_alone {
+                file.extents.reset(attr.change);
+            } else if self.ahead.unknown == 0 {
+                // Other mounts can only have renamed the file.
+                file.extents.change = attr.change;
+            }
+            // Otherwise this mount may have changed the content. The answer to its operation brings the extents.
+        }
+    }
+
+    /// Caches attributes that an operation has just given to the inode, which has not changed otherwise.
+    pub fn set_attr(&mut self, attr: Attr, until: Mono) {
+        self.attr = Some(attr);
+        self.validity.attr_until = self.validity.attr_until.max(until);
+        if let Some(file) = &mut self.file {
+            file.extents.change = attr.change;
+        }
+    }
+
+    /// Caches the attributes of an inode whose create was answered early.
+    pub fn set_first_attr(&mut self, attr: Attr, until: Mono) {
+        self.attr = Some(attr);
+        self.validity.attr_until = until;
+    }
+
+    /// Records that the masters have granted this mount the inode's lease. The cached attributes must be current.
+    pub fn begin_hold(&mut self, lease: &Arc<Lease>, born: bool, now: Mono) {
+        let lease = lease.clone();
+        let (home, exact, leaving, seen_until) = (None, true, false, Mono(0));
+        self.validity.hold =
+            Some(Hold { lease, born, seen_until, home, exact, leaving, used: now });
+    }
+
+    /// The client is about to give the inode back. The cached attributes and names stay valid until `until`, as if the
+    /// client had just fetched them.
+    pub fn leave(&mut self, now: Mono, until: Mono) {
+        if self.knows_attr(now) {
+            self.validity.attr_until = self.validity.attr_until.max(until);
+            if let Some(dir) = &mut self.dir {
+                dir.renew(until);
+            }
+        }
+        if let Some(hold) = &mut self.validity.hold {
+            hold.leaving = true;
+        }
+    }
+
+    /// Drops the lease, because its session is over or the masters did not grant it. Other mounts may have changed the
+    /// file since.
+    pub fn lose_hold(&mut self) {
+        if self.validity.hold.take().is_some()
+            && let Some(file) = &mut self.file
+        {
+            let change = file.extents.change;
+            file.extents.reset(change);
+        }
+    }
+
+    /// Makes the client ask for the attributes again before it uses them.
+    pub fn outdate(&mut self) {
+        self.validity.attr_until = Mono(0);
+        if let Some(hold) = &mut self.validity.hold {
+            hold.exact = false;
+        }
+    }
+
+    /// Forgets the lease and keeps the extents. The masters have ended the lease, or the caller invalidates the cache.
+    pub fn end_hold(&mut self) {
+        self.validity.hold = None;
+    }
+
+    /// Records that this mount has changed the held inode.
+    pub(super) fn use_hold(&mut self, now: Mono) {
+        if let Some(hold) = &mut self.validity.hold {
+            hold.used = now;
+        }
+    }
+
+    /// Records the held directory that has the only name of this held file; `None` if there is none.
+    pub fn set_home(&mut self, home: Option<InodeId>) {
+        if let Some(hold) = &mut self.validity.hold {
+            hold.home = home;
+        }
+    }
+
+    /// Forgets the file's home if it is one of `dirs`. Returns true if it was, and the client is not giving the file
+    /// back already.
+    pub fn leave_home(&mut self, dirs: &BTreeSet<InodeId>) -> bool {
+        let Some(hold) = &mut self.validity.hold else { return false };
+        hold.home.take_if(|home| dirs.contains(home)).is_some() && !hold.leaving
+    }
+
+    /// Makes close(2) wait for the commit from now on.
+    pub fn end_early_closes(&mut self) {
+        if let Some(hold) = &mut self.validity.hold {
+            hold.born = false;
+        }
+    }
+}
+
+impl Cache {
+    /// Records the lease that the masters have granted in answer to `op`, on the inode with these attributes. `seen` is
+    /// true for a directory whose names other mounts may have cached.
+    pub fn held(&self, op: &op::Op, attr: &Attr, seen: bool, leases: &Leases) {
+        let (id, lease, now) = (InodeId(attr.inode), leases.current(), seam::now());
+        let parent = match op {
+            op::Op::Create(op) if attr.kind() != FileKind::Directory => {
+                self.table.get(InodeId(op.parent))
+            }
+            _ => None,
+        };
+        // While the directory is locked, the client does not begin to give it back.
+        let dir = parent.as_ref().map(|parent| parent.lock());
+        let inode = self.table.get_or_new(id);
+        let mut state = inode.lock();
+        if state.validity.hold.as_ref().is_some_and(|hold| hold.lease.session == lease.session) {
+            return;
+        }
+        if let Some(names) = &mut state.dir {
+            // Drop the cached names if another mount has changed the directory since.
+            names.observe(attr.change, self.until(now));
+        }
+        state.begin_hold(&lease, matches!(op, op::Op::Create(_)), now);
+
+        let at_home = dir.as_deref().is_some_and(InodeState::is_alone) && state.ahead.unknown == 0;
+        if let Some(hold) = &mut state.validity.hold {
+            hold.home = parent.as_ref().filter(|_| at_home).map(|parent| parent.id);
+            if seen {
+                hold.seen_until = now + self.limits.name_use_max();
+            }
+            // If the first answer to `op` was lost, a recall may have arrived before this one. Then the client is
+            // already giving the inode back.
+            hold.leaving = leases.is_wanted(id);
+        }
+        drop(state);
+        leases.add(inode);
+    }
+
+    /// The masters have taken these inodes back.
+    pub fn released(&self, inodes: &[u64]) {
+        for inode in inodes.iter().filter_map(|id| self.table.get(InodeId(*id))) {
+            let mut state = inode.lock();
+            if state.validity.hold.as_ref().is_some_and(|hold| hold.leaving) {
+                state.validity.hold = None;
+            }
+        }
+    }
+}
