@@ -7,8 +7,8 @@
 
 use crate::callers;
 use crate::shared::Shared;
-use crate::virtual_xattr::SYNC;
 use mooseng::client::kernel::Caller;
+use mooseng::client::kernel::xattrs::SYNC;
 use mooseng::errno::Errno;
 use mooseng::seam;
 use rustix::io::Errno as OsErrno;

@@ -1,14 +1,13 @@
 //! Requests about extended attributes. The client has those of files; the mount itself answers those that
-//! [`virtual_xattr`] names.
+//! [`xattrs`] names.
 
 use crate::callers::{CAP_SYS_ADMIN, capable};
 use crate::filesystem::{MooseFilesystem, bytes};
 use crate::shared::{done, xattr};
-use crate::virtual_xattr::{self, Name};
 use bytes::Bytes;
 use fuser::*;
 use mooseng::client::kernel::Call;
-use mooseng::errno::Errno as Failure;
+use mooseng::client::kernel::xattrs::{self, Get, Set};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
@@ -21,21 +20,19 @@ impl MooseFilesystem {
         flags: i32,
         reply: ReplyEmpty,
     ) {
-        match virtual_xattr::parse(name.as_bytes()) {
-            Some(Name::DropCaches) => {
+        match xattrs::to_set(name.as_bytes()) {
+            Ok(Set::DropCaches) => {
                 self.shared.client.drop_caches();
                 return reply.ok();
             }
-            Some(Name::Class) => {
+            Ok(Set::Class) => {
                 let class = String::from_utf8_lossy(value).into_owned();
                 return self.spawn_for(call, (reply, done), move |shared| async move {
                     shared.frontend.settle(call, shared.client.set_class(call.ino, &class).await)
                 });
             }
-            Some(Name::Acl | Name::Foreign) => return reply.error(Errno::EOPNOTSUPP),
-            Some(Name::Bare) => return reply.error(Errno::EINVAL),
-            Some(_) => return reply.error(Errno::EPERM),
-            None => {}
+            Ok(Set::Stored) => {}
+            Err(error) => return done(reply, Err(error)),
         }
         let (name, value) = (bytes(name), Bytes::copy_from_slice(value));
         self.spawn_for(call, (reply, done), move |shared| async move {
@@ -45,36 +42,31 @@ impl MooseFilesystem {
     }
 
     pub(crate) fn get_xattr(&self, call: Call, name: &OsStr, size: u32, reply: ReplyXattr) {
-        // The error if the file has no attribute of this name.
-        let mut absent = Failure::ENODATA;
         let at_once =
             |reply, outcome| xattr((reply, size), self.shared.frontend.settle(call, outcome));
-        match virtual_xattr::parse(name.as_bytes()) {
-            Some(Name::Mount) => return at_once(reply, Ok(self.shared.about.clone().into())),
-            Some(Name::Sync) => {
+        let absent = match xattrs::to_get(name.as_bytes()) {
+            Ok(Get::Mount) => return at_once(reply, Ok(self.shared.about.clone().into())),
+            Ok(Get::Sync) => {
                 return self.spawn(call, ((reply, size), xattr), move |shared| async move {
                     Ok(shared.sync_report().await.into())
                 });
             }
-            Some(Name::Classes) => return self.describe(call, None, size, reply),
-            Some(Name::Extents(from)) => return self.describe(call, Some(from), size, reply),
-            Some(Name::Stats) => return at_once(reply, Ok(self.shared.stats().into())),
-            Some(Name::Acl) => return reply.error(Errno::EOPNOTSUPP),
-            Some(Name::Bare) => return reply.error(Errno::EINVAL),
-            Some(Name::Foreign) => absent = Failure::EOPNOTSUPP,
-            Some(_) => return reply.error(Errno::ENODATA),
-            None => {}
-        }
+            Ok(Get::Classes) => return self.describe(call, None, size, reply),
+            Ok(Get::Extents(from)) => return self.describe(call, Some(from), size, reply),
+            Ok(Get::Stats) => return at_once(reply, Ok(self.shared.stats().into())),
+            Ok(Get::Stored(absent)) => absent,
+            Err(error) => return xattr((reply, size), Err(error)),
+        };
         if !self.shared.frontend.is_squashed(call)
             && let Some(known) = self.shared.client.getxattr_cached(call.ino, name.as_bytes())
         {
             self.inline();
-            return at_once(reply, known.map_err(|error| replace_enodata(error, absent)));
+            return at_once(reply, known.map_err(|error| absent.replace(error)));
         }
         let name = bytes(name);
         self.spawn_for(call, ((reply, size), xattr), move |shared| async move {
             let outcome = shared.client.getxattr(call.ino, &name).await;
-            shared.frontend.settle(call, outcome.map_err(|error| replace_enodata(error, absent)))
+            shared.frontend.settle(call, outcome.map_err(|error| absent.replace(error)))
         });
     }
 
@@ -115,25 +107,15 @@ impl MooseFilesystem {
     }
 
     pub(crate) fn remove_xattr(&self, call: Call, name: &OsStr, reply: ReplyEmpty) {
-        // The error if the file has no attribute of this name.
-        let mut absent = Failure::ENODATA;
-        match virtual_xattr::parse(name.as_bytes()) {
-            Some(Name::Acl) => return reply.error(Errno::EOPNOTSUPP),
-            Some(Name::Bare) => return reply.error(Errno::EINVAL),
-            Some(Name::Foreign) => absent = Failure::EOPNOTSUPP,
-            Some(_) => return reply.error(Errno::ENODATA),
-            None => {}
-        }
+        let absent = match xattrs::to_remove(name.as_bytes()) {
+            Ok(absent) => absent,
+            Err(error) => return done(reply, Err(error)),
+        };
         let name = bytes(name);
         self.spawn_for(call, (reply, done), move |shared| async move {
             let outcome = shared.client.removexattr(call.ino, &name).await;
-            let outcome = outcome.map_err(|error| replace_enodata(error, absent));
+            let outcome = outcome.map_err(|error| absent.replace(error));
             shared.frontend.settle(call, outcome)
         });
     }
-}
-
-/// The error of a call, with `absent` in place of ENODATA.
-fn replace_enodata(error: Failure, absent: Failure) -> Failure {
-    if error == Failure::ENODATA { absent } else { error }
 }

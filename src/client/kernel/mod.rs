@@ -15,6 +15,7 @@ mod locks;
 mod opening;
 mod requests;
 mod view;
+pub mod xattrs;
 
 pub use crate::client::masters::caller::Caller;
 pub use crate::client::{LockFound, LockRequest};

@@ -1,5 +1,8 @@
 //! Recognises the names of extended attributes that are not ordinary ones of a file. Some are virtual: the mount itself
-//! answers them, and neither stores nor lists them. The others cannot be set on any file.
+//! answers them, and neither stores nor lists them. The others cannot be set on any file. This file also chooses the
+//! errno of each request with such a name.
+
+use crate::errno::Errno;
 
 /// Read it for JSON with the cluster, the masters and the mount point.
 pub const MOUNT: &str = "mooseng.mount";
@@ -9,9 +12,9 @@ pub const STATS: &str = "mooseng.stats";
 pub const DROP_CACHES: &str = "mooseng.drop_caches";
 /// Read it to make all changes of the mount durable. The value is empty, or says what is not durable. For a name in
 /// `system.` the kernel checks no permissions, for which it might have to wait for the masters.
-pub(crate) const SYNC: &str = "system.mooseng.sync";
+pub const SYNC: &str = "system.mooseng.sync";
 /// A name that every version refuses at once, without asking the masters.
-pub(crate) const REFUSED: &str = "system.posix_acl_";
+pub const REFUSED: &str = "system.posix_acl_";
 
 /// Write the name of a storage class to choose it for the file or directory.
 pub const CLASS: &str = "mooseng.class";
@@ -21,7 +24,7 @@ pub const CLASSES: &str = "mooseng.classes";
 pub const EXTENTS: &str = "mooseng.extents.";
 
 /// Names that are not ordinary attributes of a file.
-pub(crate) enum Name {
+enum Name {
     Mount,
     Stats,
     DropCaches,
@@ -44,7 +47,7 @@ pub(crate) enum Name {
 const NAMESPACES: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
 
 /// Classifies a name. `None` means an ordinary attribute of a file.
-pub(crate) fn parse(name: &[u8]) -> Option<Name> {
+fn parse(name: &[u8]) -> Option<Name> {
     let offset = name
         .strip_prefix(EXTENTS.as_bytes())
         .and_then(|rest| str::from_utf8(rest).ok()?.parse().ok());
@@ -61,5 +64,84 @@ pub(crate) fn parse(name: &[u8]) -> Option<Name> {
         _ if NAMESPACES.contains(&name) => Some(Name::Bare),
         _ if NAMESPACES.iter().any(|space| name.starts_with(space)) => None,
         _ => Some(Name::Foreign),
+    }
+}
+
+/// What a request to set an attribute does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Set {
+    /// Sets an attribute of the file.
+    Stored,
+    /// See [`DROP_CACHES`].
+    DropCaches,
+    /// See [`CLASS`].
+    Class,
+}
+
+/// Where the value of an attribute comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Get {
+    /// From the file.
+    Stored(Absent),
+    /// See [`MOUNT`].
+    Mount,
+    /// See [`STATS`].
+    Stats,
+    /// See [`SYNC`].
+    Sync,
+    /// See [`CLASSES`].
+    Classes,
+    /// See [`EXTENTS`]; with the offset.
+    Extents(u64),
+}
+
+/// The error that a program gets if the file has no attribute of the name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Absent(Errno);
+
+impl Absent {
+    /// The error of a call, with this one in place of ENODATA.
+    pub fn replace(self, error: Errno) -> Errno {
+        if error == Errno::ENODATA { self.0 } else { error }
+    }
+}
+
+/// What setxattr(2) does with this name, or the error that refuses it.
+pub fn to_set(name: &[u8]) -> Result<Set, Errno> {
+    match parse(name) {
+        None => Ok(Set::Stored),
+        Some(Name::DropCaches) => Ok(Set::DropCaches),
+        Some(Name::Class) => Ok(Set::Class),
+        Some(Name::Acl | Name::Foreign) => Err(Errno::EOPNOTSUPP),
+        Some(Name::Bare) => Err(Errno::EINVAL),
+        Some(_) => Err(Errno::EPERM),
+    }
+}
+
+/// What getxattr(2) reads for this name, or the error that refuses it.
+pub fn to_get(name: &[u8]) -> Result<Get, Errno> {
+    match parse(name) {
+        Some(Name::Mount) => Ok(Get::Mount),
+        Some(Name::Stats) => Ok(Get::Stats),
+        Some(Name::Sync) => Ok(Get::Sync),
+        Some(Name::Classes) => Ok(Get::Classes),
+        Some(Name::Extents(from)) => Ok(Get::Extents(from)),
+        other => stored(other).map(Get::Stored),
+    }
+}
+
+/// The error of removexattr(2) if the file lacks this name, or the error that refuses the call.
+pub fn to_remove(name: &[u8]) -> Result<Absent, Errno> {
+    stored(parse(name))
+}
+
+/// Refuses a name that no file can have.
+fn stored(name: Option<Name>) -> Result<Absent, Errno> {
+    match name {
+        None => Ok(Absent(Errno::ENODATA)),
+        Some(Name::Foreign) => Ok(Absent(Errno::EOPNOTSUPP)),
+        Some(Name::Acl) => Err(Errno::EOPNOTSUPP),
+        Some(Name::Bare) => Err(Errno::EINVAL),
+        Some(_) => Err(Errno::ENODATA),
     }
 }
