@@ -23,7 +23,6 @@ pub mod pb;
 pub mod checksum;
 pub mod codec;
 pub mod erasure;
-pub mod posix;
 pub mod seam;
 pub mod trust;
 
@@ -31,6 +30,8 @@ pub mod trust;
 // compile them for the simulated one as well would take a minute.
 #[cfg(not(all(test, feature = "sim")))]
 pub mod namespace;
+#[cfg(not(all(test, feature = "sim")))]
+pub mod posix;
 #[cfg(not(all(test, feature = "sim")))]
 pub mod placement;
 #[cfg(not(all(test, feature = "sim")))]
