@@ -5,14 +5,14 @@ use crate::fail::{self, Fail};
 use crate::signals::Stop;
 use crate::{credentials, files, logging, metrics, nodes};
 use clap::Parser;
-use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
+use mooseng::chunkserver::ChunkserverConfig;
 use mooseng::ids::Uuid;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 #[derive(Parser)]
 #[command(name = "mooseng-chunkserver", version, about = "Keeps the bytes of a MooseNG cluster")]
-struct Cli {
+pub(crate) struct Cli {
     /// Data directories, one for each disk; each must exist, and be empty or this server's own
     #[arg(long, value_delimiter = ',', value_name = "DIR")]
     data: Vec<PathBuf>,
@@ -115,7 +115,7 @@ async fn serve(
     let signal = tokio::select! {
         biased;
         signal = stop.wait() => signal,
-        failed = metrics::serve(metrics, || counters(&server)) => return failed,
+        failed = metrics::serve(metrics, || metrics::of_chunkserver(&server)) => return failed,
         why = server.refused() => {
             server.stop().await;
             return Err(Fail::new(why));
@@ -124,18 +124,4 @@ async fn serve(
     tracing::info!(signal, "signal received: the chunkserver stops");
     server.stop().await;
     Ok(())
-}
-
-fn counters(server: &Chunkserver) -> Vec<(&'static str, u64)> {
-    let now = server.metrics();
-    vec![
-        ("chunkserver_appends", now.appends),
-        ("chunkserver_appended_bytes", now.appended_bytes),
-        ("chunkserver_reads", now.reads),
-        ("chunkserver_read_bytes", now.read_bytes),
-        ("chunkserver_resident_reads", now.resident_reads),
-        ("chunkserver_rebuilds", now.rebuilds),
-        ("chunkserver_syncs", now.syncs),
-        ("chunkserver_pending", now.pending),
-    ]
 }

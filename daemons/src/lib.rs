@@ -33,6 +33,8 @@ pub mod metrics;
 pub mod mount;
 #[cfg(not(feature = "sim"))]
 pub mod nodes;
+#[cfg(all(test, not(feature = "sim")))]
+mod reference;
 #[cfg(not(feature = "sim"))]
 pub mod signals;
 

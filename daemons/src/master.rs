@@ -6,7 +6,7 @@ use crate::nodes::{self, MasterPlan, RunningMaster};
 use crate::signals::Stop;
 use crate::{alone, credentials, files, logging, metrics};
 use clap::Parser;
-use mooseng::master::{Master, MasterConfig};
+use mooseng::master::MasterConfig;
 use mooseng::wire::address::DEFAULT_HOST;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 #[derive(Parser)]
 #[command(name = "mooseng-master", version, about = "Keeps the namespace of a MooseNG cluster")]
-struct Cli {
+pub(crate) struct Cli {
     /// Data directory: made by `mooseng init`, or an empty one with --join
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -131,27 +131,10 @@ async fn serve(
     tokio::select! {
         biased;
         signal = stop.wait() => tracing::info!(signal, "signal received: the master stops"),
-        failed = metrics::serve(metrics, || counters(master)) => return failed,
+        failed = metrics::serve(metrics, || metrics::of_master(master)) => return failed,
         // The log or the tables failed. The process ends at once, so that it writes no more to them.
         reason = failed.recv() => return Err(Fail::new(reason.unwrap_or_default())),
     }
     running.stop().await;
     Ok(())
-}
-
-fn counters(master: &Master) -> Vec<(&'static str, u64)> {
-    let (now, behind) = (master.raft().metrics(), master.copies_behind());
-    vec![
-        ("master_log_fsyncs", now.fsyncs),
-        ("master_log_entries", now.entries),
-        ("master_log_bytes", now.log_bytes),
-        ("master_operations", now.operations),
-        ("master_applied_index", master.raft().applied().get()),
-        ("master_leads", u64::from(master.raft().is_leader_ready())),
-        ("master_copies_behind_bytes", behind.iter().map(|region| region.behind_bytes).sum()),
-        (
-            "master_copies_behind_seconds",
-            behind.iter().map(|region| region.behind_ms / 1000).max().unwrap_or(0),
-        ),
-    ]
 }

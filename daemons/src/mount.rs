@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Default, Parser)]
 #[command(name = "mooseng-mount", version, about = "Mounts a MooseNG cluster")]
-struct Cli {
+pub(crate) struct Cli {
     /// The credential file of an export, or masters as HOST or HOST:PORT, separated by commas; the configured ones if
     /// only DIR is given
     #[arg(value_name = "[FILE|MASTERS] DIR", num_args = 1..=2, required = true)]

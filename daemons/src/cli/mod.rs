@@ -22,7 +22,7 @@ use std::process::ExitCode;
 
 #[derive(Parser)]
 #[command(name = "mooseng", version, about = "A POSIX filesystem over many machines")]
-struct Cli {
+pub(crate) struct Cli {
     #[command(flatten)]
     common: Common,
     #[command(subcommand)]

@@ -5,6 +5,16 @@ use mooseng::limits::Limits;
 use serde::Deserialize;
 use std::time::Duration;
 
+/// A key of `[limits]`, for the manual.
+#[cfg(test)]
+pub(crate) struct Key {
+    pub name: &'static str,
+    /// The field of [`Limits`] that it sets.
+    pub field: &'static str,
+    pub get: fn(&Limits) -> u64,
+    pub set: fn(&mut Limits, u64),
+}
+
 macro_rules! limits {
     (times { $($time:ident => $time_field:ident),* $(,)? } numbers { $($number:ident),* $(,)? }) => {
         /// Bounds that a configuration changes; those that are `None` keep their production values. Times are in
@@ -16,6 +26,23 @@ macro_rules! limits {
             $(pub $time: Option<u64>,)*
             $(pub $number: Option<u64>,)*
         }
+
+        /// All keys of `[limits]`.
+        #[cfg(test)]
+        pub(crate) const KEYS: &[Key] = &[
+            $(Key {
+                name: stringify!($time),
+                field: stringify!($time_field),
+                get: |limits| limits.$time_field.as_millis() as u64,
+                set: |limits, ms| limits.$time_field = Duration::from_millis(ms),
+            },)*
+            $(Key {
+                name: stringify!($number),
+                field: stringify!($number),
+                get: |limits| limits.$number as u64,
+                set: |limits, value| limits.$number = value.try_into().unwrap_or(limits.$number),
+            },)*
+        ];
 
         impl LimitsConfig {
             fn copy_into(&self, limits: &mut Limits) -> Result<(), Fail> {

@@ -2,6 +2,8 @@
 //!
 //! The file is TOML with the sections below. The environment variable `MOOSENG_SECTION__KEY` sets a key; commas
 //! separate the items of a list. Variables without `__`, such as the simulator's `MOOSENG_SEED`, are no configuration.
+//!
+//! The docstrings of the sections and their keys are also the text of `docs/reference/configuration.md`.
 
 pub mod address;
 pub mod limits;
@@ -37,9 +39,10 @@ pub struct Config {
 pub struct Cluster {
     /// 32 hexadecimal digits; the program refuses any other cluster.
     pub id: Option<String>,
-    /// Addresses of the masters.
+    /// Addresses of the masters, each as `HOST` or `HOST:PORT`.
     pub masters: Vec<String>,
-    /// The token with which a new master or chunkserver joins.
+    /// The token with which a new master or chunkserver joins. Unlike `--join`, it does not show in the list of
+    /// processes.
     pub token: Option<String>,
     /// The credential file of a mount or an administrator.
     pub credential: Option<PathBuf>,
@@ -47,23 +50,24 @@ pub struct Cluster {
     pub survivor: String,
 }
 
-/// `[node]`: this daemon.
+/// `[node]`: this master or chunkserver.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Node {
-    /// Address to listen at.
+    /// Address to listen at. The default is port 9420 for a master and 9422 for a chunkserver: of all addresses if the
+    /// cluster refuses strangers, otherwise of 127.0.0.1.
     pub listen: Option<String>,
-    /// Address by which others reach this node; the listen address if absent.
+    /// Addresses by which others reach this node, separated by commas; those at which it listens if absent.
     pub advertise: Option<String>,
     /// Address of a master's gRPC service; at the port after `listen` if absent.
     pub grpc: Option<String>,
-    /// Address that serves counters as Prometheus text; none if absent.
+    /// Address that serves counters as Prometheus text, at port 9423 unless it names another; none if absent.
     pub metrics: Option<String>,
     /// A master's data directory.
     pub data_dir: Option<PathBuf>,
     /// A chunkserver's data directories, one for each disk.
     pub data_dirs: Vec<PathBuf>,
-    /// Where a master or chunkserver stands, such as `rack=r1`.
+    /// Where a master or chunkserver stands, such as `region=eu` and `rack=r1`. A master uses only its region.
     pub labels: Vec<String>,
 }
 
@@ -71,9 +75,9 @@ pub struct Node {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Log {
-    /// `text` or `json`.
+    /// `text` (the default), or `json` for one JSON object in each line.
     pub format: LogFormat,
-    /// A level, or a list of levels and targets such as `info,openraft=debug`.
+    /// A level, or a list of levels and targets such as `info,openraft=debug`. The default is `info`.
     pub level: Option<String>,
     /// File for log lines. The default is standard error, which a mount in the background does not have.
     pub file: Option<PathBuf>,

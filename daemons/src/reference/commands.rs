@@ -1,0 +1,70 @@
+//! The page of commands, from the parsers of the four programs.
+
+use super::Page;
+use crate::{chunkserver, cli, master, mount};
+use clap::{Arg, Command, CommandFactory};
+
+/// Describes a command and all below it. `above` are the words that lead to it.
+fn describe(page: &mut Page, above: &[&str], command: &Command) {
+    let words = [above, &[command.get_name()]].concat();
+    page.heading(2 + above.len(), &words.join(" "));
+    page.paragraph(&format!("{}.", command.get_about().expect("a command has a description")));
+    let usage = command.clone().render_usage().to_string();
+    page.code("text", usage.trim_start_matches("Usage: "));
+    // Flags of all commands are listed once, with their program.
+    let is_listed = |arg: &&Arg| {
+        let is_inherited = arg.is_global_set() && !above.is_empty();
+        !arg.is_hide_set() && !is_inherited && !["help", "version"].contains(&arg.get_id().as_str())
+    };
+    page.list(command.get_arguments().filter(is_listed).map(item));
+    for below in command.get_subcommands().filter(|below| !below.is_hide_set()) {
+        if below.get_name() != "help" {
+            describe(page, &words, below);
+        }
+    }
+}
+
+fn item(arg: &Arg) -> String {
+    let short = arg.get_short().filter(|_| arg.get_long().is_some());
+    let short = short.map(|letter| format!("`-{letter}`, ")).unwrap_or_default();
+    let help = arg.get_help().unwrap_or_else(|| panic!("{arg} has no description"));
+    let mut text = format!("{short}`{arg}`: {help}");
+    if arg.get_action().takes_values() {
+        let values = arg.get_possible_values();
+        let names: Vec<_> = values.iter().map(|value| value.get_name()).collect();
+        if !names.is_empty() {
+            text += &format!(" [one of: {}]", names.join(", "));
+        }
+        for default in arg.get_default_values() {
+            text += &format!(" [default: {}]", default.display());
+        }
+    }
+    text
+}
+
+#[test]
+fn the_page_lists_the_commands_and_flags_of_the_programs() {
+    let mut page = Page::new("Commands");
+    page.paragraph(
+        "MooseNG has four programs: [`mooseng`](#mooseng) for administration, and the daemons \
+         [`mooseng-master`](#mooseng-master), [`mooseng-chunkserver`](#mooseng-chunkserver) and \
+         [`mooseng-mount`](#mooseng-mount). Each takes `--help` and `--version`. The flags that are \
+         listed for `mooseng` itself may also follow its commands. A flag wins over the \
+         [configuration](configuration.md).",
+    );
+    page.paragraph(
+        "A program that cannot go on prints one line. Its exit code is 2 if the command line or the \
+         configuration is wrong, and 1 for other failures.",
+    );
+    let programs = [
+        cli::Cli::command(),
+        master::Cli::command(),
+        chunkserver::Cli::command(),
+        mount::Cli::command(),
+    ];
+    for mut program in programs {
+        program.build();
+        describe(&mut page, &[], &program);
+    }
+    page.compare("docs/reference/commands.md");
+}

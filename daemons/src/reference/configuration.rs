@@ -1,0 +1,178 @@
+//! The page of settings. Their meanings are the docstrings of their fields, which only the source files have.
+
+use super::{Page, in_repository};
+use crate::config::DEFAULT_FILE;
+use crate::config::limits::{KEYS, Key};
+use mooseng::limits::{CHUNK_BYTES_MAX, Limits};
+
+/// A value above the range of every limit.
+const TOO_MUCH: u64 = 1 << 50;
+
+/// A public field of a struct.
+struct Field {
+    /// The last plain comment above it, which names a group of fields.
+    group: String,
+    name: String,
+    kind: String,
+    docstring: String,
+}
+
+fn source(path: &str) -> String {
+    std::fs::read_to_string(in_repository(path)).expect("a readable source file")
+}
+
+/// The fields of the struct `name` in a source text.
+fn fields(source: &str, name: &str) -> Vec<Field> {
+    let (_, body) = source.split_once(&format!("pub struct {name} {{\n")).expect("the struct");
+    let (mut fields, mut group, mut doc) = (Vec::new(), "", Vec::new());
+    for line in body.lines().take_while(|line| *line != "}").map(str::trim) {
+        if let Some(text) = line.strip_prefix("/// ") {
+            doc.push(text);
+        } else if let Some(text) = line.strip_prefix("// ") {
+            group = text;
+        } else if let Some((name, kind)) =
+            line.strip_prefix("pub ").and_then(|f| f.split_once(": "))
+        {
+            assert!(!doc.is_empty(), "{name} has no docstring");
+            fields.push(Field {
+                group: group.to_owned(),
+                name: name.to_owned(),
+                kind: kind.trim_end_matches(',').to_owned(),
+                docstring: for_users(&std::mem::take(&mut doc).join(" ")),
+            });
+        }
+    }
+    fields
+}
+
+/// A docstring without the tags of rules and the names of constants, which users do not know.
+fn for_users(docstring: &str) -> String {
+    let mut text = docstring.replace("CHUNK_BYTES_MAX", &format!("{} MiB", CHUNK_BYTES_MAX >> 20));
+    while let Some(start) = text.find(" (rule") {
+        let length = text[start..].find(')').expect("a closing bracket");
+        text.replace_range(start..=start + length, "");
+    }
+    text
+}
+
+/// Describes all sections but `[limits]`.
+fn sections(page: &mut Page) {
+    let source = source("daemons/src/config/mod.rs");
+    for section in fields(&source, "Config").iter().filter(|section| section.name != "limits") {
+        let title = format!("`[{}]`", section.name);
+        let (_, about) = source.split_once(&format!("/// {title}: ")).expect("its docstring");
+        page.heading(2, &title);
+        page.paragraph(&format!("This section describes {}", about.lines().next().unwrap()));
+        page.list(fields(&source, &section.kind).iter().map(|key| {
+            let kind = if key.kind.starts_with("Vec<") { " (a list)" } else { "" };
+            format!("`{}`{kind}: {}", key.name, key.docstring)
+        }));
+    }
+}
+
+/// A value of a key with its unit, in the largest unit that divides it.
+fn amount(key: &Key, value: u64) -> String {
+    let units: &[(u64, &str)] = if key.name.contains("_ms") {
+        &[(86_400_000, "days"), (3_600_000, "h"), (60_000, "min"), (1000, "s"), (1, "ms")]
+    } else if key.name.contains("_bytes") {
+        &[(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"), (1, "bytes")]
+    } else {
+        &[]
+    };
+    match units.iter().find(|(unit, _)| value > 0 && value.is_multiple_of(*unit)) {
+        Some((unit, name)) => format!("{} {name}", value / unit),
+        None if value > 1 << 32 && value.is_power_of_two() => format!("2^{}", value.ilog2()),
+        None => value.to_string(),
+    }
+}
+
+/// The range into which [`Limits::fit`] moves a key while the others have their defaults, if there is one.
+fn range(key: &Key) -> Option<String> {
+    let fitted = |value| {
+        let mut limits = Limits::production();
+        (key.set)(&mut limits, value);
+        limits.fit();
+        limits
+    };
+    let [zero, one, most] = [0, 1, TOO_MUCH].map(|value| (key.get)(&fitted(value)));
+    if most == TOO_MUCH {
+        return None;
+    }
+    // Some keys refuse 0 instead of moving it, and some have their least value among the conditions.
+    let least = if fitted(0).check().is_ok() { Some(zero) } else { (one > 1).then_some(one) };
+    Some(match least {
+        Some(least) => format!("from {} to {}", amount(key, least), amount(key, most)),
+        None => format!("at most {}", amount(key, most)),
+    })
+}
+
+fn limit(key: &Key, field: &Field) -> String {
+    let default = (key.get)(&Limits::production());
+    let (name, meaning) = (key.name, &field.docstring);
+    if field.kind == "bool" {
+        return format!("`{name} = {default}` (0 or 1): {meaning}");
+    }
+    let mut notes = vec![amount(key, default)];
+    notes.retain(|amount| !amount.starts_with(&default.to_string()));
+    notes.extend(range(key));
+    let notes = if notes.is_empty() { String::new() } else { format!(" ({})", notes.join("; ")) };
+    format!("`{name} = {default}`{notes}: {meaning}")
+}
+
+/// The conditions between settings, in the words with which a program refuses to start.
+fn conditions() -> Vec<String> {
+    let source = source("src/limits/checks.rs");
+    let texts = source.split('"').skip(1).step_by(2);
+    let conditions = texts.filter(|text| KEYS.iter().any(|key| text.starts_with(key.name)));
+    conditions.map(|text| format!("`{text}`")).collect()
+}
+
+fn limits(page: &mut Page) {
+    page.heading(2, "`[limits]`");
+    page.paragraph(
+        "Each value is a whole number: milliseconds if the key has `_ms` in its name, bytes if it has \
+         `_bytes`, and otherwise a count, or 0 and 1 for off and on. The lists show each key with its \
+         default. A value outside of its range is moved to the nearest one that works, and the program \
+         says so when it starts. A deadline of 0 is refused.",
+    );
+    let fields = fields(&source("src/limits.rs"), "Limits");
+    let mut listed = 0;
+    for group in fields.chunk_by(|a, b| a.group == b.group) {
+        let item =
+            |field: &Field| Some(limit(KEYS.iter().find(|key| key.field == field.name)?, field));
+        let items: Vec<String> = group.iter().filter_map(item).collect();
+        listed += items.len();
+        if !items.is_empty() {
+            page.heading(3, &group[0].group);
+            page.list(items);
+        }
+    }
+    assert_eq!(listed, KEYS.len(), "the fields of some keys were not found");
+    page.heading(3, "Conditions");
+    page.paragraph(
+        "A small `chunk_bytes` also lowers `append_bytes_max` to one chunk, and `dirty_bytes_max` to \
+         eight. Give all processes the same `attr_ttl_ms`, or a mount a lower one: with a higher one \
+         the mount may use a name after its file is gone. A program refuses to start unless these \
+         conditions hold:",
+    );
+    page.list(conditions());
+}
+
+#[test]
+fn the_page_lists_the_settings_of_the_programs() {
+    let mut page = Page::new("Configuration");
+    page.paragraph(&format!(
+        "A program takes each setting from its [flag](commands.md), else from the environment, else \
+         from the configuration file; otherwise the setting has its default. The file is the one that \
+         `--config` names, or without that flag `{DEFAULT_FILE}` if it exists. It is TOML in UTF-8, \
+         and no key is required. An unknown section or key is an error."
+    ));
+    page.paragraph(
+        "The environment variable `MOOSENG_SECTION__KEY` sets a key, with commas between the items of \
+         a list: `MOOSENG_NODE__DATA_DIRS=/srv/a,/srv/b` sets `data_dirs` in `[node]`. Users keep their \
+         credentials in `~/.config/mooseng`, unless `MOOSENG_CREDENTIALS` names another directory.",
+    );
+    sections(&mut page);
+    limits(&mut page);
+    page.compare("docs/reference/configuration.md");
+}
