@@ -1,5 +1,5 @@
-//! Rules for sources and docs that the compiler does not check: imports between modules, lengths of files, marks of
-//! open work, vague words, and references to the protocol's rules.
+//! Rules for sources and docs that the compiler does not check: imports between modules, sizes of files and folders,
+//! marks of open work, vague words, references to the protocol's rules, and the form of the manual.
 #![expect(clippy::disallowed_methods, reason = "these tests read the repository")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,8 +16,23 @@ const FLOORS: [&[&str]; 6] = [
     &["master", "chunkserver", "client"],
 ];
 
+/// The parts of `src/client` and `src/master`. A part imports only from the parts before it, and from `mod.rs`.
+const PARTS: [(&str, &str); 2] = [
+    (
+        "client",
+        "types attempts operations masters cache session chunks handles loader writeback early ops kernel",
+    ),
+    ("master", "cursor leadership node chunks access chunkservers mounts jobs admin rpc"),
+];
+
 /// Longest source file, lines.
 const LINES_MAX: usize = 800;
+/// Most source files in one folder.
+const FILES_MAX: usize = 25;
+/// Most words in a cell of a table.
+const CELL_WORDS_MAX: usize = 25;
+/// The page that states the rules of the protocol.
+const RULES_PAGE: &str = "docs/internals/rules.md";
 
 /// Words that hide who does what. They are written in two parts here, because this file is checked too.
 const VAGUE_WORDS: [&str; 5] = [
@@ -78,14 +93,19 @@ fn module_of(path: &str) -> Option<&str> {
 
 /// The names right after `crate::` in a line of code, also in `crate::{a, b::c}`.
 fn crate_names(line: &str) -> BTreeSet<String> {
+    names_after("crate::", line)
+}
+
+/// The names right after a path that ends with `::`.
+fn names_after(path: &str, line: &str) -> BTreeSet<String> {
     let code = line.split("//").next().unwrap_or("");
     let word = |text: &str| -> String {
         text.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()
     };
     let mut names = BTreeSet::new();
-    for (at, found) in code.match_indices("crate::") {
+    for (at, found) in code.match_indices(path) {
         let before = code[..at].chars().next_back();
-        if before.is_some_and(|c| c.is_alphanumeric() || c == '_' || c == '$') {
+        if before.is_some_and(|c| c.is_alphanumeric() || matches!(c, '_' | '$' | ':')) {
             continue;
         }
         let rest = &code[at + found.len()..];
@@ -125,7 +145,7 @@ fn statements(text: &str) -> Vec<String> {
             lines.push(line.to_owned());
         }
         let last = lines.last().expect("just pushed");
-        let import = last.contains("use crate::{") || last.contains("use super::");
+        let import = last.contains("use crate::") || last.contains("use super::");
         continues = import && !last.contains(';');
     }
     lines
@@ -153,8 +173,65 @@ fn modules_import_downwards_only() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// The parts of `module` that a line of the file `inside` it names, by an absolute path or through `super`.
+fn parts_named(module: &str, inside: &str, line: &str) -> BTreeSet<String> {
+    let depth = inside.split('/').count() - usize::from(inside.ends_with("/mod.rs"));
+    let mut names = names_after(&format!("crate::{module}::"), line);
+    names.extend(names_after(&"super::".repeat(depth), line));
+    names
+}
+
+#[test]
+fn parts_of_client_and_master_import_downwards_only() {
+    let mut wrong = Vec::new();
+    for (module, order) in PARTS {
+        let rank = |part: &str| order.split(' ').position(|known| known == part);
+        for (path, text) in sources() {
+            let Some(inside) = path.strip_prefix(&format!("src/{module}/")) else { continue };
+            let part = inside.split(['/', '.']).next().unwrap_or(inside);
+            if matches!(part, "mod" | "tests" | "testing") {
+                continue;
+            }
+            let Some(own) = rank(part) else {
+                wrong.push(format!("{path}: {part} has no floor"));
+                continue;
+            };
+            for line in statements(&text) {
+                let used = parts_named(module, inside, &line);
+                for used in used.iter().filter(|used| rank(used).is_some_and(|used| used > own)) {
+                    wrong.push(format!("{path}: {part} must not use {used}: {}", line.trim()));
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn only_the_operations_extend_the_client() {
+    let mut files = sources();
+    files.retain(|path, _| {
+        let is_allowed = path == "src/client/mod.rs" || path.starts_with("src/client/ops/");
+        path.starts_with("src/") && !is_allowed
+    });
+    let found = lines_that(&files, |line| line.starts_with("impl Client "));
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn the_client_does_not_know_the_namespace() {
+    let mut files = sources();
+    files.retain(|path, _| path.starts_with("src/client/") && !path.contains("/tests/"));
+    let found = lines_that(&files, |line| crate_names(line).contains("namespace"));
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
 #[test]
 fn every_form_of_import_is_read() {
+    let parts = |inside, line| Vec::from_iter(parts_named("client", inside, line)).join(" ");
+    assert_eq!(parts("cache/dirs.rs", "use crate::client::{ops::A, early};"), "early ops");
+    assert_eq!(parts("cache/dirs.rs", "use super::super::ops::A; use super::inode;"), "ops");
+    assert_eq!(parts("cache/mod.rs", "use super::ops::A;"), "ops");
     let seen = |line: &str| crate_names(line).into_iter().collect::<Vec<_>>().join(" ");
     assert_eq!(seen("use crate::wal::Wal;"), "wal");
     assert_eq!(
@@ -177,6 +254,76 @@ fn files_are_short() {
         .map(|(path, lines)| format!("{path}: {lines} lines"))
         .collect();
     assert!(long.is_empty(), "longer than {LINES_MAX} lines, split them:\n{}", long.join("\n"));
+}
+
+#[test]
+fn folders_are_small() {
+    let mut counts: BTreeMap<PathBuf, usize> = BTreeMap::new();
+    for path in sources().keys() {
+        *counts.entry(Path::new(path).with_file_name("")).or_default() += 1;
+    }
+    counts.retain(|_, count| *count > FILES_MAX);
+    assert!(counts.is_empty(), "more than {FILES_MAX} source files, sort them: {counts:?}");
+}
+
+/// The manual: the README and the pages of `docs`.
+fn pages() -> BTreeMap<String, String> {
+    let mut pages = files(&["md"]);
+    pages.retain(|path, _| path == "README.md" || path.starts_with("docs/"));
+    pages
+}
+
+#[test]
+fn cells_of_tables_are_short() {
+    let is_long = |cell: &str| cell.split_whitespace().count() > CELL_WORDS_MAX;
+    let long = lines_that(&pages(), |line| line.starts_with('|') && line.split('|').any(is_long));
+    assert!(long.is_empty(), "write paragraphs instead of these rows:\n{}", long.join("\n"));
+}
+
+#[test]
+fn the_guide_names_no_test_rule_or_commit() {
+    let (mut guide, rules) = (pages(), pages().remove(RULES_PAGE).expect("the page of rules"));
+    guide.retain(|path, _| path.starts_with("docs/guide/"));
+    let rules = stated_rules(&rules);
+    let is_internal = |word: &str| {
+        let is_test = word.contains("::") && word.contains('_');
+        let is_hex = word.len() == 7 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        is_test || rules.contains(word) || (is_hex && word.parse::<u32>().is_err())
+    };
+    let found = lines_that(&guide, |line| {
+        line.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c)).any(is_internal)
+    });
+    assert!(!guide.is_empty() && found.is_empty(), "{}", found.join("\n"));
+}
+
+/// The anchor of each heading of a page.
+fn anchors(page: &str) -> BTreeSet<String> {
+    let headings = page.lines().filter(|line| line.starts_with('#'));
+    let anchor = |line: &str| {
+        let title = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        title.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+    };
+    headings.map(anchor).collect()
+}
+
+#[test]
+fn links_lead_to_pages_and_headings() {
+    let mut broken = Vec::new();
+    for (path, text) in pages() {
+        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+        for link in links.filter(|link| !link.contains("://")) {
+            let (name, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let own = root().join(&path);
+            let target = if name.is_empty() { own } else { own.with_file_name(name) };
+            let has_anchor = |page: String| anchors(&page).contains(anchor);
+            if !target.exists()
+                || !(anchor.is_empty() || std::fs::read_to_string(&target).is_ok_and(has_anchor))
+            {
+                broken.push(format!("{path}: {link}"));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
 #[test]
@@ -222,9 +369,12 @@ fn vague_words_are_found() {
     assert_eq!(found("liquid for USER"), Some(UNIX_USER));
 }
 
-/// The rules that docs/PROTOCOL.md states: in its tables they begin a row, as in `| **A1** ...`.
+/// The rules that a page states. Each has a heading, as in `### A1: ...`.
 fn stated_rules(page: &str) -> BTreeSet<&str> {
-    page.lines().filter_map(|line| line.strip_prefix("| **")?.split("**").next()).collect()
+    page.lines()
+        .filter_map(|line| line.strip_prefix("### ")?.split(':').next())
+        .filter(|tag| is_rule(tag))
+        .collect()
 }
 
 /// Whether a word is the name of a rule: a letter and a number.
@@ -255,23 +405,19 @@ fn named_rules(text: &str) -> Vec<(usize, &str)> {
 #[test]
 fn named_rules_are_stated_in_the_protocol() {
     let files = files(&["rs", "md", "proto"]);
-    let stated = stated_rules(&files["docs/PROTOCOL.md"]);
-    assert!(stated.len() > 15, "rules of docs/PROTOCOL.md: {stated:?}");
+    let stated = stated_rules(&files[RULES_PAGE]);
+    assert!(stated.len() > 15, "rules of {RULES_PAGE}: {stated:?}");
     let mut unknown = Vec::new();
     for (path, text) in &files {
         let named = named_rules(text).into_iter().filter(|(_, rule)| !stated.contains(rule));
         unknown.extend(named.map(|(line, rule)| format!("{path}:{line}: rule {rule}")));
     }
-    assert!(
-        unknown.is_empty(),
-        "docs/PROTOCOL.md does not state these rules:\n{}",
-        unknown.join("\n")
-    );
+    assert!(unknown.is_empty(), "{RULES_PAGE} does not state these rules:\n{}", unknown.join("\n"));
 }
 
 #[test]
 fn references_to_rules_are_found() {
-    let page = "| rule | what holds |\n|---|---|\n| **A1** A sync names what it covers | ... |\n";
+    let page = "## Chunks\n### A1: A sync names what it covers\n### Reasons\n";
     assert_eq!(stated_rules(page), BTreeSet::from(["A1"]));
     let comment = "/// Plants M26 (rules A1, A2\n    /// and B1): O7. Rule A3 holds, A4 too.";
     assert_eq!(named_rules(comment), [(1, "A1"), (1, "A2"), (2, "B1"), (2, "A3")]);
