@@ -1,5 +1,5 @@
 //! Records with a kind, a version and a CRC: the format of superblocks, of the chunkserver's `term` file, and of the
-//! heads of replicas and table files. docs/DISK_FORMAT.md lists them.
+//! heads of replicas and table files. docs/internals/disk-format.md lists them.
 //!
 //! ```text
 //!  0        4      6         8        12       16            16 + length

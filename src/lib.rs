@@ -1,8 +1,8 @@
 //! MooseNG is a POSIX filesystem over many machines. Its master, Raft, chunkserver and client code runs
 //! unchanged in real daemons and in a deterministic simulation.
 //!
-//! Modules are stacked in floors (docs/ARCHITECTURE.md). Each imports from the floors below its own, and on its own
-//! floor only from modules that stand before it.
+//! Modules are stacked in floors (docs/internals/architecture.md). Each imports from the floors below its own, and on
+//! its own floor only from modules that stand before it.
 
 #[cfg(all(feature = "sim", not(madsim)))]
 compile_error!(
@@ -31,9 +31,9 @@ pub mod trust;
 #[cfg(not(all(test, feature = "sim")))]
 pub mod namespace;
 #[cfg(not(all(test, feature = "sim")))]
-pub mod posix;
-#[cfg(not(all(test, feature = "sim")))]
 pub mod placement;
+#[cfg(not(all(test, feature = "sim")))]
+pub mod posix;
 #[cfg(not(all(test, feature = "sim")))]
 pub mod tables;
 

@@ -1,4 +1,5 @@
-//! Every bound and default. The module `checks` states how they relate.
+//! The bounds and defaults that several modules share or that settings change. The module `checks` states how they
+//! relate. A bound that only one module needs stands there.
 //!
 //! Daemons run with [`Limits::production`]. With [`Limits::tiny`] a short simulation reaches rare states: full
 //! segments, checkpoints, sealed chunks, forgotten replies.
@@ -45,8 +46,8 @@ pub const DIRS_EXAMINED_AT_ONCE: usize = 16;
 /// leader ends its wait so early that half of this time is left to confirm its lead and to answer.
 pub const WATCH_ANSWER_TIME: Duration = Duration::from_secs(1);
 
-/// Number of the newest apply rules that this program knows (rule V1). PROTOCOL.md lists what each number changed.
-/// Version 0.1.0 of the program has no such number and counts as 0.
+/// Number of the newest apply rules that this program knows (rule V1). docs/internals/rules.md lists what each number
+/// changed. Version 0.1.0 of the program has no such number and counts as 0.
 pub const RULES: u32 = 4;
 
 const _: () = assert!(CELL_BYTES.is_multiple_of(BLOCK_BYTES));

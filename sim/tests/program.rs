@@ -298,7 +298,7 @@ fn a_timeline_works_in_a_browser() {
     let page = timeline(&dir);
     let dom =
         browse(&dir, &browser, &["--dump-dom", &format!("file://{}", dir.file("timeline.html"))]);
-    assert!(dom.contains("raft_chaos, seed 3, planted bug M39</title>"), "the script ran");
+    assert!(dom.contains("raft_chaos, seed 7, planted bug M39</title>"), "the script ran");
     assert!(dom.matches("<tr").count() > 20, "the log is filled");
     assert!(dom.contains("class=\"broken\""), "the failure is marked");
     let used = dir.file("used.html");

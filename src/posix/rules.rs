@@ -1,4 +1,4 @@
-//! The number of the rules from which each change of `apply` holds. docs/internals/protocol.md says how a group raises
+//! The number of the rules from which each change of `apply` holds. docs/internals/rules.md says how a group raises
 //! its number.
 
 /// From these rules on, each operation happens at the time that it carries, and mtime rises with every change of

@@ -1,7 +1,7 @@
 //! Encodes and decodes frames, without I/O.
 //!
 //! A frame is a header of fixed size and two sections: the body (an encoded message) and the payload (raw bytes). All
-//! integers are little-endian. docs/PROTOCOL.md shows the layout under "Frames".
+//! integers are little-endian. docs/internals/protocol.md shows the layout under "Frames".
 
 use super::calls;
 use crate::checksum::{crc32c, crc32c_parts};

@@ -1,5 +1,5 @@
 //! O6: once everything has converged, the replicas of every chunk are as the masters' tables say. Source: the leader's
-//! tables and the chunkservers' disks, read as DISK_FORMAT.md describes them.
+//! tables and the chunkservers' disks, read as docs/internals/disk-format.md describes them.
 //!
 //! - Every shard of the layout is on one disk of an active server. It reaches at least to the committed length, and
 //!   every block before that length matches its CRC.
@@ -42,7 +42,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Sizes that DISK_FORMAT.md names, bytes.
+/// Sizes that docs/internals/disk-format.md names, bytes.
 const BLOCK: usize = 4096;
 const CELL: usize = 64 << 10;
 const CHUNK_MAX: usize = 64 << 20;

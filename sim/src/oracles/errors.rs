@@ -1,5 +1,5 @@
-//! O7: every error that an application gets has one of the causes that docs/SEMANTICS.md allows (sections 5
-//! and 6). Source: the clients' calls, `world::absence`, and the mounts' counters of lost sessions.
+//! O7: every error that an application gets has one of the causes that docs/reference/semantics.md allows.
+//! Source: the clients' calls, `world::absence`, and the mounts' counters of lost sessions.
 //!
 //! | errno | permitted cause |
 //! |---|---|

@@ -25,7 +25,7 @@ use std::sync::Arc;
 /// The disks of each active server, by the server's number.
 pub type Disks = BTreeMap<u64, Vec<Arc<SimDisk>>>;
 
-/// The file of a replica, relative to its disk (DISK_FORMAT.md).
+/// The file of a replica, relative to its disk (docs/internals/disk-format.md).
 pub fn path(chunk: &pb::Chunk, replica: &pb::Replica) -> String {
     let k = chunk.layout.unwrap_or_default().data;
     let (id, generation, shard) = (chunk.id, replica.r#gen, replica.shard);

@@ -1,5 +1,5 @@
-//! O7, the part about leases: no system call waits longer for another mount than docs/SEMANTICS.md says. Source: the
-//! programs' calls, and the faults that the scenario causes.
+//! O7, the part about leases: no system call waits longer for another mount than docs/reference/semantics.md says.
+//! Source: the programs' calls, and the faults that the scenario causes.
 //!
 //! | unavailable during the call | the call may take longer by |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Who may make which call to a master (rule H1). docs/PROTOCOL.md has the list.
+//! Who may make which call to a master (rule H1). docs/internals/protocol.md has the list.
 
 use super::authority;
 use crate::guard;

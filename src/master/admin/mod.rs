@@ -1,4 +1,4 @@
-//! Administration: the public gRPC service (docs/PROTOCOL.md, "gRPC").
+//! Administration: the public gRPC service (docs/internals/protocol.md, "gRPC").
 //!
 //! Any master accepts a call. A follower forwards it to the leader, which carries it out. Reads are linearizable.
 //! Writes are idempotent, so the administrator may repeat a write whose outcome is unknown.

@@ -1,5 +1,5 @@
 //! One structure on a master's disk is damaged. There is a case for each row of the damage table in
-//! docs/DISK_FORMAT.md: on a single master, on one of three, on two of five, and on two of three.
+//! docs/internals/disk-format.md: on a single master, on one of three, on two of five, and on two of three.
 //!
 //! Checked: a single master starts with everything that it has acknowledged, or refuses to start with an error that
 //! names the file and the remedy. In a group with an undamaged majority the master keeps everything, or rejoins under

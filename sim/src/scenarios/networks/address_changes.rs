@@ -1,6 +1,6 @@
-//! Machines change their addresses, in an order that the seed draws: while their daemon runs, while it is stopped, before
-//! its network is up, or by swapping with another machine. At the end the whole cluster is renumbered as
-//! docs/OPERATIONS.md describes it.
+//! Machines change their addresses, in an order that the seed draws: while their daemon runs, while it is stopped,
+//! before its network is up, or by swapping with another machine. At the end the whole cluster is renumbered as
+//! docs/guide/networks.md describes it.
 //!
 //! Checked after each move: the masters know every daemon at its present address, the same masters vote, no daemon has
 //! ended, and a mount that has run since the beginning writes a file. At the end a new mount reads all files (O3, O7).

@@ -14,11 +14,11 @@
 //! | `outage` | wait for the masters, in some runs |
 //!
 //! Checked: each call fails only with errors that ext4 gives in such a race, never with ESTALE, EIO or EAGAIN (O7).
-//! What the programs see is what POSIX and docs/SEMANTICS.md allow (O1, O3); the modules say more. When all programs
-//! have ended and the time to live is over, both mounts show the same names and attributes (O1). What a mount answers
-//! before the masters is what they answer later (O14). With the limits of production, a mount sends the masters at most
-//! [`QUERIES_PER_CALL`] queries for each system call on average (O7). Not checked: faults; two mounts that write to one
-//! file.
+//! What the programs see is what POSIX and docs/reference/semantics.md allow (O1, O3); the modules say more. When all
+//! programs have ended and the time to live is over, both mounts show the same names and attributes (O1). What a mount
+//! answers before the masters is what they answer later (O14). With the limits of production, a mount sends the masters
+//! at most [`QUERIES_PER_CALL`] queries for each system call on average (O7). Not checked: faults; two mounts that
+//! write to one file.
 
 mod alone;
 mod anew;
