@@ -158,7 +158,7 @@ fn build() -> Result<PathBuf, String> {
     }
     let own = std::env::current_exe().map_err(|error| format!("own executable: {error}"))?;
     let release = own.components().any(|part| part.as_os_str() == "release");
-    let (profile, dir) = if release { ("release", "release") } else { ("dev", "debug") };
+    let (profile, dir) = if release { ("release", "release") } else { ("test", "debug") };
     let target = root().join(COPY).join("build");
     eprintln!("building the simulator with the patches of {PLANTED} and {CHANGES}");
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
