@@ -3,7 +3,7 @@
 //!
 //! - `mark!("torn tail cut")` counts how often a rare branch was reached, `maybe!(condition, "name")` how often a
 //!   condition held.
-//! - `guard!(M26, session.ended)` has the value of its condition. In a simulation with the planted bug M26 it is always
+//! - `guard!(ENDED_SESSION_ACCEPTED, session.ended)` has the value of its condition. In a simulation with the planted bug ENDED_SESSION_ACCEPTED it is always
 //!   false; the simulator's tables of planted bugs (`sim/src/scenarios/*/mutants.rs`) say what that breaks.
 //! - `fault!("queue full")` is sometimes true in simulations with fault points. The code then behaves as if a rare but
 //!   legal event had happened, such as a full queue.
@@ -48,7 +48,7 @@ mod active {
         state().hits.clone()
     }
 
-    /// Switches one planted bug on (`Some("M01")`) and all others off.
+    /// Switches one planted bug on (`Some("LOG_ACKED_BEFORE_FSYNC")`) and all others off.
     pub fn plant(bug: Option<&str>) {
         state().bug = bug.map(str::to_owned);
     }

@@ -54,7 +54,14 @@ fn planted_bugs_are_caught() {
     // The panics below are expected, so they print nothing.
     std::panic::set_hook(Box::new(|_| ()));
     let mut survivors = Vec::new();
-    for bug in ["M26", "M29", "M39", "M44", "DEADLEASE", "MIDDLE"] {
+    for bug in [
+        "ENDED_SESSION_ACCEPTED",
+        "REFERENCED_CHUNK_DELETED",
+        "OPERATION_APPLIED_TWICE",
+        "DIR_MOVED_INTO_OWN_SUBTREE",
+        "ENDED_SESSION_KEEPS_LEASES",
+        "APPLIED_AFTER_FAILED_EARLY_OP",
+    ] {
         let before = marks::bug_reached();
         marks::plant(Some(bug));
         let caught = (0..SEEDS_MAX)

@@ -52,8 +52,15 @@ fn exit_codes_tell_what_went_wrong() {
     let (code, text) = program(&["run", "toy_journal", "--seed", "2"]);
     assert_eq!(code, 0, "{text}");
     assert!(text.contains("starts, incarnation 1") && text.contains("hash"), "{text}");
-    let (code, text) =
-        program(&["run", "toy_journal", "--seed", "1", "--bug", "NOSYNC", "--quiet"]);
+    let (code, text) = program(&[
+        "run",
+        "toy_journal",
+        "--seed",
+        "1",
+        "--bug",
+        "RECORD_ACKED_BEFORE_FSYNC",
+        "--quiet",
+    ]);
     assert_eq!(code, 12, "{text}");
     assert!(!text.contains("starts, incarnation 1") && text.contains("Correctness"), "{text}");
     assert_eq!(program(&["run", "nothing"]).0, 2);
@@ -111,7 +118,17 @@ fn a_sweep_of_all_scenarios_names_each_and_says_when_its_time_was_too_short() {
 fn a_failure_is_minimised_and_replays() {
     let dir = Dir::new("minimise");
     let file = dir.file("small.json");
-    let which = ["toy_journal", "--seed", "1", "--bug", "NOSYNC", "--runs", "60", "-o", &file];
+    let which = [
+        "toy_journal",
+        "--seed",
+        "1",
+        "--bug",
+        "RECORD_ACKED_BEFORE_FSYNC",
+        "--runs",
+        "60",
+        "-o",
+        &file,
+    ];
     let (code, text) = program(&[&["minimise"], &which[..]].concat());
     assert_eq!(code, 12, "{text}");
     assert!(text.contains(&format!("mooseng-sim replay {file}")), "{text}");
@@ -130,7 +147,7 @@ fn a_minimised_plan_keeps_the_faults_that_the_failure_needs() {
     let dir = Dir::new("needs");
     let (whole, small) = (dir.file("whole.json"), dir.file("small.json"));
     // A seed with a short run, because minimising repeats it many times.
-    let which = ["raft_chaos", "--seed", "15", "--bug", "M39"];
+    let which = ["raft_chaos", "--seed", "15", "--bug", "OPERATION_APPLIED_TWICE"];
     let run = [&["run"], &which[..], &["--quiet", "--save", &whole]].concat();
     let (code, text) = program(&run);
     assert_eq!(code, 12, "{text}");
@@ -169,13 +186,14 @@ fn a_whole_plan_is_the_same_run() {
 fn the_bank_prints_and_writes_its_table_and_continues_where_it_ended() {
     let dir = Dir::new("bank");
     let (file, state) = (dir.file("BANK.md"), dir.file("state.json"));
-    let which = ["bank", "--quick", "--only", "NOSYNC", "--state", &state];
+    let which = ["bank", "--quick", "--only", "RECORD_ACKED_BEFORE_FSYNC", "--state", &state];
     let (code, first) = program(&[&which[..], &["--write", &file]].concat());
     assert_eq!(code, 0, "{first}");
     let page = std::fs::read_to_string(&file).expect("a page");
-    assert!(page.contains("| NOSYNC |") && page.contains("1/1"), "{page}");
+    assert!(page.contains("| RECORD_ACKED_BEFORE_FSYNC |") && page.contains("1/1"), "{page}");
     let (code, again) = program(&[&which[..], &["--no-asserts"]].concat());
-    let hunts = |text: &str| text.matches("NOSYNC in toy_journal: caught by").count();
+    let hunts =
+        |text: &str| text.matches("RECORD_ACKED_BEFORE_FSYNC in toy_journal: caught by").count();
     assert_eq!((code, hunts(&first), hunts(&again)), (0, 1, 1), "nothing is done twice: {again}");
     assert!(again.contains("| 1/1 |"), "{again}");
     std::fs::write(&state, "{").expect("written");
@@ -202,23 +220,35 @@ fn a_class_of_faults_is_left_out() {
 fn the_measurement_of_classes_is_printed_and_continues_where_it_ended() {
     let dir = Dir::new("classes");
     let (page, state) = (dir.file("CLASSES.md"), dir.file("state.json"));
-    let which = ["classes", "--only", "M10", "--scenario", "wal_faults", "--seeds", "3"];
+    let which = [
+        "classes",
+        "--only",
+        "DAMAGED_LOG_CUT_AS_TORN",
+        "--scenario",
+        "wal_faults",
+        "--seeds",
+        "3",
+    ];
     let args = [&which[..], &["--state", &state, "--write", &page]].concat();
     let (code, first) = program(&args);
     assert_eq!(code, 0, "{first}");
     let text = std::fs::read_to_string(&page).expect("a page");
-    assert!(text.contains("| rot | M10 in `wal_faults` |"), "{text}");
+    assert!(text.contains("| rot | DAMAGED_LOG_CUT_AS_TORN in `wal_faults` |"), "{text}");
     assert!(text.contains("- drain: struck in no run."), "{text}");
     let (_, again) = program(&args);
-    assert!(first.contains("M10 in wal_faults: needs rot"), "{first}");
-    assert!(!again.contains("M10 in wal_faults: needs"), "nothing is done twice: {again}");
+    assert!(first.contains("DAMAGED_LOG_CUT_AS_TORN in wal_faults: needs rot"), "{first}");
+    assert!(
+        !again.contains("DAMAGED_LOG_CUT_AS_TORN in wal_faults: needs"),
+        "nothing is done twice: {again}"
+    );
     assert_eq!(program(&["classes", "--only", "M99"]).0, 2);
 }
 
 /// Writes the timeline page of a failing run and returns it.
 fn timeline(dir: &Dir) -> String {
     let file = dir.file("timeline.html");
-    let which = ["timeline", "raft_chaos", "--seed", "7", "--bug", "M39", "-o", &file];
+    let which =
+        ["timeline", "raft_chaos", "--seed", "7", "--bug", "OPERATION_APPLIED_TWICE", "-o", &file];
     let (code, text) = program(&which);
     assert_eq!(code, 12, "{text}");
     std::fs::read_to_string(&file).expect("a page")
@@ -298,7 +328,10 @@ fn a_timeline_works_in_a_browser() {
     let page = timeline(&dir);
     let dom =
         browse(&dir, &browser, &["--dump-dom", &format!("file://{}", dir.file("timeline.html"))]);
-    assert!(dom.contains("raft_chaos, seed 7, planted bug M39</title>"), "the script ran");
+    assert!(
+        dom.contains("raft_chaos, seed 7, planted bug OPERATION_APPLIED_TWICE</title>"),
+        "the script ran"
+    );
     assert!(dom.matches("<tr").count() > 20, "the log is filled");
     assert!(dom.contains("class=\"broken\""), "the failure is marked");
     let used = dir.file("used.html");
@@ -331,6 +364,14 @@ fn controls_work(results: &serde_json::Value) {
     assert!(width("out") > width("broken") && width("wheel") < width("whole"), "{results}");
     assert_eq!(results["whole"], results["all"], "{results}");
     assert!(results["colours"].as_u64().expect("a number") > 10, "{results}");
+}
+
+#[test]
+fn a_former_label_plants_its_bug() {
+    let run = |bug| program(&["run", "toy_journal", "--seed", "1", "--bug", bug, "--quiet"]);
+    let former = run("NOSYNC");
+    assert_ne!(former.0, 0, "{}", former.1);
+    assert!(former.1.contains("the site of RECORD_ACKED_BEFORE_FSYNC"), "{}", former.1);
 }
 
 /// Unit tests are compiled without the scenarios, so this test stands here.

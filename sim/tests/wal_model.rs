@@ -1,4 +1,4 @@
-//! The write-ahead log on a disk that crashes, fails and rots (component model O8), and the planted bug M10, which
+//! The write-ahead log on a disk that crashes, fails and rots (component model O8), and the planted bug DAMAGED_LOG_CUT_AS_TORN, which
 //! the model must find.
 
 use crate::store::alone;
@@ -34,8 +34,8 @@ fn the_log_survives_every_crash_and_the_planted_bug_is_found() {
     for mark in ["wal: torn tail cut", "wal: segment recycled"] {
         assert!(marks::hits().contains_key(mark), "{mark} was not reached");
     }
-    marks::plant(Some("M10"));
+    marks::plant(Some("DAMAGED_LOG_CUT_AS_TORN"));
     let found = (0..20).find(|seed| rot_everywhere(*seed, 60, 13).is_err());
     marks::plant(None);
-    println!("M10: found by seed {}", found.expect("20 seeds find it"));
+    println!("DAMAGED_LOG_CUT_AS_TORN: found by seed {}", found.expect("20 seeds find it"));
 }

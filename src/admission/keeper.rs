@@ -238,7 +238,7 @@ impl Keeper {
         }
         vouched?;
         let is_here = |disk: &Bytes| self.process.disks.iter().any(|own| own.0 == disk[..]);
-        if crate::guard!(OLDDISK, !own.disks.iter().all(is_here)) {
+        if crate::guard!(DISCARDED_DISK_KEY_KEPT, !own.disks.iter().all(is_here)) {
             return self.replace_key().await;
         }
         if !own.issuer.is_empty() && own.issuer != own.roster().root {
@@ -387,7 +387,7 @@ pub async fn refresh(
     let vouched = trust.credential();
     if let Some((key, roster)) = vouch::by_survivor(vouched.roster(), &answers) {
         let key = trust::short(key);
-        if crate::guard!(PRETENDER, !trust.is_usable() && key != survivor) {
+        if crate::guard!(CLAIMED_EPOCH_BELIEVED, !trust.is_usable() && key != survivor) {
             return Err(NotAdmitted::Unreachable(format!(
                 "the master with the key {key} has gone on alone: if an administrator has done that, \
                  start this program with MOOSENG_CLUSTER__SURVIVOR={key}"

@@ -40,7 +40,7 @@ impl Handler for Answers {
                 calls::Sync::METHOD => sync(&shared, &peer, &request).await,
                 calls::Read::METHOD => read(&shared, &peer, &request).await,
                 _ if guard!(
-                    ANYMASTER,
+                    SERVER_OBEYS_UNLISTED_KEY,
                     !shared.pool.trust().is_master(peer.proof.as_ref(), None)
                 ) =>
                 {
@@ -123,7 +123,7 @@ fn obey(shared: &Shared, term: u64) -> Result<(), Refusal> {
 fn check_addressee(shared: &Shared, question: &pb::AppendRequest) -> Result<(), Refusal> {
     let (server, incarnation) = (question.server, question.incarnation);
     let own = shared.known().server.map_or(0, |own| own.0);
-    if guard!(STANDIN, server != 0 && server != own) {
+    if guard!(SERVER_IDENTIFIED_BY_ADDRESS, server != 0 && server != own) {
         mark!("chunkserver: append to another server's replica refused");
         let what = format!("this is chunkserver {own}, the request is for chunkserver {server}");
         return Err(Refusal::new(RefusalCode::WrongNode, what));

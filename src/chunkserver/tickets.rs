@@ -53,7 +53,7 @@ impl Tickets {
         let is_valid = key
             .zip(peer.proof.as_ref())
             .is_some_and(|((key, _), proof)| key.has_issued(ticket, &proof.key, replica, right));
-        if guard!(NOTICKET, !is_valid) {
+        if guard!(TICKET_NOT_CHECKED, !is_valid) {
             return Err(Refusal::new(RefusalCode::Unproven, "ask the masters for a new ticket"));
         }
         Ok(())

@@ -38,11 +38,13 @@ impl Attempt {
             // The masters answer ENOENT for every operation in a removed directory, and for a removed name. The
             // kernel still has both in its cache, and ESTALE makes it look them up again.
             (Way::Name, Attempt::First)
-                if gone || crate::guard!(DEADDIR, errno == Errno::ENOENT) =>
+                if gone || crate::guard!(REMADE_DIR_GIVES_ENOENT, errno == Errno::ENOENT) =>
             {
                 Errno::ESTALE
             }
-            (Way::Inode, Attempt::First) if crate::guard!(ONETRY, gone) => Errno::ESTALE,
+            (Way::Inode, Attempt::First) if crate::guard!(REMOVED_FILE_NOT_RETRIED, gone) => {
+                Errno::ESTALE
+            }
             (Way::Descriptor, _) if gone => Errno::EIO,
             _ if gone => Errno::ENOENT,
             _ => errno,

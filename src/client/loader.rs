@@ -66,7 +66,9 @@ impl Loader {
         if let Some(answer) = self.queries.ask_near(&query, age).await {
             let counts = match Errno::check(answer.result.errno) {
                 Ok(()) | Err(Errno::ENODATA) => true,
-                Err(Errno::ENOENT) => !crate::guard!(NOTYET, answer.age > aged.open_age()),
+                Err(Errno::ENOENT) => {
+                    !crate::guard!(FOLLOWER_LOOKUP_PROVES_ABSENCE, answer.age > aged.open_age())
+                }
                 Err(_) => false,
             };
             if counts {
@@ -83,7 +85,7 @@ impl Loader {
     pub async fn catch_up(&self, query: &Query) -> Result<(), Errno> {
         let ahead = subject(query).and_then(|id| self.cache.table.get(id));
         let ahead = ahead.map(|inode| inode.lock().ahead).unwrap_or_default();
-        if crate::guard!(OVERTAKE, ahead.early > 0) {
+        if crate::guard!(QUERY_OVERTAKES_OWN_CHANGES, ahead.early > 0) {
             self.session.passed(ahead.place).await?;
         }
         Ok(())

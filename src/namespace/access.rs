@@ -106,15 +106,20 @@ impl State<'_> {
             epoch: last.as_ref().map_or(1, |key| key.epoch + 1),
             secret: secret.clone(),
         };
-        gate.ticket_keys =
-            last.filter(|_| !guard!(NOTNOW, alone)).into_iter().chain([new]).collect();
+        gate.ticket_keys = last
+            .filter(|_| !guard!(WITHDRAWN_TICKET_KEY_VALID, alone))
+            .into_iter()
+            .chain([new])
+            .collect();
         gate.since_ns = self.counters.time_ns;
         Ok(self.db.put::<Gate>(&0, &gate)?)
     }
 
     fn add_token(&mut self, cmd: &pb::TokenCmd) -> Outcome<()> {
         let (mut authority, token) = (self.authority()?, cmd.token.clone().ok_or(Errno::EINVAL)?);
-        authority.tokens.retain(|old| !guard!(OLDTOKEN, cmd.rotate && old.role == token.role));
+        authority
+            .tokens
+            .retain(|old| !guard!(ROTATED_TOKEN_VALID, cmd.rotate && old.role == token.role));
         if authority.tokens.len() >= TOKENS_MAX {
             authority.tokens.remove(0);
         }
@@ -202,7 +207,7 @@ impl State<'_> {
                 return Err(Errno::EAGAIN.into());
             }
             (Some(present), Some(_)) => {
-                if guard!(OLDGRANT, present.grant != export.grant) {
+                if guard!(SESSION_KEEPS_OLD_RIGHTS, present.grant != export.grant) {
                     self.end_sessions(|session| session.export == export.name)?;
                 }
             }
@@ -223,10 +228,10 @@ impl State<'_> {
     fn remove_export(&mut self, name: &str) -> Outcome<()> {
         let key = name.as_bytes().to_vec();
         let export = self.db.get::<Exports>(&key)?.ok_or(Errno::ENOENT)?;
-        if guard!(OLDKEY, !export.key.is_empty()) {
+        if guard!(REMOVED_EXPORT_KEY_ADMITTED, !export.key.is_empty()) {
             self.revoke(&export.key)?;
         }
-        if guard!(LIKEKEY, self.rules >= RULES_GUARDS) {
+        if guard!(ADDED_KEY_OUTLASTS_EXPORT, self.rules >= RULES_GUARDS) {
             // An administrator has admitted each of these rows, so one command may read all of them.
             let all: Vec<_> =
                 self.db.range::<Parties>(&Vec::new(), None).collect::<Result<_, _>>()?;

@@ -209,7 +209,7 @@ impl State<'_> {
             ChunkState::Sealed => {}
             _ => return Err(Errno::EBUSY.into()),
         }
-        if guard!(M29, self.is_referenced(id)?) {
+        if guard!(REFERENCED_CHUNK_DELETED, self.is_referenced(id)?) {
             crate::mark!("deletion of a referenced chunk refused");
             return Err(Errno::EBUSY.into());
         }

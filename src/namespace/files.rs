@@ -77,7 +77,10 @@ impl State<'_> {
             inline -= freed;
         }
         // A ticket opens a whole replica, so a chunk holds bytes of one volume only.
-        if guard!(MIXED, chunks.values().any(|chunk| chunk.volume != inode.attr.volume)) {
+        if guard!(
+            EXTENT_IN_OTHER_VOLUME,
+            chunks.values().any(|chunk| chunk.volume != inode.attr.volume)
+        ) {
             return Err(Errno::EXDEV.into());
         }
         let too_big = end.max(content.size) > FILE_BYTES_MAX
@@ -136,7 +139,7 @@ impl State<'_> {
         // Whether every replica of the chunk holds the range durably.
         let held = match chunk.state() {
             ChunkState::Open => synced(),
-            ChunkState::Sealed => !guard!(M26, end > chunk.committed_len),
+            ChunkState::Sealed => !guard!(ENDED_SESSION_ACCEPTED, end > chunk.committed_len),
             ChunkState::Deleting | ChunkState::Unspecified => false,
         };
         let (sealed, id) = (chunk.state() == ChunkState::Sealed, ChunkId(chunk.id));
@@ -196,7 +199,10 @@ impl State<'_> {
         vet_regular(&inode)?;
         // The client has copied the file's inline content to a chunk (rule A4). If the file has changed since the
         // client read that content, this commit would bring old bytes back.
-        if guard!(OVERREACH, op.if_change.is_some_and(|change| change != inode.attr.change)) {
+        if guard!(
+            INLINE_MOVED_OVER_NEWER_DATA,
+            op.if_change.is_some_and(|change| change != inode.attr.change)
+        ) {
             return Err(Errno::EAGAIN.into());
         }
         let content = Content { extents: &op.extents, epochs: &op.epochs, size: op.size_at_least };

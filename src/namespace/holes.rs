@@ -116,7 +116,7 @@ impl State<'_> {
         vet_map(&chunk, &row.holes, &cmd.holes)?;
         let known = |hole: &Hole| next_hole(&row.holes, hole.from) == Some(hole);
         for hole in cmd.holes.iter().filter(|hole| !known(hole)) {
-            if guard!(M29, self.refers_into(id, hole)?) {
+            if guard!(REFERENCED_CHUNK_DELETED, self.refers_into(id, hole)?) {
                 return Err(Errno::EBUSY.into());
             }
         }

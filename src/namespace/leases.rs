@@ -29,7 +29,7 @@ pub(super) fn is_held(read: &impl Read, holder: u64, asker: SessionId) -> Result
         return Ok(false);
     }
     let session = read.get::<Sessions>(&SessionId(holder))?;
-    Ok(!guard!(DEADLEASE, session.is_none_or(|row| row.ended)))
+    Ok(!guard!(ENDED_SESSION_KEEPS_LEASES, session.is_none_or(|row| row.ended)))
 }
 
 /// Fails with `Fault::Held` if a session other than `asker` holds the inode.

@@ -45,7 +45,7 @@ impl State<'_> {
         if epoch <= row.cluster_epoch {
             return Err(Errno::EINVAL.into());
         }
-        if guard!(SAMEIDS, true) {
+        if guard!(NEW_EPOCH_REUSES_IDS, true) {
             self.raise_ids(epoch)?;
         }
         self.db.put::<Cluster>(&0, &pb::ClusterRow { cluster_epoch: epoch, ..row.clone() })?;

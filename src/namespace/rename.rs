@@ -38,7 +38,7 @@ impl State<'_> {
         let exchange = op.flags == EXCHANGE;
         let old = self.live_dir(op.parent)?;
         let new = self.live_dir(op.new_parent)?;
-        if guard!(CROSSING, old.attr.volume != new.attr.volume) {
+        if guard!(RENAME_LEAVES_VOLUME, old.attr.volume != new.attr.volume) {
             return Err(Errno::EXDEV.into());
         }
         vet_name(&op.name)?;
@@ -116,7 +116,7 @@ impl State<'_> {
             return Ok(());
         }
         let below_source = source.inode.is_dir() && self.is_below(op.new_parent, source)?;
-        if guard!(M44, below_source) {
+        if guard!(DIR_MOVED_INTO_OWN_SUBTREE, below_source) {
             return Err(Errno::EINVAL.into());
         }
         if let Some(target) = target

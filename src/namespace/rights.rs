@@ -34,7 +34,7 @@ impl State<'_> {
             {
                 let inode = self.inode(id.get())?;
                 refuse_if(
-                    guard!(TRESPASS, !grant.covers(self.db, inode.attr.volume)?),
+                    guard!(OTHER_VOLUME_CHANGED, !grant.covers(self.db, inode.attr.volume)?),
                     Errno::ESTALE,
                 )?;
                 is_dir = inode.is_dir();
@@ -106,7 +106,7 @@ pub fn query_within(
     if let Err(errno) = settle(vet_query(grant, read, kind, query.by_root))? {
         return refused(session, read, kind, errno);
     }
-    let at_root = guard!(UPWARDS, subject(kind) == Some(InodeId(grant.volume)));
+    let at_root = guard!(EXPORT_ROOT_PARENT_SHOWN, subject(kind) == Some(InodeId(grant.volume)));
     let mut query = query.clone();
     if let Some(Query::Lookup(lookup)) = &mut query.query
         && at_root
@@ -128,7 +128,10 @@ pub fn query_within(
             let mut refs_left = REFS_MAX;
             for info in std::mem::take(&mut found.chunks) {
                 let Some(chunk) = &info.chunk else { continue };
-                if !guard!(ANYCHUNK, !may_read_chunk(grant, read, chunk, &mut refs_left)?) {
+                if !guard!(
+                    TICKET_FOR_OTHER_VOLUME,
+                    !may_read_chunk(grant, read, chunk, &mut refs_left)?
+                ) {
                     found.chunks.push(info);
                 }
             }
@@ -174,7 +177,8 @@ fn may_read_chunk(
     refs_left: &mut usize,
 ) -> Result<bool, TableError> {
     let is_covered = grant.covers(read, chunk.volume)?;
-    let Some(user) = grant.caller(false).filter(|_| guard!(SECRETCHUNK, is_covered)) else {
+    let Some(user) = grant.caller(false).filter(|_| guard!(TICKET_FOR_UNREADABLE_FILE, is_covered))
+    else {
         return Ok(is_covered);
     };
     let first = |chunk| (ChunkId(chunk), 0, InodeId(0), 0);
@@ -191,7 +195,7 @@ fn may_read_chunk(
 fn vet_query(grant: &Grant, read: &impl Read, query: &Query, by_root: bool) -> Outcome<()> {
     let Some(id) = subject(query) else { return Ok(()) };
     let attr = inode(read, id)?.attr;
-    refuse_if(guard!(PEEK, !grant.covers(read, attr.volume)?), Errno::ESTALE)?;
+    refuse_if(guard!(OTHER_VOLUME_QUERIED, !grant.covers(read, attr.volume)?), Errno::ESTALE)?;
     let Some(user) = grant.caller(by_root) else { return Ok(()) };
     Ok(match query {
         Query::Lookup(_) => user.may(&attr, SEARCH),

@@ -91,7 +91,7 @@ impl State<'_> {
     /// when none are left. Returns how many pins were dropped.
     pub fn drop_claims(&mut self, id: SessionId, most: usize) -> Outcome<u64> {
         let pins = self.pinned_by(id, most + 1)?;
-        if guard!(LOCKSTAY, self.has_locks(id)?) {
+        if guard!(ENDED_SESSION_KEEPS_LOCKS, self.has_locks(id)?) {
             self.drop_locks_of(id, most)?;
         }
         let dropped = pins.len().min(most) as u64;
@@ -108,7 +108,9 @@ impl State<'_> {
         if !ended || self.db.contains::<Tombstones>(&id)? {
             return Ok(());
         }
-        if !self.pinned_by(id, 1)?.is_empty() || guard!(LOCKSTAY, self.has_locks(id)?) {
+        if !self.pinned_by(id, 1)?.is_empty()
+            || guard!(ENDED_SESSION_KEEPS_LOCKS, self.has_locks(id)?)
+        {
             crate::mark!("pins of an ended session left to the next step");
             return Ok(());
         }
@@ -166,11 +168,11 @@ impl State<'_> {
         let Some(mut session) = self.db.get::<Sessions>(&id)? else {
             return Ok(self.refuse_batch(Errno::ESTALE, 0));
         };
-        if guard!(M26, session.ended) {
+        if guard!(ENDED_SESSION_ACCEPTED, session.ended) {
             return Ok(self.refuse_batch(Errno::ESTALE, session.last_seq));
         }
         let too_many = batch.ops.len() > self.limits.batch_ops_max as usize;
-        let gap = guard!(GAP, batch.first_seq > session.last_seq + 1);
+        let gap = guard!(BATCH_APPLIED_OUT_OF_ORDER, batch.first_seq > session.last_seq + 1);
         if batch.first_seq == 0 || gap || too_many {
             crate::mark!("batch out of order refused");
             return Ok(self.refuse_batch(Errno::EPROTO, session.last_seq));
@@ -179,14 +181,14 @@ impl State<'_> {
         let mut reply = BatchReply { time_ns: self.counters.time_ns, ..BatchReply::default() };
         let mut refuses = false;
         for (seq, op) in (batch.first_seq..).zip(&batch.ops) {
-            let row = if guard!(M39, seq <= session.last_seq) {
+            let row = if guard!(OPERATION_APPLIED_TWICE, seq <= session.last_seq) {
                 self.remembered(id, seq)?
             } else if refuses {
                 let refused = OpResult { errno: Errno::ECANCELED.get(), ..OpResult::default() };
                 Some(self.remember(&mut session, seq, refused)?)
             } else {
                 let result = self.run(&mut session, op)?;
-                if guard!(MIDDLE, self.is_broken_promise(op, &result)) {
+                if guard!(APPLIED_AFTER_FAILED_EARLY_OP, self.is_broken_promise(op, &result)) {
                     return self.break_off(session, reply, result);
                 }
                 Some(self.remember(&mut session, seq, result)?)

@@ -95,7 +95,11 @@ fn spread(
         let shared: Vec<usize> = pool.iter().map(|c| domains.shared(c.server, &placed)).collect();
         let least = shared.iter().min().copied().unwrap_or(0);
         let weight = |(c, shared): (&&Candidate, usize)| {
-            if guard!(M35, shared > least) { 0 } else { (c.free_bytes >> 8).max(1) }
+            if guard!(SHARDS_SHARE_FAILURE_DOMAIN, shared > least) {
+                0
+            } else {
+                (c.free_bytes >> 8).max(1)
+            }
         };
         let weights: Vec<u64> = pool.iter().zip(shared).map(weight).collect();
         placed.push(pool.remove(pick(&weights, split_mix(&mut random))).server);

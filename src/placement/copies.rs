@@ -38,7 +38,7 @@ impl Regions<'_> {
         bad: &'a Bad,
     ) -> impl Iterator<Item = &'a str> {
         let has_bytes = match chunk.state() {
-            ChunkState::Open => guard!(UNSHOWN, chunk.committed_len > 0),
+            ChunkState::Open => guard!(STATUS_OMITS_OPEN_CHUNKS, chunk.committed_len > 0),
             state => state == ChunkState::Sealed && chunk.committed_len > 0,
         };
         self.policy.copies.iter().map(String::as_str).filter(move |region| {

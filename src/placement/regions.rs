@@ -36,7 +36,7 @@ impl Regions<'_> {
     /// Whether the policy lets `shards` shards of a chunk that can lose `spare` lie in this region. A server without a
     /// region may stand in any of them, so it helps no chunk to survive one.
     pub(super) fn allows(&self, region: &str, shards: usize, spare: usize) -> bool {
-        if guard!(HUDDLE, self.policy.survive_region) {
+        if guard!(ALL_SHARDS_IN_ONE_REGION, self.policy.survive_region) {
             return !region.is_empty() && shards <= spare;
         }
         self.policy.home.is_empty() || self.policy.home == region

@@ -216,7 +216,7 @@ pub(super) fn is_good(
 ) -> bool {
     servers.get(&ServerId(replica.server)).is_some_and(|server| {
         let lost = !server.counts() || bad.contains(&replica.key());
-        !guard!(M30, lost)
+        !guard!(DEAD_REPLICAS_COUNTED, lost)
     })
 }
 

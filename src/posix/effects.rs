@@ -49,7 +49,8 @@ impl Moment {
             return;
         }
         let later = time_of_new_content(attr, self.at_ns);
-        attr.mtime_ns = if guard!(TWINS, later > self.at_ns) { later } else { self.at_ns };
+        attr.mtime_ns =
+            if guard!(TWO_CHANGES_SAME_MTIME, later > self.at_ns) { later } else { self.at_ns };
         attr.ctime_ns = attr.ctime_ns.max(attr.mtime_ns);
     }
 }

@@ -37,7 +37,7 @@ impl Grant {
 
     /// Whose permissions the masters demand for a call; `None` if they leave the check to the mount's kernel.
     pub fn caller(&self, by_root: bool) -> Option<User> {
-        let ordinary = guard!(OVERRIDE, self.squash).then_some(User::UNNAMED);
+        let ordinary = guard!(ROOT_INODES_OPEN_TO_OTHERS, self.squash).then_some(User::UNNAMED);
         self.user(by_root).map(User::Mapped).or(ordinary)
     }
 
@@ -52,13 +52,13 @@ impl Grant {
     pub fn vet(&self, op: &Op, is_dir: bool) -> Result<(), Errno> {
         let changes =
             || matches!(op, Op::Hold(_)) || touched(op).any(|(_, touch)| touch != Touch::Uses);
-        refuse_if(guard!(READWRITE, self.read_only) && changes(), Errno::EROFS)?;
+        refuse_if(guard!(READ_ONLY_EXPORT_WRITES, self.read_only) && changes(), Errno::EROFS)?;
         let is_privileged = || match describe(op).privilege {
             Privilege::None => false,
             Privilege::UnlessDirectory => !is_dir,
             Privilege::Root => true,
         };
-        refuse_if(guard!(PRIVILEGED, self.squash) && is_privileged(), Errno::EPERM)
+        refuse_if(guard!(SQUASHED_ROOT_MAKES_SETUID, self.squash) && is_privileged(), Errno::EPERM)
     }
 }
 
@@ -108,7 +108,7 @@ impl User {
             User::Ordinary { .. } if attr.gid == 0 || group == others => others,
             User::Ordinary { is_in, .. } => is_in(attr.gid).is_none_or(|is_in| is_in == group),
         };
-        refuse_if(guard!(ROOTPASSES, !is_allowed), Errno::EACCES)
+        refuse_if(guard!(SQUASHED_ROOT_PASSES_MODES, !is_allowed), Errno::EACCES)
     }
 
     /// [`User::may`] for content. The owner always may, as with NFS: the file may be open since before its mode

@@ -81,7 +81,7 @@ pub struct Contact {
 impl Contact {
     /// For a master that starts in this term. Its last process may have made a promise.
     pub fn new(term: u64) -> Contact {
-        let heard = guard!(REBORN, term > 0).then(seam::now);
+        let heard = guard!(ELECTION_RIGHT_AFTER_RESTART, term > 0).then(seam::now);
         let state = State { caller: (0, seam::now()), heard, ..State::default() };
         Contact {
             state: Mutex::new(state),
@@ -149,7 +149,7 @@ impl Contact {
     /// `node` has accepted `vote` in an append that left at `sent`, and has promised to vote for no other master for
     /// this time.
     pub fn note_answer(&self, vote: Vote, node: u64, sent: Mono, promise: Duration) {
-        let percent = if guard!(NOMARGIN, true) { LEASE_PERCENT } else { 100 };
+        let percent = if guard!(LEADER_LEASE_WITHOUT_MARGIN, true) { LEASE_PERCENT } else { 100 };
         let mut state = self.state.lock();
         if state.note_vote(vote) {
             let follower = state.followers.entry(node).or_default();

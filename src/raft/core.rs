@@ -180,10 +180,9 @@ impl<M: Machine> Core<M> {
     /// at a time, so with a far majority the second entry only makes proposals wait for one more round trip.
     pub fn overlaps_entries(&self) -> bool {
         let is_near = |id| {
-            self.peers
-                .contact
-                .round_trip(id)
-                .is_none_or(|time| !crate::guard!(TWOFAR, time > self.limits.heartbeat / 10))
+            self.peers.contact.round_trip(id).is_none_or(|time| {
+                !crate::guard!(TWO_IN_FLIGHT_TO_FAR_MAJORITY, time > self.limits.heartbeat / 10)
+            })
         };
         let members = self.raft.metrics().borrow().membership_config.clone();
         self.voters() > 1 && super::contact::is_majority(&members, is_near)

@@ -58,7 +58,9 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>) {
             left
         } else {
             // A leader may have called during the pre-vote, and relies on the answer.
-            if !guard!(NOPREVOTE, !pre_vote(&core, &members).await) && contact.silence() >= waits {
+            if !guard!(ELECTION_WITHOUT_PREVOTE, !pre_vote(&core, &members).await)
+                && contact.silence() >= waits
+            {
                 contact.hear();
                 let _ = core.raft.trigger().elect().await;
             }

@@ -28,7 +28,7 @@ impl Epoch {
     /// would replace those of this master.
     pub fn check(&self, callers: u64) -> Result<(), Refusal> {
         let code = match callers.cmp(&self.own) {
-            Is::Less if guard!(MERGER, true) => RefusalCode::Superseded,
+            Is::Less if guard!(EPOCHS_EXCHANGE_ENTRIES, true) => RefusalCode::Superseded,
             Is::Greater => RefusalCode::WrongNode,
             _ => return Ok(()),
         };

@@ -55,7 +55,10 @@ impl Following {
     /// How long before `moment` a state with this index was complete. A quarter is added for a slow clock.
     fn age(&self, applied: LogIndex, moment: Mono) -> Option<Duration> {
         let state = self.state.lock();
-        let reached = state.answers.iter().filter(|(index, _)| !guard!(AGELESS, *index > applied));
+        let reached = state
+            .answers
+            .iter()
+            .filter(|(index, _)| !guard!(FOLLOWER_UNDERSTATES_AGE, *index > applied));
         reached.map(|(_, asked)| moment.since(*asked) * 5 / 4).min()
     }
 }
@@ -77,7 +80,7 @@ impl<M: Machine> Core<M> {
                 let (answered, applied) = (self.following.answered.notified(), self.applied());
                 let age = self.following.age(applied, arrived);
                 if let Some(age) = age.filter(|age| *age <= age_max)
-                    && !guard!(AMNESIA, applied < at_least)
+                    && !guard!(FOLLOWER_OLDER_THAN_MOUNT, applied < at_least)
                 {
                     return Some(age);
                 }

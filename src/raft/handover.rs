@@ -58,7 +58,8 @@ impl Rounds {
             return;
         };
         self.wrong += 1;
-        let is_due = guard!(DREAMER, self.wrong >= WRONG_ROUNDS && self.rest == 0);
+        let is_due =
+            guard!(WRONG_CLOCK_KEEPS_LEADING, self.wrong >= WRONG_ROUNDS && self.rest == 0);
         if !is_due {
             return;
         }
@@ -116,7 +117,7 @@ async fn hand_over<M: Machine>(core: &Core<M>, near: &[u64]) {
         }
     };
     // The follower stands in spite of its promise, and the call may reach it at any later time (rule L1).
-    if guard!(CLINGING, true) {
+    if guard!(LEADER_LEASE_KEPT_IN_HANDOVER, true) {
         core.peers.contact.renounce(term.0);
     }
     // After any other error the follower may have received the call, so its election may come.

@@ -364,7 +364,8 @@ fn learner_to_promote<M: Machine>(core: &Core<M>) -> Option<NodeId> {
 
 /// Observers, and the learners that wait for `mooseng master add`. One that takes the place of a voter does not wait.
 fn waiting_learners<M: Machine>(core: &Core<M>, members: &[Member]) -> Vec<NodeId> {
-    let has_identity = crate::guard!(SELFMADE, core.pool.trust().stage() == Stage::Member);
+    let has_identity =
+        crate::guard!(UNAPPROVED_MASTER_VOTES, core.pool.trust().stage() == Stage::Member);
     let waits = |member: &&Member| {
         let view = core.shared.lock().machine.db().view();
         let Ok(row) = view.get::<Masters>(&member.node) else { return true };

@@ -537,7 +537,7 @@ fn spawn_tasks<M: Machine>(
 /// Rule B4: an empty directory never starts under an existing id.
 fn check_present(config: &RaftConfig) -> Result<(), StartError> {
     let found = wal::inspect(&*config.disk)?;
-    if guard!(M20, found.live.is_empty()) {
+    if guard!(WIPED_MASTER_KEEPS_NUMBER, found.live.is_empty()) {
         mark!("raft: empty directory refused");
         return Err(StartError::Lost(format!(
             "{} holds no log although it belongs to master {}: its votes and entries are lost; \

@@ -37,8 +37,9 @@ impl<M: Machine> Core<M> {
 
     /// The term in which this node has a lease now.
     pub fn lease(&self) -> Option<Term> {
-        let (vote, members) =
-            self.leadership().filter(|_| guard!(HURRIED, self.limits.leader_lease))?;
+        let (vote, members) = self
+            .leadership()
+            .filter(|_| guard!(READ_CONFIRMATION_TIMES_OUT, self.limits.leader_lease))?;
         self.peers.contact.has_lease(vote, &members).then_some(Term(vote.leader_id.term))
     }
 
@@ -120,7 +121,11 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>, mut queue: mpsc::Receiver<Reade
         rounds.push(async move {
             // openraft's own confirmation allows one heartbeat interval, which a far majority always misses.
             let limits = &core.limits;
-            let deadline = if guard!(HURRIED, true) { limits.promise() } else { limits.heartbeat };
+            let deadline = if guard!(READ_CONFIRMATION_TIMES_OUT, true) {
+                limits.promise()
+            } else {
+                limits.heartbeat
+            };
             let round = tokio::time::timeout(deadline, round(core)).await;
             // A read changes nothing, so a failed confirmation means that nothing was done.
             let confirmed = round.ok().flatten().ok_or_else(|| core.not_leader());

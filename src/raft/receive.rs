@@ -136,7 +136,7 @@ impl<M: Machine> Core<M> {
         self.peers.epoch.check(envelope.epoch)?;
         rules::check(peer, self.shared.rules())?;
         let mine = envelope.to == self.node.0 && envelope.to_incarnation == self.incarnation.0;
-        if guard!(MERGER, !mine) {
+        if guard!(EPOCHS_EXCHANGE_ENTRIES, !mine) {
             let why =
                 format!("the call is for master {}, this is master {}", envelope.to, self.node.0);
             return Err(Refusal::new(RefusalCode::WrongNode, why));
@@ -343,7 +343,7 @@ impl<M: Machine> Core<M> {
     async fn handle_committed(&self, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
         let request = request.decode::<calls::Committed>()?;
         self.check(peer, &envelope!(request))?;
-        if guard!(HEARSAY, true) {
+        if guard!(DEPOSED_LEADER_CONFIRMS_INDEX, true) {
             self.read_index().await.map_err(refusal)?;
         }
         Ok(Outgoing::new::<calls::Committed>(&pb::CommittedReply { index: self.applied().0 }))

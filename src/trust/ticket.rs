@@ -52,7 +52,7 @@ impl TicketKey {
         let mut hasher = self.hasher();
         hasher.update(&replica.chunk.to_le_bytes()).update(&replica.r#gen.to_le_bytes());
         hasher.update(&replica.shard.to_le_bytes()).update(&replica.data_shards.to_le_bytes());
-        hasher.update(&[u8::from(crate::guard!(ANYRIGHT, right == Right::Write))]);
+        hasher.update(&[u8::from(crate::guard!(READ_TICKET_WRITES, right == Right::Write))]);
         hasher.update(holder).finalize()
     }
 }

@@ -16,7 +16,8 @@ pub fn by_any<'a>(known: &Roster, answers: &'a Answers) -> Option<&'a Roster> {
 /// The newest roster with the root that more than half of the known voters name.
 pub fn by_majority<'a>(known: &'a Roster, answers: &'a Answers) -> Option<&'a Roster> {
     let (voters, camps) = camps(known, answers);
-    let is_minority = |camp: &Camp<'_>| crate::guard!(ONEVOICE, camp.voices * 2 <= voters);
+    let is_minority =
+        |camp: &Camp<'_>| crate::guard!(SINGLE_ROSTER_BELIEVED, camp.voices * 2 <= voters);
     camps.into_iter().find(|camp| !is_minority(camp)).map(|camp| camp.newest)
 }
 

@@ -184,7 +184,7 @@ pub fn recover(disk: &dyn Disk) -> Result<Recovered, WalError> {
     let mut out = Recovered { vote_file, ..Recovered::default() };
     out.last_sequence = tail.header.sequence;
     out.end = last.end();
-    if guard!(M10, seen.durable > out.last_sequence) {
+    if guard!(DAMAGED_LOG_CUT_AS_TORN, seen.durable > out.last_sequence) {
         return Err(corrupt(
             disk,
             &slot_path(last.slot),
@@ -345,7 +345,7 @@ fn chain(
             return Err(corrupt(disk, &slot_path(next.slot), 0, &why));
         };
         let ends_early = segment.items.last().is_none_or(|item| item.header.sequence < sequence);
-        if guard!(M10, ends_early) {
+        if guard!(DAMAGED_LOG_CUT_AS_TORN, ends_early) {
             let why = "a later segment names further records of this one";
             return Err(corrupt(disk, &slot_path(segment.slot), segment.end(), why));
         }
@@ -381,7 +381,7 @@ fn replay(disk: &dyn Disk, chain: &[Scanned], out: &mut Recovered) -> Result<(),
         let mut last_index = 0;
         for item in &segment.items {
             let follows = replay_item(&segment.head, item, out);
-            if guard!(M10, !follows) {
+            if guard!(DAMAGED_LOG_CUT_AS_TORN, !follows) {
                 let why = "the record is intact, but does not follow the records before it";
                 return Err(corrupt(disk, &slot_path(segment.slot), item.at, why));
             }

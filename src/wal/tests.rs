@@ -303,10 +303,13 @@ fn a_damaged_entry_below_the_watermark_is_refused_and_its_file_is_named() {
         let error = open(&disk).err().expect("refused");
         assert!(matches!(error, WalError::Corrupt { .. }), "{error}");
         assert!(error.to_string().contains(&path), "{error}");
-        crate::marks::plant(Some("M10"));
+        crate::marks::plant(Some("DAMAGED_LOG_CUT_AS_TORN"));
         let with_bug = inspect(&disk);
         crate::marks::plant(None);
-        assert!(with_bug.is_ok(), "with the planted bug M10 the damage counts as a torn tail");
+        assert!(
+            with_bug.is_ok(),
+            "with the planted bug DAMAGED_LOG_CUT_AS_TORN the damage counts as a torn tail"
+        );
         disk.flip(&path, located.offset as usize);
     }
     open(&disk).expect("opens again");

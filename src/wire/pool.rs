@@ -277,7 +277,7 @@ impl Pool {
         } else {
             method == calls::Vouch::METHOD || self.trust.is_master(proof, None)
         };
-        if !crate::guard!(IMPOSTOR, !is_known) {
+        if !crate::guard!(UNLISTED_MASTER_CALLED, !is_known) {
             return Ok(());
         }
         if !self.trust.is_usable() {

@@ -115,7 +115,7 @@ pub fn bank(args: &BankArgs) -> Result<i32, String> {
             (false, true) => Asserts::OnAndOff,
             (false, false) => Asserts::On,
         },
-        only: args.only.clone(),
+        only: args.only.as_deref().map(|bug| former_names::current_label(bug).to_owned()),
         state: args.state.clone(),
     };
     let rows = harness_bank::run(&scenarios::mutants(), &settings)?;
@@ -200,7 +200,7 @@ pub fn classes(args: &ClassesArgs) -> Result<i32, String> {
     let settings = harness_classes::Settings {
         seeds: args.seeds,
         seeds_max: args.seeds_max,
-        bug: args.only.clone(),
+        bug: args.only.as_deref().map(|bug| former_names::current_label(bug).to_owned()),
         scenario: args.scenario.as_deref().map(|name| former_names::current(name).to_owned()),
         state: args.state.clone(),
     };

@@ -103,7 +103,7 @@ struct How {
     /// The seed.
     #[arg(long, env = "MOOSENG_SEED", default_value_t = 1)]
     seed: u64,
-    /// Plant this bug, for instance M01.
+    /// Plant this bug, for instance LOG_ACKED_BEFORE_FSYNC.
     #[arg(long)]
     bug: Option<String>,
     /// Switch the library's own assertions off.

@@ -1,5 +1,5 @@
-//! The former names of scenarios. Reports of failures, saved runs and the directories of sweeps contain them, so they
-//! keep working. A run depends on its seed and not on the name by which it was started.
+//! The former names of scenarios and planted bugs. Reports of failures, saved runs and the directories of sweeps
+//! contain them, so they keep working. A run depends on its seed and not on the name by which it was started.
 
 /// Each former name with the current one. A former name is never given to another scenario.
 pub const ALL: &[(&str, &str)] = &[
@@ -54,6 +54,12 @@ pub const ALL: &[(&str, &str)] = &[
     ("two_networks", "wrong_addresses"),
     ("written_again", "rewrite_failed_bytes"),
 ];
+
+/// The current label of a renamed planted bug. Every other label is returned as it is.
+pub fn current_label(label: &str) -> &str {
+    let mut rows = include_str!("former_labels.txt").lines().filter_map(|row| row.split_once(' '));
+    rows.find(|(former, _)| *former == label).map_or(label, |(_, current)| current)
+}
 
 /// The current name of a renamed scenario. Every other name is returned as it is.
 pub fn current(name: &str) -> &str {

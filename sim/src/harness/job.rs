@@ -32,6 +32,6 @@ impl Job {
 
     /// The same job with a planted bug.
     pub fn with_bug(self, bug: Option<&str>) -> Job {
-        Job { bug: bug.map(str::to_owned), ..self }
+        Job { bug: bug.map(|bug| former_names::current_label(bug).to_owned()), ..self }
     }
 }

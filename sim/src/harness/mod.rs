@@ -59,7 +59,7 @@ pub struct Scenario {
 /// A planted bug.
 #[derive(Clone, Copy)]
 pub struct Planted {
-    /// Its label in the sources, for instance M01.
+    /// Its label in the sources, for instance LOG_ACKED_BEFORE_FSYNC.
     pub bug: &'static str,
     /// What the wrong version does.
     pub about: &'static str,

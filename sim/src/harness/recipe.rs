@@ -42,6 +42,7 @@ impl Recipe {
         let text = super::files::read(path)?;
         let mut recipe: Recipe =
             serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))?;
+        recipe.job.bug = recipe.job.bug.map(|bug| former_names::current_label(&bug).to_owned());
         recipe.job.scenario = former_names::current(&recipe.job.scenario).to_owned();
         Ok(recipe)
     }

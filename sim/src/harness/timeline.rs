@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn the_page_contains_the_run_and_loads_nothing() {
-        let job = Job::new("cluster_chaos", 7).with_bug(Some("M21"));
+        let job = Job::new("cluster_chaos", 7).with_bug(Some("CHUNK_ACKED_WITHOUT_FSYNC"));
         let failure = Failure {
             kind: Kind::Correctness,
             oracle: "O13".to_owned(),
@@ -68,9 +68,12 @@ mod tests {
             entry(10, "-", Line::Broken, "O13 fails"),
         ];
         let page = page(&job, &report, &entries);
-        for part in
-            ["cluster_chaos, seed 7, planted bug M21", "O13 fails", "write: Ok(())", "\"m1\""]
-        {
+        for part in [
+            "cluster_chaos, seed 7, planted bug CHUNK_ACKED_WITHOUT_FSYNC",
+            "O13 fails",
+            "write: Ok(())",
+            "\"m1\"",
+        ] {
             assert!(page.contains(part), "{part}");
         }
         assert!(!page.contains(PLACEHOLDER), "the data has replaced the placeholder");

@@ -34,8 +34,8 @@ fn agree<T: PartialEq + std::fmt::Debug>(what: &str, one: T, two: T) -> Result<(
 }
 
 #[test]
-fn m21_an_acknowledgement_before_the_sync_is_caught_by_the_durable_image() {
-    caught("M21", || {
+fn an_acknowledgement_before_the_sync_is_caught_by_the_durable_image() {
+    caught("CHUNK_ACKED_WITHOUT_FSYNC", || {
         let disk = SimDisk::new("store", 64 << 20, 1);
         let store = open(&disk, 1).expect("an empty disk");
         put(&store, copy_id(5), 0, 10).expect("appended");
@@ -46,8 +46,8 @@ fn m21_an_acknowledgement_before_the_sync_is_caught_by_the_durable_image() {
 }
 
 #[test]
-fn m22_a_failed_sync_that_counts_as_done_is_caught() {
-    caught("M22", || {
+fn a_failed_sync_that_counts_as_done_is_caught() {
+    caught("CHUNK_FSYNC_ERROR_IGNORED", || {
         let disk = SimDisk::new("store", 64 << 20, 1);
         let store = open(&disk, 1).expect("an empty disk");
         put(&store, copy_id(5), 0, 10).expect("appended");
@@ -61,8 +61,8 @@ fn m22_a_failed_sync_that_counts_as_done_is_caught() {
 }
 
 #[test]
-fn m24_a_block_at_a_wrong_place_is_caught() {
-    caught("M24", || {
+fn a_block_at_a_wrong_place_is_caught() {
+    caught("BLOCK_CRC_OMITS_POSITION", || {
         let disk = SimDisk::new("store", 64 << 20, 1);
         let store = open(&disk, 1).expect("an empty disk");
         let (one, two) = (copy_id(5), copy_id(6));
@@ -75,8 +75,8 @@ fn m24_a_block_at_a_wrong_place_is_caught() {
 }
 
 #[test]
-fn m25_a_seal_at_another_length_is_caught() {
-    caught("M25", || {
+fn a_seal_at_another_length_is_caught() {
+    caught("SEALED_AT_OWN_LENGTH", || {
         let disk = SimDisk::new("store", 64 << 20, 1);
         let store = open(&disk, 1).expect("an empty disk");
         put(&store, copy_id(5), 0, 2 * BLOCK_BYTES).expect("appended");
@@ -86,8 +86,8 @@ fn m25_a_seal_at_another_length_is_caught() {
 }
 
 #[test]
-fn m34_half_an_append_left_by_a_full_disk_is_caught() {
-    caught("M34", || {
+fn half_an_append_left_by_a_full_disk_is_caught() {
+    caught("FULL_DISK_LEAVES_HALF_APPEND", || {
         let disk = SimDisk::new("store", 1 << 20, 1);
         let store = open_on(Arc::new(FalselyFree(disk.handle(1)))).expect("an empty disk");
         let id = copy_id(5);

@@ -160,7 +160,7 @@ impl Dir {
     /// another mount has made a change too, and at most until they expire.
     pub fn learn_change(&mut self, change: u64, until: Mono, now: Mono) {
         self.heard = self.heard.max(change);
-        let may_be_own = crate::guard!(OVERTAKEN, now < self.own_until);
+        let may_be_own = crate::guard!(OWN_CHANGE_VOIDS_NAMES, now < self.own_until);
         if change <= self.change || !may_be_own {
             self.observe(change, until);
         }

@@ -53,7 +53,10 @@ impl InodeState {
             };
             attr.ctime_ns = attr.ctime_ns.max(file.uncommitted.written_at());
         }
-        if crate::guard!(SETUID, self.file.as_ref().is_some_and(|file| file.kills_priv())) {
+        if crate::guard!(
+            SETUID_SHOWN_AFTER_WRITE,
+            self.file.as_ref().is_some_and(|file| file.kills_priv())
+        ) {
             attr.mode = without_privileges(attr.mode);
         }
         Some(attr)

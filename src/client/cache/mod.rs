@@ -127,7 +127,7 @@ impl Cache {
 
     /// What the cache says about a name, with the attributes of its inode; `None` if the masters must be asked.
     pub fn find(&self, parent: InodeId, name: &[u8]) -> Option<Result<Attr, Errno>> {
-        if crate::guard!(LONGNAME, name.len() > NAME_BYTES_MAX) {
+        if crate::guard!(LONG_NAME_COUNTS_AS_ABSENT, name.len() > NAME_BYTES_MAX) {
             return Some(Err(Errno::ENAMETOOLONG));
         }
         // `.` and `..` are never among the cached names, so they would look absent when all names are cached.
@@ -145,7 +145,10 @@ impl Cache {
             let is_held = state.is_held(now);
             let known = if is_held { names.find(name) } else { names.get(name, now) };
             let is_sure = || is_held || now < names.exact_until || self.aged.trusts_absence(now);
-            if crate::guard!(UNLISTED, known == CachedName::Absent && !is_sure()) {
+            if crate::guard!(
+                FOLLOWER_LISTING_PROVES_ABSENCE,
+                known == CachedName::Absent && !is_sure()
+            ) {
                 return None;
             }
             known

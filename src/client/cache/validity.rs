@@ -115,7 +115,7 @@ impl InodeState {
     /// wait for the masters.
     pub fn may_answer(&self, now: Mono) -> Option<Arc<Lease>> {
         let lease = &self.validity.hold.as_ref()?.lease;
-        let unsure = crate::guard!(BLINDEARLY, self.ahead.unknown > 0);
+        let unsure = crate::guard!(EARLY_ANSWER_AFTER_UNKNOWN_OP, self.ahead.unknown > 0);
         let late = crate::fault!("client: nothing answered early");
         let may = self.is_held(now) && lease.has_space() && !unsure && !late;
         may.then(|| lease.clone())

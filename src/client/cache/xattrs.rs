@@ -46,7 +46,9 @@ impl InodeState {
 
     /// The value of an extended attribute: `Some(None)` if it is absent, `None` if the cache does not know.
     pub fn xattr(&mut self, name: &[u8]) -> Option<Option<Bytes>> {
-        if name == CAPABILITY && crate::guard!(CAPABLE, self.loses_capabilities()) {
+        if name == CAPABILITY
+            && crate::guard!(CAPABILITIES_KEPT_AFTER_WRITE, self.loses_capabilities())
+        {
             return Some(None);
         }
         let xattrs = self.xattrs()?;
@@ -66,7 +68,7 @@ impl InodeState {
         let long = value.as_ref().is_some_and(|value| value.len() > VALUE_BYTES_MAX);
         // Capabilities are not cached, because writes remove them without an operation on extended attributes.
         let capability = name == CAPABILITY && value.is_some();
-        let caches = crate::guard!(ASKAGAIN, now == change && !long && !capability);
+        let caches = crate::guard!(ABSENT_XATTR_NOT_CACHED, now == change && !long && !capability);
         let Some(change) = change.filter(|_| caches) else { return };
         if self.xattrs().is_none() {
             self.xattrs = Some(Box::new(Xattrs { change, ..Xattrs::default() }));

@@ -491,7 +491,8 @@ impl Fetcher {
             return Err(Bad::Corrupt);
         }
         let data = payload.slice(..len as usize);
-        if crate::guard!(M23, !verifies(chunk, shard, offset, &data, &reply.crcs)) {
+        if crate::guard!(BLOCK_CRC_NOT_CHECKED, !verifies(chunk, shard, offset, &data, &reply.crcs))
+        {
             if has_hole(chunk, shard, offset, &data, &reply.crcs) {
                 return Err(Bad::Hole);
             }

@@ -104,7 +104,10 @@ impl OpenFile {
     /// program may have the lock now, and this one does not know that, so it must change nothing more.
     pub fn check_lock(&self, session: impl FnOnce() -> NthSession) -> Result<(), Errno> {
         let locked_in = self.locked_in.load(Ordering::Acquire);
-        let lost = crate::guard!(GHOSTLOCK, locked_in != NO_LOCK && locked_in < session().get());
+        let lost = crate::guard!(
+            WRITE_AFTER_LOCK_LOST,
+            locked_in != NO_LOCK && locked_in < session().get()
+        );
         if lost { Err(Errno::EIO) } else { Ok(()) }
     }
 }

@@ -35,7 +35,7 @@ impl Reports {
     /// Fails with the error of the file's last failed write-back if `by` has to report it, and records the report.
     pub fn write_back(&mut self, file: &FileData, by: Reporter) -> Result<(), Errno> {
         let mut reported = std::mem::replace(&mut self.by_any, file.failures.count());
-        if crate::guard!(CHILDCLOSE, by == Reporter::SyncOrWrite) {
+        if crate::guard!(CLOSE_HIDES_ERROR_FROM_FSYNC, by == Reporter::SyncOrWrite) {
             reported = std::mem::replace(&mut self.by_sync, file.failures.count());
         }
         file.failures.after(reported).map_or(Ok(()), Err)

@@ -73,7 +73,7 @@ impl Frontend {
     pub fn settle<T>(&self, call: Call, outcome: Result<T, Errno>) -> Result<T, Errno> {
         match outcome {
             Err(error) => Err(self.failed(call, error)),
-            Ok(_) if crate::guard!(INVAIN, self.changed_removed_inode(call)) => {
+            Ok(_) if crate::guard!(REMOVED_FILE_CHANGED, self.changed_removed_inode(call)) => {
                 Err(self.failed(call, Errno::ESTALE))
             }
             done => {

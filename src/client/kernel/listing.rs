@@ -23,7 +23,7 @@ impl Frontend {
     pub async fn open_directory(&self, call: Call) -> Result<u64, Errno> {
         let mut found = self.client.open_dir(call.ino).await;
         let removed = self.client.known_attr(call.ino).is_some_and(|attr| attr.nlink == 0);
-        if crate::guard!(DEADLIST, removed && call.attempt == Attempt::First) {
+        if crate::guard!(REMADE_DIR_LISTED_EMPTY, removed && call.attempt == Attempt::First) {
             found = Err(Errno::ESTALE);
         }
         let dir = self.settle(call, found)?;

@@ -71,7 +71,8 @@ impl Frontend {
 
     /// Decides how the kernel treats a descriptor, and records that.
     fn opened(&self, ino: InodeId, handle: Handle, flags: i32, keep_pages: bool) -> Opened {
-        let needs_pages = crate::guard!(BYPASS, !self.direct_io.load(Ordering::Relaxed));
+        let needs_pages =
+            crate::guard!(WRITE_LEAVES_STALE_PAGES, !self.direct_io.load(Ordering::Relaxed));
         let direct = !needs_pages && wants_direct_io(flags, || self.opens(ino).any_page_reader());
         if let Ok(open) = self.client.handles.get(handle) {
             open.direct.store(direct, Ordering::Relaxed);

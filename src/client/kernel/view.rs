@@ -153,7 +153,7 @@ impl KernelView {
     /// The tail that the kernel must drop before it learns that the file has `size` bytes.
     pub fn outdated_tail(&self, ino: InodeId, size: u64) -> Option<Tail> {
         let known = self.shard(ino).records.get(&ino)?.tail;
-        known.filter(|tail| crate::guard!(TAIL, tail.end < size))
+        known.filter(|tail| crate::guard!(GROWN_FILE_KEEPS_LAST_PAGE, tail.end < size))
     }
 
     /// The kernel has made the file longer by itself, so that it has `size` bytes now. Its page with the old end is right

@@ -210,7 +210,8 @@ impl Queries {
                 self.masters.clock.heard(reply.time_ns, sent);
                 self.masters.nearest.heard(request.session, reply.term, reply.index);
                 let age = Duration::from_millis(reply.age_ms.into());
-                let asked = if crate::guard!(YOUTH, true) { sent - age } else { sent };
+                let asked =
+                    if crate::guard!(TTL_IGNORES_ANSWER_AGE, true) { sent - age } else { sent };
                 let mut batch = batch.into_iter();
                 for (result, waiting) in reply.results.into_iter().zip(batch.by_ref()) {
                     let _ = waiting.done.send(Ok(Answer { result, asked, age }));

@@ -342,7 +342,7 @@ impl Client {
     /// Commits the dirty bytes of a file before its lock ends. If the commit fails and the bytes were dropped, this
     /// function still succeeds: fsync and close report the loss.
     async fn commit_locked(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
-        if !crate::guard!(EARLYFREE, is_dirty(inode)) {
+        if !crate::guard!(UNLOCK_BEFORE_COMMIT, is_dirty(inode)) {
             return Ok(());
         }
         let committed = self.writeback.commit_all(inode).await;

@@ -28,7 +28,7 @@ impl Client {
             return known;
         }
         match self.lookup_within(parent, name, self.limits.follower_age()).await {
-            Err(errno) if crate::guard!(NOHEIR, self.is_gone(parent, errno)) => {
+            Err(errno) if crate::guard!(REMADE_DIR_HIDES_FILE, self.is_gone(parent, errno)) => {
                 self.lookup_in_successor(parent, name).await.map_err(|_| errno)
             }
             found => found,

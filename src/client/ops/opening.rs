@@ -47,7 +47,7 @@ impl Client {
             }
             Err(errno) => return Err(errno),
         };
-        if crate::guard!(DEADFILE, attr.nlink == 0 && attempt == Attempt::First) {
+        if crate::guard!(OPEN_FINDS_REMOVED_FILE, attr.nlink == 0 && attempt == Attempt::First) {
             crate::mark!("path led to a file without names");
             return Err(Errno::ESTALE);
         }
@@ -117,7 +117,10 @@ impl Client {
                 let mut state = inode.lock();
                 let file = state.file();
                 let old = now.since(file.opens.since()) >= PIN_AFTER;
-                (crate::guard!(UNPINNED, old) && file.opens.request_pin(), self.session.writing())
+                (
+                    crate::guard!(OPEN_FILES_NOT_PINNED, old) && file.opens.request_pin(),
+                    self.session.writing(),
+                )
             };
             if request {
                 let pin = Op::Pin(pb::PinOp { inode: inode.id.get() });

@@ -115,8 +115,10 @@ impl Client {
         size: u64,
         mut answer: impl Future<Output = Result<OpResult, Lost>> + Unpin + Send + 'static,
     ) {
-        let reaches_behind =
-            crate::guard!(AFTERMATH, inode.lock().file().uncommitted.dirty().end() > size);
+        let reaches_behind = crate::guard!(
+            TRUNCATED_BYTES_COMMITTED,
+            inode.lock().file().uncommitted.dirty().end() > size
+        );
         if !reaches_behind {
             return;
         }

@@ -99,7 +99,7 @@ impl Client {
     /// If the inode has no uncommitted bytes, makes it ready to be given back, and returns true.
     fn leave_if_clean(&self, inode: &Inode, now: Mono) -> bool {
         let mut state = inode.lock();
-        if crate::guard!(LOOSE, state.is_dirty()) {
+        if crate::guard!(LEASE_RETURNED_WHILE_DIRTY, state.is_dirty()) {
             return false;
         }
         state.leave(now, self.cache.until(now));

@@ -102,7 +102,7 @@ impl Client {
     /// Asks the masters for the file's size unless the cached one is still valid. An append needs the size, because it
     /// goes to the end of the file.
     pub(super) async fn refresh_size(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
-        if crate::guard!(M46, !knows_size(inode)) {
+        if crate::guard!(APPEND_USES_CACHED_SIZE, !knows_size(inode)) {
             self.loader.getattr_fresh(inode.id).await?;
         }
         Ok(())

@@ -29,7 +29,10 @@ impl Session {
     /// Whether the answer to a Watch is overdue, and the client does not know that the session is over.
     pub fn is_in_doubt(&self) -> bool {
         let silence = seam::now().since(Mono(self.confirmed.at.load(Ordering::Relaxed)));
-        if crate::guard!(SLEEPER, silence > self.limits.keepalive + WATCH_ANSWER_TIME) {
+        if crate::guard!(
+            WRITE_JOINS_EXPIRED_SESSION,
+            silence > self.limits.keepalive + WATCH_ANSWER_TIME
+        ) {
             let state = self.state();
             return !(state.ended || state.closed);
         }

@@ -159,7 +159,10 @@ impl Stream {
 
     /// Whether an operation belongs to a session that is over.
     pub fn is_late(&self, session: Option<NthSession>) -> bool {
-        crate::guard!(DRIFTER, session.is_some_and(|session| session != self.writing()))
+        crate::guard!(
+            COMMIT_SENT_IN_NEXT_SESSION,
+            session.is_some_and(|session| session != self.writing())
+        )
     }
 
     /// The masters have opened a session.

@@ -119,7 +119,7 @@ pub(crate) async fn round(shared: &Shared) -> Result<(), Refusal> {
     // The wall clock helps where masters restart more often than keys change. If it is wrong, one key is drawn early.
     let by_clock = Duration::from_nanos(shared.raft.clock_ns().saturating_sub(gate.since_ns));
     let age = key_age(shared, &gate);
-    if crate::guard!(FOREVER, age.max(by_clock) >= shared.limits.ticket_period)
+    if crate::guard!(TICKET_KEY_NEVER_ROTATED, age.max(by_clock) >= shared.limits.ticket_period)
         && age > shared.limits.ticket_delay()
     {
         commit(shared, Kind::TicketKey(pb::TicketKeyCmd { secret: ticket_secret(), alone: false }))
@@ -185,7 +185,9 @@ pub(crate) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, 
     }
     let has_left = |master: &pb::RosterMaster| !master.key.is_empty() && !new.has_key(&master.key);
     let mut command = pb::ChangeRosterCmd::default();
-    if why != Change::Members || crate::guard!(SAMEROOT, old.masters.iter().any(has_left)) {
+    if why != Change::Members
+        || crate::guard!(MASTER_REMOVAL_KEEPS_ROOT, old.masters.iter().any(has_left))
+    {
         // The master that leaves must neither draw the new secrets nor get them in the log.
         let raft = &shared.raft;
         let stays = new.masters.iter().any(|master| master.node == raft.node().get());

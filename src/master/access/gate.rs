@@ -96,7 +96,7 @@ fn standing(shared: &Shared, view: &View, peer: &Peer) -> Result<Standing, Refus
             _ => exported(row::<Exports>(shared, view, &party.export.into_bytes())?, peer),
         };
     }
-    if !guard!(ANYONE, authority::is_enforced(shared, view)?) {
+    if !guard!(UNKNOWN_KEY_ANSWERED, authority::is_enforced(shared, view)?) {
         return Ok(Standing::Anyone);
     }
     if peer.proof.is_none() {
@@ -109,7 +109,7 @@ fn standing(shared: &Shared, view: &View, peer: &Peer) -> Result<Standing, Refus
         return Err(unknown_server(shared, view, peer)?);
     }
     let named = row::<Exports>(shared, view, &peer.export.clone().into_bytes())?;
-    exported(named.filter(|export| !guard!(ALLOPEN, !export.key.is_empty())), peer)
+    exported(named.filter(|export| !guard!(EXPORT_KEY_NOT_CHECKED, !export.key.is_empty())), peer)
 }
 
 /// The refusal of a chunkserver whose key is not admitted. Only a removed one is known to hold nothing that is needed.
@@ -147,7 +147,8 @@ pub(crate) fn allows(export: &pb::ExportRow, from: &str) -> bool {
             .zip(address::ip_of(from))
             .is_some_and(|(net, ip)| net.contains(&ip))
     };
-    !guard!(ANYWHERE, !export.from.is_empty()) || export.from.iter().any(contains)
+    !guard!(EXPORT_NETWORKS_NOT_CHECKED, !export.from.is_empty())
+        || export.from.iter().any(contains)
 }
 
 /// Lets any process of the cluster pass. Followers answer such a call too, so the refusal is not final.
@@ -168,7 +169,7 @@ pub(crate) async fn mount(shared: &Shared, peer: &Peer, session: u64) -> Result<
                 export: export.name,
                 grant: export.grant.unwrap_or_default(),
             };
-            if guard!(HIJACK, !owns(shared, view, &pass, session)?) {
+            if guard!(OTHER_EXPORT_SESSION_USED, !owns(shared, view, &pass, session)?) {
                 return Err(denied("the session belongs to another export"));
             }
             Ok(pass)

@@ -356,7 +356,8 @@ pub(crate) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
             return Ok(());
         }
         let silence = shared.leader_state().beats.silence(server);
-        let is_spared = crate::guard!(MASSGRAVE, spared.contains(pb::region_of(&row.labels)));
+        let is_spared =
+            crate::guard!(SILENT_REGION_DECLARED_DEAD, spared.contains(pb::region_of(&row.labels)));
         if in_use && !is_spared && silence > shared.limits.server_dead {
             tracing::warn!(
                 %server,

@@ -45,7 +45,10 @@ async fn step(shared: &Shared, watching: &mut Watching) -> Result<(), TableError
     others.retain(|member| member.node != raft.node());
     let answers = survey(&shared.pool, &others, shared.limits.connect_deadline).await;
     shared.steady.note(answers.keys());
-    if crate::guard!(MERGER, answers.values().any(|answer| answer.epoch > raft.epoch())) {
+    if crate::guard!(
+        EPOCHS_EXCHANGE_ENTRIES,
+        answers.values().any(|answer| answer.epoch > raft.epoch())
+    ) {
         alone::give_way(shared).await;
     }
     let order = raft.view().get::<RegionSettings>(&0)?.unwrap_or_default().order;

@@ -110,7 +110,7 @@ impl DirectoryReaders {
     /// A follower is about to get a confirmed index, by which it answers queries that this record does not see. What
     /// mounts learn from them expires as if they had asked now.
     pub(crate) fn lose_track(&self) {
-        if crate::guard!(UNTOLD, true) {
+        if crate::guard!(FOLLOWER_READERS_IGNORED, true) {
             self.state.lock().complete_since = seam::now();
         }
     }

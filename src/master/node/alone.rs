@@ -172,7 +172,10 @@ pub(crate) fn vet_epoch(shared: &Shared, known: u64) -> Result<(), Refusal> {
 /// Ends this master if a master of a later epoch has refused it, or has shown it a roster.
 pub(crate) async fn stop_if_superseded(shared: &Shared) {
     let shown = shared.pool.trust().credential().roster().epoch();
-    if crate::guard!(MERGER, shared.raft.is_superseded() || shown > shared.raft.epoch()) {
+    if crate::guard!(
+        EPOCHS_EXCHANGE_ENTRIES,
+        shared.raft.is_superseded() || shown > shared.raft.epoch()
+    ) {
         give_way(shared).await;
     }
 }

@@ -79,7 +79,7 @@ impl Claim {
         self.overlaps(other)
             && !self.same_program(other)
             && (self.lock.family == other.lock.family || !self.have_families(other))
-            && ((one && two) || guard!(LOCKTWIN, one != two))
+            && ((one && two) || guard!(CONFLICTING_LOCKS_GRANTED, one != two))
     }
 
     /// Whether the two locks can be merged: they differ only in their ranges, which overlap or are adjacent.

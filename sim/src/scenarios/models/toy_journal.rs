@@ -2,7 +2,7 @@
 //! appends each number to a file, syncs it, and acknowledges it. All faults of `world::inject` strike.
 //!
 //! Checked: after healing each acknowledged number is in its server's file (O3), and soon new numbers are acknowledged
-//! (O7). Not checked: anything about MooseNG. With the planted bug NOSYNC a server acknowledges without a sync.
+//! (O7). Not checked: anything about MooseNG. With the planted bug RECORD_ACKED_BEFORE_FSYNC a server acknowledges without a sync.
 
 use crate::disk::SimDisk;
 use crate::failure::{stuck, violation};
@@ -150,7 +150,7 @@ async fn answer(mut stream: TcpStream, file: Arc<dyn DiskFile>, length: Arc<Mute
         }
         // Leaves time for a power loss between write and sync.
         tokio::time::sleep(Duration::from_millis(4)).await;
-        if !mooseng::planted!(NOSYNC) && file.sync_data().is_err() {
+        if !mooseng::planted!(RECORD_ACKED_BEFORE_FSYNC) && file.sync_data().is_err() {
             return;
         }
         mooseng::seam::settle().await;

@@ -3,18 +3,18 @@
 use crate::harness::Planted;
 
 pub(super) const ALL: &[Planted] = planted! {
-    M18 in [deposed_leader 20]:
+    READ_BEFORE_LOG_APPLIED in [deposed_leader 20]:
         "a restarted leader answers reads before it has applied its log";
-    DREAMER in [wrong_clock 0]:
+    WRONG_CLOCK_KEEPS_LEADING in [wrong_clock 0]:
         "a leader whose clock is wrong continues to lead";
-    M54 in [upgrade 4]:
+    RULES_RAISED_TOO_EARLY in [upgrade 4]:
         "the leader raises the apply rules before every master knows them";
-    NOMARGIN in [leader_lease 20]:
+    LEADER_LEASE_WITHOUT_MARGIN in [leader_lease 20]:
         "a leader's lease leaves no margin for clocks of different speeds";
-    CLINGING in [leader_lease 20]:
+    LEADER_LEASE_KEPT_IN_HANDOVER in [leader_lease 20]:
         "a leader keeps its lease while it hands over";
-    REBORN in [leader_lease 6]:
+    ELECTION_RIGHT_AFTER_RESTART in [leader_lease 6]:
         "a master stands for election right after its restart";
-    NOPREVOTE in [leader_lease 2]:
+    ELECTION_WITHOUT_PREVOTE in [leader_lease 2]:
         "a master stands for election without asking the others first";
 };

@@ -3,10 +3,10 @@
 use crate::harness::Planted;
 
 pub(super) const ALL: &[Planted] = planted! {
-    DRIFTER in [expired_session_writes 4]:
+    COMMIT_SENT_IN_NEXT_SESSION in [expired_session_writes 4]:
         "a commit that waited is sent in the client's next session";
-    SHRUG in [frozen_close 8]:
+    DAMAGED_FILE_REPLACES_GOOD in [frozen_close 8]:
         "a file whose bytes were lost replaces a good one by rename";
-    SLEEPER in [write_after_sleep 4]:
+    WRITE_JOINS_EXPIRED_SESSION in [write_after_sleep 4]:
         "a mount that wakes gives new bytes to the session that has expired meanwhile";
 };

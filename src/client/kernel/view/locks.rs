@@ -38,7 +38,7 @@ impl KernelView {
         let known = shard.records.entry(ino).or_default();
         let lost = std::mem::replace(&mut known.losses, losses) != losses;
         let may_be_old = lost || change.is_none() || known.fit_for_locks != change;
-        if !crate::guard!(STALELOCK, may_be_old) {
+        if !crate::guard!(LOCK_KEEPS_STALE_CACHE, may_be_old) {
             return None;
         }
         (known.fit_for_locks, known.pages, known.attrs_dropped) = (change, change, change);

@@ -93,7 +93,10 @@ impl KernelView {
         let mut shard = self.shard(ino);
         let Some(known) = shard.records.get_mut(&ino) else { return };
         known.lookups = known.lookups.saturating_sub(lookups);
-        if crate::guard!(FORGETFUL, known.lookups > 0 || known.directories > 0 || is_open(ino)) {
+        if crate::guard!(
+            ANY_FORGET_ENDS_INODE,
+            known.lookups > 0 || known.directories > 0 || is_open(ino)
+        ) {
             // The kernel has not taken the attributes of the answer that it returns. Or it has dropped the inode, and
             // takes those of any answer that is under way.
             (known.attrs, known.attrs_dropped, known.fit_for_locks) = (None, None, None);
