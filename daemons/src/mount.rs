@@ -210,7 +210,10 @@ fn remounts(options: &[String]) -> bool {
 
 fn remount(dir: &str, options: &[String]) -> Result<(), Fail> {
     let dir = std::fs::canonicalize(dir).map_err(|e| Fail::new(format!("{dir}: {e}")))?;
-    mooseng_fuse::remount(&dir, options).map_err(|error| match error {
+    // mount(8) passes on all options of the line in fstab, also those that only a new mount uses.
+    let mut options = options.to_vec();
+    options.retain(|option| !OptionFlags::default().take(option));
+    mooseng_fuse::remount(&dir, &options).map_err(|error| match error {
         MountError::UnknownOption(_) | MountError::BadAge(_) => Fail::usage(error),
         _ => Fail::new(error),
     })

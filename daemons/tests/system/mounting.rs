@@ -262,7 +262,7 @@ fn mount_8_and_fstab_work(cluster: &Cluster) {
         refused touch two/file
         mount -o remount,rw "$PWD/two"
         touch two/file
-        mount -o remount,noexec "$PWD/two"
+        mount -o remount,noexec,credential=/etc/none,threads=2 "$PWD/two"
         findmnt -no OPTIONS "$PWD/two" | grep noexec
         mount -o remount,exec "$PWD/two"
         findmnt -no OPTIONS "$PWD/two" | refused grep noexec
