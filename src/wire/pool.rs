@@ -8,7 +8,7 @@ use super::hook;
 use super::others::Others;
 use super::pace::{FIRST_PIECE_BYTES, Pace, PatientClock, Way};
 use super::{Call, CallError, Identity, Link, Peer, Role, calls, check_lengths, transport};
-use crate::limits::Limits;
+use crate::limits::{Backoff, Limits};
 use crate::seam::{self, Mono};
 use crate::seam::{Mutex, MutexGuard};
 use crate::trust::{Stage, Trust};
@@ -82,7 +82,7 @@ enum Slot {
     /// The last dial failed. Until `until` no other begins, and calls fail at once with `why`.
     Failed {
         until: Mono,
-        pause: Duration,
+        backoff: Backoff,
         why: Arc<str>,
     },
 }
@@ -393,7 +393,7 @@ impl Pool {
         let expect = entry.expect;
         let pace = entry.pace.get_or_insert_with(|| Pace::new(self.clock.clone()).into()).clone();
         let slot = entry.slot(bulk);
-        let pause = match slot {
+        let backoff = match slot {
             Slot::Live(conn) if !conn.is_dead() => return Begun::Live(conn.clone()),
             // An error would mean that the dial has ended without a result, as its sender was dropped.
             Slot::Dialling(dialling) if dialling.has_changed().is_ok() => {
@@ -403,8 +403,8 @@ impl Pool {
                 crate::mark!("dial refused by the pause after a failure");
                 return Begun::Failed(why.clone());
             }
-            Slot::Failed { pause, .. } => (*pause * 2).min(self.limits.retry_pause_max),
-            Slot::Empty | Slot::Live(_) | Slot::Dialling(_) => self.limits.retry_pause,
+            Slot::Failed { backoff, .. } => *backoff,
+            Slot::Empty | Slot::Live(_) | Slot::Dialling(_) => self.limits.backoff(),
         };
         let (sender, dialling) = watch::channel(None);
         *slot = Slot::Dialling(dialling.clone());
@@ -419,7 +419,7 @@ impl Pool {
             generation,
             expect,
             pace,
-            pause,
+            backoff,
         };
         seam::spawn(dial.run(sender));
         Begun::Dialling(dialling)
@@ -501,7 +501,7 @@ struct Dial {
     expect: Expect,
     pace: Arc<Pace>,
     /// For how long calls fail at once if this dial fails.
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Dial {
@@ -525,11 +525,11 @@ impl Dial {
             {
                 *entry.slot(self.bulk) = match &dialled {
                     Ok(conn) => Slot::Live(conn.clone()),
-                    Err(why) => Slot::Failed {
-                        until: seam::now() + self.pause,
-                        pause: self.pause,
-                        why: why.clone(),
-                    },
+                    Err(why) => {
+                        let mut backoff = self.backoff;
+                        let until = seam::now() + backoff.pause();
+                        Slot::Failed { until, backoff, why: why.clone() }
+                    }
                 };
             } else if let Ok(conn) = &dialled {
                 crate::mark!("identity or expectation changed during a dial");

@@ -299,7 +299,7 @@ impl Fetcher {
         high: u64,
         until: Mono,
     ) -> Result<Vec<(u64, Bytes)>, ReadError> {
-        let mut pause = self.limits.retry_pause;
+        let mut backoff = self.limits.backoff();
         // Whether the masters have been asked again where the replicas are.
         let mut fresh = false;
         let mut unreadable_since = None;
@@ -341,8 +341,7 @@ impl Fetcher {
                 return Err(ReadError::Failed);
             }
             if fresh {
-                tokio::time::sleep(jitter(pause)).await;
-                pause = (pause * 2).min(self.limits.retry_pause_max);
+                tokio::time::sleep(jitter(backoff.pause())).await;
             }
             fresh = true;
         }

@@ -6,7 +6,7 @@
 use super::encode::ShardPayload;
 use crate::erasure::Layout;
 use crate::ids::{ChunkId, Generation, NthSession, ServerId};
-use crate::limits::{CHUNK_BYTES_MAX, Limits};
+use crate::limits::{Backoff, CHUNK_BYTES_MAX, Limits};
 use crate::pb;
 use crate::seam::{Mutex, MutexGuard};
 use crate::wire::{Call, CallError, Pool, RefusalCode, calls};
@@ -393,7 +393,7 @@ async fn call_again<C: Call>(
     deadline: Duration,
 ) -> Result<C::Reply, CallError> {
     let until = crate::seam::now() + deadline;
-    let (mut lost, mut pause) = (false, BUSY_PAUSE);
+    let (mut lost, mut backoff) = (false, Backoff::new(BUSY_PAUSE, deadline));
     loop {
         let left = crate::seam::now().until(until);
         match pool.call::<C>(address, request, payload.to_vec(), left).await {
@@ -404,8 +404,7 @@ async fn call_again<C: Call>(
                 if left < BUSY_PAUSE * 2 {
                     return Err(CallError::Refused(refusal));
                 }
-                tokio::time::sleep(pause.min(left / 2)).await;
-                pause *= 2;
+                tokio::time::sleep(backoff.pause().min(left / 2)).await;
             }
             Err(CallError::Lost(_) | CallError::NotSent(_)) if !lost => {
                 crate::mark!("chunkserver called again");

@@ -273,14 +273,14 @@ impl Writers {
     /// Runs a lane until the queue is empty.
     async fn work(self: Arc<Writers>, key: Key, lane: usize) {
         let codec = Codec::new(key.layout);
-        let (mut pause, mut failures) = (self.limits.retry_pause, 0);
+        let (mut backoff, mut failures) = (self.limits.backoff(), 0);
         while !self.stop_if_idle(key, lane) {
             let error = match self.chunk(key, lane).await {
                 Err(error) => error,
                 Ok(chunk) => {
                     let error = match self.append(key, &codec, &chunk).await {
                         Appended::All => {
-                            (pause, failures) = (self.limits.retry_pause, 0);
+                            (backoff, failures) = (self.limits.backoff(), 0);
                             continue;
                         }
                         Appended::Failed => OpenError::Errno(Errno::EIO),
@@ -297,8 +297,7 @@ impl Writers {
                 }
             };
             self.give_up_waiting(key, &error);
-            tokio::time::sleep(jitter(pause)).await;
-            pause = (pause * 2).min(self.limits.retry_pause_max);
+            tokio::time::sleep(jitter(backoff.pause())).await;
         }
     }
 

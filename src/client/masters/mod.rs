@@ -201,7 +201,7 @@ impl Masters {
         request: &C::Request,
         until: Mono,
     ) -> Result<C::Reply, MasterError> {
-        let mut pause = self.limits.retry_pause;
+        let mut backoff = self.limits.backoff();
         let (mut failures, began) = (0, seam::now());
         let bytes = prost::Message::encoded_len(request) as u64;
         let attempt_max =
@@ -248,10 +248,9 @@ impl Masters {
             let searching = next != Next::Same && seam::now().since(began) < SEARCH_TIME;
             self.follow(&target, next).await;
             if !at_once {
-                let most =
+                backoff.most =
                     if searching { self.limits.heartbeat } else { self.limits.retry_pause_max };
-                tokio::time::sleep(jitter(pause).min(seam::now().until(until))).await;
-                pause = (pause * 2).min(most);
+                tokio::time::sleep(jitter(backoff.pause()).min(seam::now().until(until))).await;
             }
         }
     }

@@ -4,6 +4,7 @@ use crate::client::types::{Handle, NewFile};
 use crate::client::{Attempt, Client};
 use crate::errno::Errno;
 use crate::ids::InodeId;
+use crate::limits::Backoff;
 use crate::pb::{Attr, FileKind};
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ impl Client {
     ) -> Result<(Attr, Handle), Errno> {
         let only_new = NewFile { flags: new.flags | libc::O_EXCL, ..new };
         let exclusive = new.flags & libc::O_EXCL != 0;
-        let mut pause = Duration::from_millis(1);
+        let mut backoff = Backoff::new(Duration::from_millis(1), Duration::MAX);
         for _ in 0..TRIES {
             match self.create(parent, name, only_new).await {
                 Err(Errno::EEXIST) if !exclusive => {}
@@ -39,8 +40,7 @@ impl Client {
                 return Err(Errno::ESTALE);
             }
             crate::mark!("file made by others at both attempts");
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            tokio::time::sleep(backoff.pause()).await;
         }
         self.open_found(parent, name, new).await
     }

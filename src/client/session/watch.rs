@@ -189,7 +189,7 @@ struct Watcher {
 pub async fn run(masters: Arc<Masters>, session: Arc<Session>) {
     let limits = masters.limits.clone();
     let mut watcher = Watcher { masters, session, heard: Vec::new(), since: 0 };
-    let mut pause = limits.retry_pause;
+    let mut backoff = limits.backoff();
     loop {
         if crate::fault!("client: keepalive late") {
             tokio::time::sleep(limits.keepalive / 2).await;
@@ -197,7 +197,7 @@ pub async fn run(masters: Arc<Masters>, session: Arc<Session>) {
         let master = watcher.masters.target();
         match watcher.watch(&master, &limits).await {
             Ended::InOrder => {
-                pause = limits.retry_pause;
+                backoff = limits.backoff();
                 continue;
             }
             Ended::Early => {}
@@ -210,8 +210,7 @@ pub async fn run(masters: Arc<Masters>, session: Arc<Session>) {
                 continue;
             }
         }
-        tokio::time::sleep(jitter(pause)).await;
-        pause = (pause * 2).min(limits.retry_pause_max);
+        tokio::time::sleep(jitter(backoff.pause())).await;
     }
 }
 
