@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 /// Counts the answers that have an age.
 pub const AGED: &str = "O1 aged answers checked";
-/// No answer may be older, whatever its query accepts (docs/reference/semantics.md).
+/// No answer may be older, whatever its query accepts (docs/reference/sharing.md).
 const AGE_MAX_MS: u32 = 1_000;
 
 #[derive(Default)]

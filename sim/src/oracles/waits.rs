@@ -1,4 +1,4 @@
-//! O7, the part about leases: no system call waits longer for another mount than docs/reference/semantics.md says.
+//! O7, the part about leases: no system call waits longer for another mount than docs/reference/sharing.md says.
 //! Source: the programs' calls, and the faults that the scenario causes.
 //!
 //! | unavailable during the call | the call may take longer by |

@@ -1,7 +1,7 @@
 //! A mount asks an observer, whose log lags by half a second, while a mount in the leader's region changes things. Then
 //! the observer is cut off together with the leader, and at last the mount moves to another region.
 //!
-//! Checked: the age of every answer (O1), and what docs/reference/semantics.md promises about freshness (O2): a mount
+//! Checked: the age of every answer (O1), and what docs/reference/sharing.md promises about freshness (O2): a mount
 //! sees its own changes, and those of others after a second; an open finds the file that another mount has closed, and
 //! none that it has removed (rule G6). O7: `open_age` and a moved mount get near answers.
 

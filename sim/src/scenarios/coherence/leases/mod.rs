@@ -13,7 +13,7 @@
 //!   still runs, fsync reports lost names once (O11).
 //! - Programs see their own work at once, and that of others when caches expire. File content has close-to-open
 //!   consistency (O3).
-//! - No call waits longer for another mount than docs/reference/semantics.md says (O7).
+//! - No call waits longer for another mount than docs/reference/sharing.md says (O7).
 //!
 //! Not checked: locks (`locks`); more dirty data than a mount may have; names that several programs use (`programs`).
 
