@@ -445,10 +445,11 @@ impl<M: Machine> RaftStateMachine<Types> for Applier<M> {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let results = {
-            let entries = entries.into_iter().collect();
-            self.shared.apply(entries)
-        };
+        let entries = entries.into_iter().collect();
+        if crate::fault!("raft: entries applied late") {
+            tokio::time::sleep(Duration::from_millis(30)).await;
+        }
+        let results = self.shared.apply(entries);
         seam::settle().await;
         results.map_err(|(at, error)| StorageIOError::apply(at, AnyError::new(&error)).into())
     }

@@ -2,8 +2,8 @@
 //! itself. It passes the calls on to the client, with a number for the lock's owner, and it names that owner again when
 //! the process closes a descriptor of the file (FUSE_FLUSH).
 //!
-//! Locks of flock(2) get no family, as on older mounts. So they exclude those of fcntl(2), and programs can protect the
-//! same bytes with either.
+//! Locks of [`LockCall::Flock`] get no family, as on older mounts. So they exclude those of fcntl(2), and programs can
+//! protect the same bytes with either.
 //!
 //! Not modelled: locks on directories, which Linux handles locally on every FUSE mount; the file handle that Linux
 //! passes with ftruncate(2), which makes that call fail after the file's lock was lost.
@@ -25,6 +25,8 @@ use tokio::sync::Notify;
 pub enum LockCall {
     /// flock(2). The open file description owns the lock until its last descriptor is closed.
     Flock,
+    /// flock(2) with its family, so that it excludes no lock of fcntl(2).
+    FlockApart,
     /// fcntl(2) with F_OFD_SETLK, F_OFD_SETLKW or F_OFD_GETLK. The open file description owns the lock.
     Description,
     /// fcntl(2) with F_SETLK, F_SETLKW or F_GETLK. The process owns the lock until it closes any descriptor of the
@@ -119,8 +121,9 @@ impl Kernel {
 fn permits(file: &OpenFile, lock: FileLock) -> bool {
     let access = file.flags & O_ACCMODE;
     match lock.kind {
-        Some(LockKind::Shared) => lock.call == LockCall::Flock || access != O_WRONLY,
-        Some(LockKind::Exclusive) => lock.call == LockCall::Flock || access != O_RDONLY,
+        _ if matches!(lock.call, LockCall::Flock | LockCall::FlockApart) => true,
+        Some(LockKind::Shared) => access != O_WRONLY,
+        Some(LockKind::Exclusive) => access != O_RDONLY,
         _ => true,
     }
 }
@@ -131,10 +134,10 @@ fn request(file: &OpenFile, thread: u32, lock: FileLock) -> Result<LockRequest, 
         inode: file.inode.ino,
         handle: opened.handle,
         owner: owner(file, thread, lock.call)?,
-        family: if lock.call == LockCall::Flock {
-            LockFamily::Unspecified
-        } else {
-            LockFamily::Fcntl
+        family: match lock.call {
+            LockCall::Flock => LockFamily::Unspecified,
+            LockCall::FlockApart => LockFamily::Flock,
+            LockCall::Description | LockCall::Process => LockFamily::Fcntl,
         },
         pid: 0,
         kind: lock.kind,

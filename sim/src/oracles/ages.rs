@@ -31,16 +31,19 @@ struct State {
     asked: BTreeMap<(String, u64), (u64, pb::QueryRequest)>,
     /// When each index was first applied, nanoseconds. Both rise.
     applied: Vec<(u64, u64)>,
+    /// No answer may be older: [`AGE_MAX_MS`], or 0 if the masters do not trust their clocks.
+    age_max_ms: u32,
 }
 
 /// The oracle. Clones share their state.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Ages(Arc<Mutex<State>>);
 
 impl Ages {
     /// Watches a world's clients and the masters of `cluster`.
     pub fn watch(world: &World, cluster: &Cluster) {
-        let oracle = Ages::default();
+        let age_max_ms = if world.limits().leader_lease { AGE_MAX_MS } else { 0 };
+        let oracle = Ages(Arc::new(Mutex::new(State { age_max_ms, ..State::default() })));
         world.frames.watch(oracle.clone());
         cluster.appliers.add(Arc::new(oracle));
     }
@@ -81,7 +84,7 @@ impl State {
         let Some((sent, request)) = self.asked.remove(id) else { return Ok(()) };
         let (index, age_ms) = (reply.index, reply.age_ms);
         let answer = format!("an answer from index {index} that says it is {age_ms} ms old");
-        let accepted = request.age_ms.unwrap_or(0).min(AGE_MAX_MS);
+        let accepted = request.age_ms.unwrap_or(0).min(self.age_max_ms);
         if age_ms > accepted {
             return Err(format!("{answer}, but may be {accepted} ms old at most"));
         }

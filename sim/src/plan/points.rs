@@ -10,6 +10,9 @@ use std::collections::BTreeMap;
 
 /// The values of N.
 const ONE_IN: [u32; 7] = [2, 3, 5, 10, 20, 50, 100];
+/// These points are active only in scenarios that choose them, because the oracles of the others allow no such error or
+/// delay without a fault that explains it.
+const ONLY_CHOSEN: [&str; 2] = ["client: write-back fails", "raft: entries applied late"];
 
 /// The points of this run.
 #[derive(Default)]
@@ -31,7 +34,7 @@ struct Point {
 impl Point {
     fn draw(seed: u64, name: &str) -> Point {
         let mut rng = Rng::new(seed).fork("fault points").fork(name);
-        let active = rng.chance(1, 4);
+        let active = rng.chance(1, 4) && !ONLY_CHOSEN.contains(&name);
         let fires = Ratio::one_in(*rng.pick(&ONE_IN));
         Point { rng, fires: if active { fires } else { Ratio::NEVER } }
     }

@@ -35,6 +35,9 @@ pub struct Options {
     /// Deadline of a client's operation with `tiny` limits, seconds.
     #[serde(default = "usual_deadline_s")]
     pub deadline_s: u64,
+    /// Whether the masters run with `leader_lease = 0`. Only the `tiny` limits use this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_leader_lease: bool,
     /// Length of the phase with faults, simulated milliseconds.
     pub chaos_ms: u64,
     /// The network.
@@ -211,6 +214,7 @@ impl Options {
             parity: rng.range(0, 3) as u32,
             tiny: rng.chance(4, 5),
             deadline_s: usual_deadline_s(),
+            no_leader_lease: false,
             chaos_ms: rng.range(5_000, 9_000),
             net: NetOptions::draw(&mut rng, latency_us_min),
             clock: ClockOptions {
@@ -267,7 +271,8 @@ impl Options {
         Arc::new(if self.tiny {
             let operation_deadline = Duration::from_secs(self.deadline_s);
             let inodes_held_max = held.unwrap_or(1_000);
-            Limits { operation_deadline, inodes_held_max, ..Limits::tiny() }
+            let leader_lease = !self.no_leader_lease;
+            Limits { operation_deadline, inodes_held_max, leader_lease, ..Limits::tiny() }
         } else {
             let production = Limits::production();
             let inodes_held_max = held.unwrap_or(production.inodes_held_max);

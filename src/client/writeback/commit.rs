@@ -132,6 +132,9 @@ impl WriteBack {
     /// Waits until all earlier flights of the inode have ended, because flights commit in their order. Fails with EIO
     /// if this flight was given up meanwhile.
     async fn wait_for_turn(&self, inode: &Inode, flight: &Flight) -> Result<(), Errno> {
+        if crate::fault!("client: write-back fails") {
+            return Err(Errno::EIO);
+        }
         let ready = |state: &mut InodeState| {
             let flights = state.file.as_ref()?.uncommitted.flights();
             if !flights.iter().any(|other| other.number == flight.number) {
