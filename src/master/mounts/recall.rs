@@ -220,7 +220,7 @@ pub(crate) async fn clear(shared: &Shared, deadline: Mono) -> Result<(), Refusal
     loop {
         let (held, found) = search(shared).map_err(|error| shared.broken(&error))?;
         let Some(found) = found else { return Ok(()) };
-        if held.is_empty() || wait(shared, SessionId(0), &held, until).await? {
+        if wait(shared, SessionId(0), &held, until).await? {
             shared.leader_state().cleared = found;
         }
         if seam::now() >= until {
