@@ -39,6 +39,38 @@ impl Machine {
         // ESTALE: the inode has no name left. EOPNOTSUPP: the rules in use have no leases yet.
         let refused = |errno| matches!(errno, Errno::ESTALE | Errno::EOPNOTSUPP);
         assert!(held.is_ok() || held.is_err_and(refused), "{held:?}");
+        if held.is_ok() {
+            self.release_late(client, inode);
+            self.repeat_lock_request(client, inode);
+        }
+    }
+
+    /// Another client gives back the inode that `holder` holds, as it does if an old recall reaches it late. The lease
+    /// must stay.
+    fn release_late(&mut self, holder: usize, inode: u64) {
+        let release = Op::Release(pb::ReleaseOp { inodes: vec![inode] });
+        self.submit((holder + 1) % CLIENTS, release).expect("an inode can always be given back");
+        let found = namespace::holder(self.ns.db(), InodeId(inode)).expect("tables");
+        assert_eq!(found.map(|session| session.get()), Some(self.clients[holder].session));
+    }
+
+    /// Another client asks twice for a lock that `owner` has. The request must wait only once (rule F5).
+    fn repeat_lock_request(&mut self, owner: usize, inode: u64) {
+        let kind = pb::LockKind::Exclusive.into();
+        let lock = Some(pb::Lock { inode, owner: 1, kind, ..Default::default() });
+        let ask = |request| Op::Lock(pb::LockOp { lock, request });
+        let unlock = |request| Op::Unlock(pb::UnlockOp { inode, request, ..Default::default() });
+        // EINVAL: the inode is neither a regular file nor a directory.
+        if self.submit(owner, ask(0)) == Err(Errno::EINVAL) {
+            return;
+        }
+        let other = (owner + 1) % CLIENTS;
+        for _ in 0..2 {
+            assert_eq!(self.submit(other, ask(1)), Err(Errno::EINPROGRESS));
+            assert_eq!(self.keys::<tables::LockWaits, _>(|key| key.2).len(), 1);
+        }
+        self.submit(other, unlock(1)).expect("the request waits");
+        self.submit(owner, unlock(0)).expect("a lock can always be ended");
     }
 
     /// Sends a batch of operations that were answered early. The rmdir in it fails, so the session must end and nothing
