@@ -289,3 +289,10 @@ impl Process {
         kernel.call(self.begin(), async |attempt| kernel.change(path, set, attempt).await).await
     }
 }
+
+impl Kernel {
+    /// Whether this is the model of Linux 5.14.
+    pub fn is_old(&self) -> bool {
+        self.is_old
+    }
+}

@@ -21,6 +21,7 @@
 //! | O16 | no two sessions act as holders of one inode | `namespace` |
 //! | O17 | no result and no byte outside of a grant | `grants` |
 //! | O18 | bytes cross a link about once, and keep a slow one busy | `traffic` |
+//! | O20 | a call sees every change whose call returned before it began | `exact` |
 //!
 //! `log` combines the oracles of the masters' log (O5, O13).
 //!
@@ -55,6 +56,7 @@ pub mod chunks;
 pub mod domains;
 pub mod early;
 pub mod errors;
+pub mod exact;
 pub mod garbage;
 pub mod grants;
 pub mod journal;

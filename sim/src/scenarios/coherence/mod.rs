@@ -3,6 +3,7 @@
 mod append_turns;
 mod attribute_age;
 pub mod conformance;
+mod exact_caches;
 mod holder_cut_off;
 mod leases;
 mod listed_while_renamed;
@@ -31,6 +32,7 @@ pub(super) static SUBJECT: Subject = Subject {
         locks::SCENARIO,
         leases::SCENARIO,
         holder_cut_off::SCENARIO,
+        exact_caches::SCENARIO,
         locks::SPREAD,
         leases::SPREAD,
     ],
