@@ -48,10 +48,15 @@ pub const DIRS_EXAMINED_AT_ONCE: usize = 16;
 /// How long a client waits for the leader's answer to a Watch beyond the time that the call may wait for news. The
 /// leader ends its wait so early that half of this time is left to confirm its lead and to answer.
 pub const WATCH_ANSWER_TIME: Duration = Duration::from_secs(1);
+/// A mount relies on its shares for this long after it has sent a Watch that the leader has answered (rule S3).
+pub const SHARES_RELIED_ON: Duration = Duration::from_secs(2);
+/// The leader waits this long at most for a mount to acknowledge a notice. The time beyond [`SHARES_RELIED_ON`] is for
+/// that mount to empty its kernel's caches, and for clocks that differ in speed.
+pub const NOTICE_WAIT_MAX: Duration = Duration::from_millis(2500);
 
 /// Number of the newest apply rules that this program knows (rule V1). docs/internals/rules.md lists what each number
 /// changed. Version 0.1.0 of the program has no such number and counts as 0.
-pub const RULES: u32 = 4;
+pub const RULES: u32 = 5;
 
 const _: () = assert!(CELL_BYTES.is_multiple_of(BLOCK_BYTES));
 const _: () = assert!(CHUNK_BYTES_MAX.is_multiple_of(CELL_BYTES));
@@ -175,7 +180,8 @@ pub struct Limits {
     /// Rebuilds that one chunkserver runs at the same time.
     pub rebuilds_at_once: usize,
     // Client
-    /// How long the kernel and the client may use cached attributes and entries.
+    /// How long the kernel and the client may use cached attributes and entries that the mount does not share. With 0
+    /// they cache none, and the mount takes no shares.
     pub attr_ttl: Duration,
     /// Most dirty bytes of one mount. While there are more, writes wait.
     pub dirty_bytes_max: usize,
@@ -196,6 +202,9 @@ pub struct Limits {
     /// Most inodes that a client holds, so that it need not wait for the masters. With 0 it holds none, and waits for
     /// them at each change.
     pub inodes_held_max: usize,
+    /// Most records of shares in the leader's memory. A record covers 64 consecutive inodes of one mount, and takes
+    /// about 100 bytes. With 0 a leader grants no shares, and a mount takes none.
+    pub share_blocks_max: usize,
     // Wire
     /// Requests under way on one connection.
     pub requests_in_flight_max: usize,
@@ -339,6 +348,7 @@ impl Limits {
             query_reply_bytes: 4 << 20,
             inodes_cached_max: 1 << 17,
             inodes_held_max: 100_000,
+            share_blocks_max: 2 << 20,
             requests_in_flight_max: 1024,
             connections_max: 4096,
             receive_bytes_max: 8 << 20,
@@ -406,6 +416,7 @@ impl Limits {
             query_reply_bytes: 2 << 10,
             inodes_cached_max: 16,
             inodes_held_max: 0,
+            share_blocks_max: 32,
             requests_in_flight_max: 64,
             connections_max: 64,
             ticket_period: Duration::from_secs(8),

@@ -52,6 +52,9 @@ impl Filesystem for MooseFilesystem {
         if config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP) {
             self.shared.frontend.allow_direct_io();
         }
+        if config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY) {
+            self.shared.frontend.allow_expiry();
+        }
         let _ = self.shared.granted.set(init::negotiate(config, self.shared.locks));
         Ok(())
     }
@@ -158,7 +161,7 @@ impl Filesystem for MooseFilesystem {
         let call = self.begin(request, parent, Kind::Unlink);
         let name = bytes(name);
         self.spawn_for(call, (reply, done), move |shared| async move {
-            shared.frontend.settle(call, shared.client.unlink(call.ino, &name).await)
+            shared.frontend.unlink(call, &name).await
         });
     }
 
@@ -166,7 +169,7 @@ impl Filesystem for MooseFilesystem {
         let call = self.begin(request, parent, Kind::Rmdir);
         let name = bytes(name);
         self.spawn_for(call, (reply, done), move |shared| async move {
-            shared.frontend.settle(call, shared.client.rmdir(call.ino, &name).await)
+            shared.frontend.rmdir(call, &name).await
         });
     }
 
@@ -203,9 +206,8 @@ impl Filesystem for MooseFilesystem {
         }
         let (name, new_name, flags) = (bytes(name), bytes(new_name), flags.bits());
         self.spawn_for(call, (reply, done), move |shared| async move {
-            let (from, to) = (shared.root.inner(parent), shared.root.inner(new_parent));
-            let outcome = shared.client.rename(from, &name, to, &new_name, flags).await;
-            shared.frontend.settle(call, outcome)
+            let new = (shared.root.inner(new_parent), new_name);
+            shared.frontend.rename(call, name, new, flags).await
         });
     }
 

@@ -164,6 +164,9 @@ pub fn mount(
     }
     client.set_sync_close(options.sync_close);
     client.set_open_age(options.open_age);
+    if options.exact {
+        client.set_exact();
+    }
     let shared = Arc::new(Shared {
         root: crate::convert::Root(client.root()),
         about: about(&client, config, &dir),
@@ -191,7 +194,7 @@ pub fn mount(
     let access = SessionACL::All;
     let session = Session::from_fd(filesystem, device, access, session_config(config));
     let session = session.map_err(failed)?;
-    let _ = notifier.0.set(session.notifier());
+    let _ = notifier.0.set((session.notifier(), shared.root));
     let (end, ended) = oneshot::channel();
     let builder = std::thread::Builder::new().name("fuse-session".into());
     let run = move || drop(end.send(session.run()));

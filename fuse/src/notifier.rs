@@ -1,21 +1,25 @@
 //! What the client asks of the kernel.
 
-use fuser::{INodeNo, Notifier};
-use mooseng::client::kernel::{Dropping, KernelCache};
+use crate::convert::Root;
+use bytes::Bytes;
+use fuser::Notifier;
+use mooseng::client::kernel::{Dropping, KernelCache, NameChange};
 use mooseng::ids::InodeId;
 use mooseng::limits::FILE_BYTES_MAX;
 use mooseng::seam;
+use std::ffi::OsStr;
 use std::ops::Range;
+use std::os::unix::ffi::OsStrExt;
 use std::sync::OnceLock;
 
 /// Empty until the mount has started, when the kernel has cached nothing.
 #[derive(Default)]
-pub(crate) struct KernelNotifier(pub(crate) OnceLock<Notifier>);
+pub(crate) struct KernelNotifier(pub(crate) OnceLock<(Notifier, Root)>);
 
 impl KernelCache for KernelNotifier {
     fn drop_attributes(&self, ino: InodeId) {
-        if let Some(notifier) = self.0.get()
-            && let Err(error) = notifier.inval_inode(INodeNo(ino.get()), -1, 0)
+        if let Some((notifier, root)) = self.0.get()
+            && let Err(error) = notifier.inval_inode(root.outer(ino), -1, 0)
         {
             tracing::debug!(%ino, %error, "cannot invalidate the kernel's attributes");
         }
@@ -26,11 +30,32 @@ impl KernelCache for KernelNotifier {
         let len = if bytes.end > FILE_BYTES_MAX { 0 } else { bytes.end - bytes.start };
         let notifier = self.0.get().cloned();
         Box::pin(seam::blocking(move || {
-            if let Some(notifier) = notifier
+            if let Some((notifier, root)) = notifier
                 && let Err(error) =
-                    notifier.inval_inode(INodeNo(ino.get()), bytes.start as i64, len as i64)
+                    notifier.inval_inode(root.outer(ino), bytes.start as i64, len as i64)
             {
                 tracing::debug!(%ino, %error, "cannot invalidate the kernel's pages");
+            }
+        }))
+    }
+
+    fn drop_names(&self, dir: InodeId, mut names: Vec<(Bytes, NameChange)>) -> Dropping {
+        let notifier = self.0.get().cloned();
+        if names.is_empty() {
+            // No directory has this name, and the kernel takes the lock before it finds that out.
+            names.push((Bytes::from_static(b"/"), NameChange::Gone));
+        }
+        Box::pin(seam::blocking(move || {
+            let Some((notifier, root)) = notifier else { return };
+            for (name, change) in names {
+                let (parent, name) = (root.outer(dir), OsStr::from_bytes(&name));
+                let done = match change {
+                    NameChange::Gone => notifier.inval_entry(parent, name),
+                    NameChange::Expired => notifier.expire_entry(parent, name),
+                };
+                if let Err(error) = done {
+                    tracing::debug!(%dir, ?name, %error, "cannot invalidate a name in the kernel");
+                }
             }
         }))
     }

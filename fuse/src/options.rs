@@ -63,6 +63,8 @@ pub(crate) struct Options {
     pub(crate) local_locks: bool,
     /// close(2) always waits until the data of the file is durable.
     pub(crate) sync_close: bool,
+    /// No answer is valid by a time to live.
+    pub(crate) exact: bool,
     /// How old the state may be that answers at an open.
     pub(crate) open_age: Duration,
     /// Every caller counts as one user, so the kernel must not check permissions by the caller's own.
@@ -105,6 +107,7 @@ impl Options {
             source,
             security,
             one_user: false,
+            exact: false,
             open_age: Duration::ZERO,
         }
     }
@@ -131,6 +134,8 @@ impl Options {
             // NFS has the same options.
             "nolock" | "local_lock=all" => self.local_locks = true,
             "lock" | "local_lock=none" => self.local_locks = false,
+            "exact" => self.exact = true,
+            "noexact" => self.exact = false,
             "sync_close" => self.sync_close = true,
             "nosync_close" => self.sync_close = false,
             _ if begins(&SECURITY_PREFIXES) => self.security.push(option.to_owned()),
@@ -214,6 +219,7 @@ mod tests {
             assert_eq!(parse(half).open_age, Duration::from_millis(500));
         }
         assert_eq!(["2", "-1", "soon", "", "nan"].map(parse_age), [None; 5]);
+        assert!(parse("exact").exact && !parse("exact,noexact").exact);
         assert!(parse("sync_close").sync_close && !parse("sync_close,nosync_close").sync_close);
     }
 

@@ -63,6 +63,7 @@ impl Loader {
     pub async fn ask_raw_within(&self, query: Query, age: Duration) -> Result<Answer, Errno> {
         self.catch_up(&query).await?;
         let aged = &self.cache.aged;
+        let age = if self.cache.shares.allows_timed() { age } else { Duration::ZERO };
         if let Some(answer) = self.queries.ask_near(&query, age).await {
             let counts = match Errno::check(answer.result.errno) {
                 Ok(()) | Err(Errno::ENODATA) => true,
@@ -109,9 +110,8 @@ impl Loader {
         let Some(Found::Extents(found)) = answer.result.result else { return Err(Errno::EIO) };
         let attr = found.attr.ok_or(Errno::EIO)?;
         self.fetcher.learn(&found.chunks);
-        let until = self.cache.until(answer.asked);
         let mut state = inode.lock();
-        state.learn(&attr, until);
+        state.learn(&attr, self.cache.valid(answer.basis, inode.id));
         let file = state.file();
         if file.extents.entries() > EXTENTS_KEPT {
             let change = file.extents.change;
@@ -152,7 +152,7 @@ impl Loader {
             other => other?,
         };
         let Some(Found::Attr(attr)) = answer.result.result else { return Err(Errno::EIO) };
-        let inode = self.cache.learn(&attr, answer.asked);
+        let inode = self.cache.learn(&attr, answer.basis);
         let view = inode.lock().view();
         view.ok_or(Errno::EIO)
     }

@@ -200,7 +200,9 @@ impl Client {
         let giving_back = seam::spawn(ops::return_leases::run(self.me.clone()));
         let housekeeping = seam::spawn(housekeeping(self.me.clone(), self.tick_interval()));
         let locating = seam::spawn(masters::nearest::run(self.masters.clone()));
-        *self.tasks.lock() = vec![watching, giving_back, housekeeping, locating];
+        let cache = self.cache.clone();
+        let guarding = seam::spawn(async move { cache.shares.guard().await });
+        *self.tasks.lock() = vec![watching, giving_back, housekeeping, locating, guarding];
     }
 
     /// Writes everything back, closes the session and stops. Returns the first error of a write-back, or EIO if the
@@ -208,7 +210,9 @@ impl Client {
     pub async fn shutdown(&self) -> Result<(), Errno> {
         let written = self.writeback.commit_at_end().await;
         let answered = self.session.barrier().await;
+        self.session.settled().await;
         self.session.close();
+        self.cache.shares.end();
         let until = seam::now() + self.limits.operation_deadline.min(Duration::from_secs(10));
         if let Err(error) = self.session.end(until).await {
             tracing::debug!(%error, "cannot close the session; the masters end it when it expires");
@@ -240,6 +244,11 @@ impl Client {
     /// mount has created or closed in that time. By default it is zero, and the leader answers.
     pub fn set_open_age(&self, age: Duration) {
         self.cache.aged.set_open_age(age.min(self.limits.attr_ttl));
+    }
+
+    /// Forbids answers with a time to live: the client then uses only what it shares or holds, and asks no follower.
+    pub fn set_exact(&self) {
+        self.cache.shares.forbid_timed();
     }
 
     /// Drops all cached attributes, names, extents and data except uncommitted bytes, for measurements and tests with

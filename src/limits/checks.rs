@@ -107,6 +107,7 @@ ranges! {
         data_cache_bytes: 0..=HUGE,
         inodes_cached_max: 16..=HUGE,
         inodes_held_max: 0..=HUGE,
+        share_blocks_max: 0..=HUGE,
         connections_max: 64..=1 << 20,
     }
 }

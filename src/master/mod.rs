@@ -44,6 +44,7 @@ use crate::wire::{Pool, Refusal, RefusalCode, Server, address};
 use access::authority;
 use mounts::directory_readers::DirectoryReaders;
 use mounts::lock_waits::Refused;
+use mounts::settle::Sharing;
 use mounts::watch::Watches;
 use node::superblock::{self, Superblock};
 use node::{moves, rejoin, survey};
@@ -124,6 +125,7 @@ pub(crate) struct Shared {
     fatal: FatalHook,
     leader_state: Mutex<LeaderState>,
     watches: Arc<Watches>,
+    sharing: Arc<Sharing>,
     readers: Arc<DirectoryReaders>,
     refused_locks: Refused,
 }
@@ -201,9 +203,19 @@ impl Shared {
         let fatal = noting_damage(config.fatal.clone(), superblock.clone(), running.clone());
         let watches = Arc::new(Watches::default());
         let readers = Arc::new(DirectoryReaders::new(&config.limits));
+        let sharing = Arc::new(Sharing::default());
+        let observers = (watches.clone(), sharing.clone(), readers.clone(), config.observe.clone());
+        let blocks_max = config.limits.share_blocks_max;
+        let observe: Observe = Arc::new(move |applied| {
+            let (watches, sharing, readers, other) = &observers;
+            sharing.applied(applied, blocks_max);
+            watches.applied(applied);
+            readers.applied(applied);
+            other.iter().for_each(|observe| observe(applied));
+        });
         let raft_config = RaftConfig {
             fatal: fatal.clone(),
-            observe: Some(watches.observing(readers.clone(), config.observe.clone())),
+            observe: Some(observe),
             ..raft_config(config, member, cluster, incarnation, disk)
         };
         let raft = RaftNode::start(raft_config, pool.clone()).await?;
@@ -222,6 +234,7 @@ impl Shared {
             fatal,
             leader_state: Mutex::default(),
             watches,
+            sharing,
             readers,
             refused_locks: Refused::default(),
         }))

@@ -7,7 +7,7 @@ use crate::master::admin;
 use crate::master::chunkservers::{self, reports};
 use crate::master::leadership::Answer;
 use crate::master::mounts::batch::submit;
-use crate::master::mounts::{open_chunk, queries, recall, sessions, watch};
+use crate::master::mounts::{open_chunk, queries, recall, sessions, settle, watch};
 use crate::master::node::moves;
 use crate::pb;
 use crate::trust::Trust;
@@ -72,7 +72,7 @@ impl Handler for Router {
 
 async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answer {
     match request.method {
-        calls::OpenSession::METHOD..=calls::Recall::METHOD => {
+        calls::OpenSession::METHOD..=calls::Settled::METHOD => {
             return of_mount(&shared, &peer, request).await;
         }
         calls::Register::METHOD..=calls::Report::METHOD => {
@@ -131,6 +131,11 @@ async fn of_mount(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -> Answ
         calls::Recall::METHOD => {
             let request = incoming.decode::<calls::Recall>()?;
             recall::recall(shared, &pass(request.session).await?, request, incoming.deadline).await
+        }
+        calls::Settled::METHOD => {
+            let request = incoming.decode::<calls::Settled>()?;
+            pass(request.session).await?;
+            settle::settled(shared, request).await
         }
         calls::CloseSession::METHOD => {
             let request = incoming.decode::<calls::CloseSession>()?;

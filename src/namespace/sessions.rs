@@ -220,10 +220,9 @@ impl State<'_> {
             errno: errno.get(),
             term: self.term.get(),
             index: self.index.get(),
-            results: Vec::new(),
             last_seq,
             time_ns: self.counters.time_ns,
-            unseen: Vec::new(),
+            ..BatchReply::default()
         }
     }
 

@@ -28,3 +28,5 @@ pub(crate) const RULES_LOCK_FAMILIES: u32 = 4;
 /// From these rules on, an export that squashes root guards the inodes of uid 0 or gid 0 against every caller, and the
 /// removal of an export revokes all keys that name it.
 pub const RULES_GUARDS: u32 = 4;
+/// From these rules on, the leader grants shares. They change no row, but each later leader must respect them.
+pub const RULES_SHARES: u32 = 5;

@@ -68,6 +68,8 @@ calls! {
     8 Watch(WatchRequest) -> WatchReply;
     /// Client to leader: have other sessions give back inodes that they hold.
     9 Recall(RecallRequest) -> RecallReply;
+    /// Client to leader: wait until the other mounts know this session's changes.
+    10 Settled(SettledRequest) -> SettledReply;
     /// Master to master: vote in an election.
     32 RaftVote(RaftVoteRequest) -> RaftVoteReply;
     /// Master to master: append log entries (in the payload).

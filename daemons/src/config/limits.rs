@@ -106,6 +106,7 @@ limits! {
         data_cache_bytes,
         inodes_cached_max,
         inodes_held_max,
+        share_blocks_max,
         connections_max,
         local_sockets,
         trust_local_users,

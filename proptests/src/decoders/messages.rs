@@ -42,6 +42,7 @@ of_calls!(
     ReportChunk,
     Watch,
     Recall,
+    Settled,
     RaftVote,
     RaftAppend,
     RaftSnapshot,

@@ -5,7 +5,8 @@
 
 use super::inode::{Group, Inode, PAGE};
 use super::locks::Signals;
-use mooseng::client::kernel::{Cacheable, Dropping, KernelCache};
+use bytes::Bytes;
+use mooseng::client::kernel::{Cacheable, Dropping, KernelCache, NameChange};
 use mooseng::ids::{InodeId, ROOT};
 use mooseng::pb::{Attr, FileKind};
 use mooseng::seam::{Mono, Mutex, now};
@@ -30,7 +31,7 @@ type Entries = BTreeMap<(InodeId, String), Entry>;
 
 /// The cache of one mount.
 pub struct Cache {
-    entries: Mutex<Entries>,
+    entries: Arc<Mutex<Entries>>,
     inodes: Mutex<BTreeMap<InodeId, Arc<Inode>>>,
     /// Rises whenever attributes of any inode change. It tells which answers are older than the cached attributes.
     version: AtomicU64,
@@ -47,7 +48,7 @@ impl Cache {
         let attr = Attr { inode: ROOT.get(), kind: FileKind::Directory.into(), ..Attr::default() };
         let root = Arc::new(Inode::new(attr, Mono(0), 0));
         Cache {
-            entries: Mutex::default(),
+            entries: Arc::default(),
             inodes: Mutex::new(BTreeMap::from([(ROOT, root)])),
             version: AtomicU64::new(1),
             dropped: AtomicU64::new(0),
@@ -223,6 +224,24 @@ impl KernelCache for Cache {
         Box::pin(async move {
             if let Some(inode) = inode {
                 inode.drop_pages(bytes.start / PAGE, (bytes.end - 1) / PAGE).await;
+            }
+        })
+    }
+
+    fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) -> Dropping {
+        let (inode, entries) = (self.get(dir), self.entries.clone());
+        Box::pin(async move {
+            let Some(inode) = inode else { return };
+            let _names = inode.lock.write().await;
+            let mut entries = entries.lock();
+            for (name, change) in names {
+                let key = (dir, String::from_utf8_lossy(&name).into_owned());
+                let Some(entry) = entries.get_mut(&key) else { continue };
+                entry.valid_until = Mono(0);
+                if change == NameChange::Gone {
+                    entries.remove(&key);
+                }
+                inode.outdate(Group::Rights);
             }
         })
     }

@@ -70,7 +70,8 @@ pub struct Kernel {
     client: Arc<Client>,
     frontend: Frontend,
     cache: Arc<Cache>,
-    /// Linux 5.14 keeps cached pages when a write bypasses them, sends FLUSH for every descriptor, and takes the
+    /// Linux 5.14 keeps cached pages when a write bypasses them, sends FLUSH for every descriptor, cannot expire a name, and
+    /// takes the
     /// attributes of a late answer for an inode that it has just dropped.
     is_old: bool,
     /// A rename from one directory to another holds this lock while it takes the locks of both. So two renames never
@@ -87,7 +88,7 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// The kernel of a new mount. It may cache names and attributes for `ttl` at most.
+    /// The kernel of a new mount. It may cache what the mount does not share for `ttl` at most.
     pub fn new(client: Arc<Client>, ttl: Duration, rng: Rng) -> Arc<Kernel> {
         let is_old = rng.fork("version").chance(1, 3);
         let cache = Arc::new(Cache::new(!is_old));
@@ -96,6 +97,7 @@ impl Kernel {
             crate::stats::count("old kernels");
         } else {
             frontend.allow_direct_io();
+            frontend.allow_expiry();
         }
         Arc::new(Kernel {
             is_old,

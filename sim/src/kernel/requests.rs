@@ -186,7 +186,7 @@ impl Kernel {
         name: &str,
     ) -> Result<(), Errno> {
         let call = self.begin(thread, Request::Unlink, dir);
-        self.settled(call, self.client.unlink(dir, name.as_bytes())).await
+        self.waited(self.frontend.unlink(call, name.as_bytes())).await
     }
 
     pub(super) async fn ask_rmdir(
@@ -196,7 +196,7 @@ impl Kernel {
         name: &str,
     ) -> Result<(), Errno> {
         let call = self.begin(thread, Request::Rmdir, dir);
-        self.settled(call, self.client.rmdir(dir, name.as_bytes())).await
+        self.waited(self.frontend.rmdir(call, name.as_bytes())).await
     }
 
     pub(super) async fn ask_rename(
@@ -207,8 +207,8 @@ impl Kernel {
         flags: u32,
     ) -> Result<(), Errno> {
         let call = self.begin(thread, Request::Rename, dir);
-        let (name, new_name) = (name.as_bytes(), new_name.as_bytes());
-        self.settled(call, self.client.rename(dir, name, new_dir, new_name, flags)).await
+        let [name, new_name] = [name, new_name].map(|name| Bytes::from(name.to_owned()));
+        self.waited(self.frontend.rename(call, name, (new_dir, new_name), flags)).await
     }
 
     // ---- open files ----

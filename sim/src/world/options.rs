@@ -38,6 +38,9 @@ pub struct Options {
     /// Whether the masters run with `leader_lease = 0`. Only the `tiny` limits use this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_leader_lease: bool,
+    /// Whether the cluster runs with `share_blocks_max = 0`, so that caches have a time to live as under older masters.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_shares: bool,
     /// Length of the phase with faults, simulated milliseconds.
     pub chaos_ms: u64,
     /// The network.
@@ -215,6 +218,7 @@ impl Options {
             tiny: rng.chance(4, 5),
             deadline_s: usual_deadline_s(),
             no_leader_lease: false,
+            no_shares: Rng::new(seed).fork("shares").chance(1, 4),
             chaos_ms: rng.range(5_000, 9_000),
             net: NetOptions::draw(&mut rng, latency_us_min),
             clock: ClockOptions {
@@ -268,7 +272,7 @@ impl Options {
     pub fn limits(&self) -> Arc<Limits> {
         let held = [Some(0), Some(0), Some(8), None, None, None];
         let held = *Rng::new(self.seed).fork("inodes held").pick(&held);
-        Arc::new(if self.tiny {
+        let mut limits = if self.tiny {
             let operation_deadline = Duration::from_secs(self.deadline_s);
             let inodes_held_max = held.unwrap_or(1_000);
             let leader_lease = !self.no_leader_lease;
@@ -277,7 +281,11 @@ impl Options {
             let production = Limits::production();
             let inodes_held_max = held.unwrap_or(production.inodes_held_max);
             Limits { wal_segment_bytes: 256 << 10, inodes_held_max, ..production }
-        })
+        };
+        if self.no_shares {
+            limits.share_blocks_max = 0;
+        }
+        Arc::new(limits)
     }
 
     /// Removes the faults of the network, the injector's faults and the fault points, for scenarios that

@@ -7,6 +7,7 @@
 
 use super::cookies::{Next, Order};
 use super::prefetch::Misses;
+use super::shares::Valid;
 use crate::ids::InodeId;
 use crate::pb::{Attr, FileKind, ReaddirResult};
 use crate::seam::Mono;
@@ -68,9 +69,9 @@ pub struct Dir {
     change: u64,
     /// The highest value of the change counter in any answer.
     heard: u64,
-    /// Until when the entries may be used without asking the masters.
-    until: Mono,
-    /// Until when they may be used by the leader's word. Answers of followers do not prolong this.
+    /// For how long the entries may be used without asking the masters.
+    valid: Valid,
+    /// Until when their time to live rests on the leader's word. Answers of followers do not prolong this.
     pub exact_until: Mono,
     /// Until then, a higher change counter may come from an operation of this mount whose answer is on its way.
     own_until: Mono,
@@ -87,7 +88,7 @@ pub struct Dir {
 impl Dir {
     /// What the cache says about `name`.
     pub fn get(&self, name: &[u8], now: Mono) -> CachedName {
-        if now < self.until { self.find(name) } else { CachedName::Unknown }
+        if now < self.valid.until() { self.find(name) } else { CachedName::Unknown }
     }
 
     /// What the cache says about `name`, however old that is.
@@ -119,7 +120,7 @@ impl Dir {
 
     /// Whether this mount has listed the directory lately.
     pub fn is_listed(&self, now: Mono) -> bool {
-        self.complete && now < self.until
+        self.complete && now < self.valid.horizon()
     }
 
     /// Whether the names are those from when the directory's change counter had this value.
@@ -132,14 +133,19 @@ impl Dir {
         self.complete && self.entries.values().all(Option::is_none)
     }
 
-    /// Until when the names may be used without asking the masters.
-    pub fn usable_until(&self) -> Mono {
-        self.until
+    /// For how long the names may be used without asking the masters.
+    pub fn valid(&self) -> &Valid {
+        &self.valid
     }
 
-    /// The names may be used until `until`.
-    pub fn renew(&mut self, until: Mono) {
-        self.until = self.until.max(until);
+    /// The names are valid for this reason too.
+    pub fn renew(&mut self, valid: impl Into<Valid>) {
+        self.valid.extend(valid.into());
+    }
+
+    /// Another mount has changed the directory, or may do so from now on.
+    pub fn outdate(&mut self) {
+        (self.valid, self.exact_until, self.own_until) = Default::default();
     }
 
     /// Forgets everything but the statistics of misses.
@@ -158,11 +164,11 @@ impl Dir {
     /// the directory has not changed, and drops them otherwise. While this mount itself changes the directory, such an
     /// answer may overtake the one to an operation of this mount. Then the entries stay until that answer shows whether
     /// another mount has made a change too, and at most until they expire.
-    pub fn learn_change(&mut self, change: u64, until: Mono, now: Mono) {
+    pub fn learn_change(&mut self, change: u64, valid: impl Into<Valid>, now: Mono) {
         self.heard = self.heard.max(change);
         let may_be_own = crate::guard!(OWN_CHANGE_VOIDS_NAMES, now < self.own_until);
         if change <= self.change || !may_be_own {
-            self.observe(change, until);
+            self.observe(change, valid);
         }
     }
 
@@ -172,9 +178,9 @@ impl Dir {
     }
 
     /// Must be called before names from an answer of the masters are recorded. In that answer the directory's change
-    /// counter was `change`, and its names may be used until `until`. Returns `false` if the answer is older than the
+    /// counter was `change`. Returns `false` if the answer is older than the
     /// cache; then its names must not be recorded.
-    pub fn observe(&mut self, change: u64, until: Mono) -> bool {
+    pub fn observe(&mut self, change: u64, valid: impl Into<Valid>) -> bool {
         if change < self.change {
             return false;
         }
@@ -183,7 +189,7 @@ impl Dir {
             self.parent = None;
             self.change = change;
         }
-        self.until = self.until.max(until);
+        self.renew(valid);
         true
     }
 
@@ -214,8 +220,14 @@ impl Dir {
 
     /// Records an operation of this mount. It has made these names lead to these inodes (`None`: removed the name), and
     /// raised the change counter to `change`.
-    pub fn own_change(&mut self, names: &[(&[u8], Option<Target>)], change: u64, until: Mono) {
-        self.own_until = self.own_until.max(until);
+    pub fn own_change(
+        &mut self,
+        names: &[(&[u8], Option<Target>)],
+        change: u64,
+        valid: impl Into<Valid>,
+    ) {
+        let valid = valid.into();
+        self.own_until = self.own_until.max(valid.horizon());
         if change <= self.change {
             return;
         }
@@ -223,7 +235,7 @@ impl Dir {
             self.forget_names();
             self.parent = None;
         }
-        self.until = self.until.max(until);
+        self.renew(valid);
         self.change = change;
         for (name, target) in names {
             if target.is_some() && self.hint(name).is_none() {
@@ -234,10 +246,11 @@ impl Dir {
     }
 
     /// Records that this mount has just created the directory in `parent`, so that it is empty.
-    pub fn created(&mut self, parent: InodeId, change: u64, until: Mono) {
+    pub fn created(&mut self, parent: InodeId, change: u64, valid: impl Into<Valid>) {
         let (order, parent) = (Order::of_empty_directory(), Some(parent));
-        let own_until = until;
-        *self = Dir { change, until, own_until, complete: true, order, parent, ..Dir::default() };
+        let valid = valid.into();
+        let own_until = valid.horizon();
+        *self = Dir { change, valid, own_until, complete: true, order, parent, ..Dir::default() };
     }
 
     /// Records that this mount has moved the directory to `parent`.
@@ -270,7 +283,7 @@ impl Dir {
     }
 
     /// At most `count` names after `cookie`, for a listing that ends with the cookie `last`. After
-    /// [`Dir::usable_until`] the names may be out of date, but [`Next::End`] is still right, because a range of cookies
+    /// [`Dir::valid`] ends, the names may be out of date, but [`Next::End`] is still right, because a range of cookies
     /// never gains a name.
     pub fn after(&self, cookie: u64, last: u64, count: usize) -> Next<Listed> {
         let listed = |(cookie, name): (u64, &Bytes)| {

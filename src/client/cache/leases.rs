@@ -40,12 +40,24 @@ pub struct Lease {
     has_space: AtomicBool,
     /// Whether the masters have said that they lack room.
     full: AtomicBool,
+    /// The other mounts know all changes up to the batch with this number.
+    settled: AtomicU64,
 }
 
 impl Lease {
     fn new(session: NthSession) -> Lease {
         let [over, has_space, full] = [(); 3].map(|()| AtomicBool::new(false));
-        Lease { session, until: 0.into(), over, has_space, full }
+        Lease { session, until: 0.into(), over, has_space, full, settled: 0.into() }
+    }
+
+    /// Whether the other mounts know the changes of the batch with this number.
+    pub fn is_settled(&self, batch: u64) -> bool {
+        batch <= self.settled.load(Ordering::Acquire)
+    }
+
+    /// The other mounts know all changes up to the batch with this number.
+    pub fn settled(&self, batch: u64) {
+        self.settled.fetch_max(batch, Ordering::AcqRel);
     }
 
     /// Until when the leases may be relied on.
@@ -306,6 +318,7 @@ mod tests {
     use crate::client::cache::extents::{ExtentMap, Source};
     use crate::client::cache::inode::{InodeState, Table};
     use crate::client::cache::pending::Changes;
+    use crate::client::masters::query::Basis;
     use crate::limits::Limits;
     use crate::pb::{self, Attr, FileKind, OpResult, op};
     use crate::seam;
@@ -365,7 +378,7 @@ mod tests {
         let (cache, leases) = mount();
         leases.recall(&[5]);
         for inode in [5, 6] {
-            cache.held(&op::Op::Hold(pb::HoldOp { inode }), &dir(inode), true, &leases);
+            cache.held(&op::Op::Hold(pb::HoldOp { inode }), &dir(inode), (true, 0), &leases);
         }
         let is_held = |id| cache.table.get(InodeId(id)).unwrap().lock().is_held(seam::now());
         assert!(!is_held(5) && is_held(6));
@@ -377,10 +390,10 @@ mod tests {
     fn a_new_inode_is_not_held_if_the_masters_gave_no_lease() {
         let (cache, leases) = mount();
         let create = op::Op::Create(pb::CreateOp { inode: 5, hold: true, ..Default::default() });
-        cache.held(&create, &dir(5), false, &leases);
+        cache.held(&create, &dir(5), (false, 0), &leases);
         let is_held = |holds| {
             let result = OpResult { attr: Some(dir(5)), holds, ..OpResult::default() };
-            cache.confirmed(&Changes::default(), &create, &result, seam::now());
+            cache.confirmed(&Changes::default(), &create, &result, Basis::timed(seam::now()));
             cache.table.get(InodeId(5)).unwrap().lock().has_hold()
         };
         assert!(is_held(true) && !is_held(false));
@@ -408,16 +421,16 @@ mod tests {
         let (cache, leases) = mount();
         let kind = FileKind::Regular.into();
         let attr = |change| Attr { inode: 9, kind, nlink: 2, size: 3, change, ..Attr::default() };
-        let inode = cache.learn(&attr(1), seam::now());
+        let inode = cache.learn(&attr(1), Basis::timed(seam::now()));
         inode.lock().file().extents = ExtentMap::of_new_file(1);
         inode.lock().begin_hold(&leases.current(), true, seam::now());
         let source = Some(pb::extent::Source::Inline("new".into()));
         let extents = vec![pb::Extent { file_off: 0, len: 3, source }];
         let commit = op::Op::Commit(pb::CommitOp { inode: 9, extents, ..Default::default() });
         let changes = cache.begun(&commit);
-        cache.learn(&attr(2), seam::now());
+        cache.learn(&attr(2), Basis::timed(seam::now()));
         let result = OpResult { attr: Some(attr(2)), ..OpResult::default() };
-        cache.applied(&commit, &result, seam::now());
+        cache.applied(&commit, &result, Basis::timed(seam::now()));
         cache.ended(&changes);
         let found = inode.lock().file().extents.lookup(0, 3);
         assert_eq!(found, [(0, 3, Some(Source::Inline("new".into())))]);

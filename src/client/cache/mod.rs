@@ -1,5 +1,5 @@
 //! The metadata cache of a mount: attributes, names, extents. Every answer of the masters fills it, this mount's own
-//! operations update it, and entries expire after their time to live.
+//! operations update it, and [`validity`] says for how long an entry may be used.
 
 pub mod closed_extents;
 pub mod cookies;
@@ -16,15 +16,18 @@ pub mod leases;
 pub mod parts;
 pub mod pending;
 pub mod prefetch;
+pub mod shares;
 pub mod truncated_tail;
 pub mod uncommitted;
 pub mod validity;
 pub mod xattrs;
 
+use crate::client::masters::query::Basis;
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::limits::{Limits, NAME_BYTES_MAX};
 use crate::pb::{self, Attr, FileKind, OpResult, op};
+use crate::posix::notices;
 use crate::seam::{self, Mono, Mutex};
 use closed_extents::ClosedExtents;
 use dirs::{CachedName, Dir, Target};
@@ -33,6 +36,7 @@ use follower_answers::Aged;
 use held_locks::HeldLocks;
 use inode::{Inode, Table};
 use pending::{LeaseRequests, Losses};
+use shares::Shares;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -59,6 +63,8 @@ pub struct Cache {
     pub losses: Losses,
     /// Requests for leases of directories.
     pub lease_requests: Mutex<LeaseRequests>,
+    /// The inodes whose changes the leader reports.
+    pub shares: Shares,
     /// Answers of followers.
     pub aged: Aged,
     /// Bounds and times.
@@ -76,6 +82,7 @@ impl Cache {
             locks: HeldLocks::default(),
             losses: Losses::default(),
             lease_requests: Mutex::default(),
+            shares: Shares::default(),
             aged: Aged::default(),
             limits,
         }
@@ -86,7 +93,7 @@ impl Cache {
         PAGE_ENTRIES.min(self.limits.inodes_cached_max / 2).max(1)
     }
 
-    /// Until when the answer to a query or operation that was sent at `asked` may be used.
+    /// When the time to live ends of an answer to a call that was sent at `asked`.
     pub fn until(&self, asked: Mono) -> Mono {
         asked + self.limits.attr_ttl
     }
@@ -103,24 +110,35 @@ impl Cache {
         now.until(attrs.min(names.unwrap_or(attrs)))
     }
 
+    /// [`Cache::usable_for`] if the mount takes no notice of changes. Under shares a lease does not count, because it
+    /// may end before the kernel asks again.
+    pub fn timed_for(&self, parent: Option<InodeId>, id: InodeId) -> Duration {
+        if !self.shares.are_granted() && self.shares.allows_timed() {
+            return self.usable_for(parent, id);
+        }
+        let attrs = self.table.get(id).map_or(Mono(0), |inode| inode.lock().timed_until());
+        let names = parent.map(|dir| self.names_of(dir, |names| names.valid().timed_until()));
+        seam::now().until(names.map_or(attrs, |names| attrs.min(names.unwrap_or_default())))
+    }
+
     /// Until when the cached names of the directory may be used.
     pub fn names_until(&self, id: InodeId, now: Mono) -> Mono {
         let Some(inode) = self.table.get(id) else { return Mono(0) };
         let state = inode.lock();
-        let until = state.dir.as_ref().map(|dir| state.valid_until(dir.usable_until(), now));
+        let until = state.dir.as_ref().map(|dir| state.valid_until(dir.valid().until(), now));
         until.unwrap_or(Mono(0))
     }
 
     /// Records attributes from the masters. Those of a directory renew its cached names if it has
     /// not changed; see [`Dir::learn_change`].
-    pub fn learn(&self, attr: &Attr, asked: Mono) -> Arc<Inode> {
+    pub fn learn(&self, attr: &Attr, basis: Basis) -> Arc<Inode> {
         let inode = self.table.get_or_new(InodeId(attr.inode));
-        let until = self.until(asked);
         let mut state = inode.lock();
-        state.learn(attr, until);
+        let valid = self.valid(basis, inode.id);
         if let Some(dir) = &mut state.dir {
-            dir.learn_change(attr.change, until, seam::now());
+            dir.learn_change(attr.change, valid.clone(), seam::now());
         }
+        state.learn(attr, valid);
         drop(state);
         inode
     }
@@ -144,7 +162,8 @@ impl Cache {
             let names = state.dir.as_ref()?;
             let is_held = state.is_held(now);
             let known = if is_held { names.find(name) } else { names.get(name, now) };
-            let is_sure = || is_held || now < names.exact_until || self.aged.trusts_absence(now);
+            let exact_until = names.exact_until.max(names.valid().shared_until());
+            let is_sure = || is_held || now < exact_until || self.aged.trusts_absence(now);
             if crate::guard!(
                 FOLLOWER_LISTING_PROVES_ABSENCE,
                 known == CachedName::Absent && !is_sure()
@@ -180,17 +199,27 @@ impl Cache {
         name: &[u8],
         dir: Option<&Attr>,
         found: Option<&Attr>,
-        asked: Mono,
+        basis: Basis,
     ) {
         if let Some(attr) = found {
-            self.learn(attr, asked);
+            self.learn(attr, basis);
         }
-        let Some(dir) = dir else { return };
-        let inode = self.learn(dir, asked);
-        let until = self.until(asked);
+        dir.inspect(|dir| self.name_found(parent, name, dir, found, basis));
+    }
+
+    /// [`Cache::looked_up`] that records only the directory and its name.
+    fn name_found(
+        &self,
+        parent: InodeId,
+        name: &[u8],
+        dir: &Attr,
+        found: Option<&Attr>,
+        basis: Basis,
+    ) {
+        let inode = self.learn(dir, basis);
         let mut state = inode.lock();
         let known = state.dir();
-        if known.observe(dir.change, until) {
+        if known.observe(dir.change, self.valid(basis, parent)) {
             let before = known.len();
             known.record(name, found.map(Target::of));
             let added = known.len().saturating_sub(before);
@@ -199,12 +228,13 @@ impl Cache {
         }
     }
 
-    /// The leader has shown this directory in its answer to a call that was sent at `asked`.
-    pub fn exact(&self, dir: &Attr, asked: Mono) {
-        if let Some(inode) = self.table.get(InodeId(dir.inode))
+    /// The leader has shown this directory in an answer.
+    pub fn exact(&self, dir: &Attr, basis: Basis) {
+        if (basis.shares == 0 || !self.wants_shares())
+            && let Some(inode) = self.table.get(InodeId(dir.inode))
             && let Some(names) = inode.lock().dir.as_mut().filter(|names| names.is_of(dir.change))
         {
-            names.exact_until = names.exact_until.max(self.until(asked));
+            names.exact_until = names.exact_until.max(self.until(basis.asked));
         }
     }
 
@@ -215,22 +245,21 @@ impl Cache {
         cookie: u64,
         dir: Option<&Attr>,
         page: &pb::ReaddirResult,
-        asked: Mono,
+        basis: Basis,
     ) {
         for entry in &page.entries {
             let Some(attr) = &entry.attr else { continue };
-            let inode = self.learn(attr, asked);
+            let inode = self.learn(attr, basis);
             let mut state = inode.lock();
             if entry.no_xattrs && state.attr.is_some_and(|known| known.change == attr.change) {
                 state.no_xattrs();
             }
         }
         let Some(dir) = dir else { return };
-        let inode = self.learn(dir, asked);
-        let until = self.until(asked);
+        let inode = self.learn(dir, basis);
         let mut state = inode.lock();
         let known = state.dir();
-        if known.observe(dir.change, until) {
+        if known.observe(dir.change, self.valid(basis, ino)) {
             let before = known.len();
             known.page(cookie, page);
             let added = known.len().saturating_sub(before);
@@ -253,7 +282,7 @@ impl Cache {
             if let Some(dir) = &inode.lock().dir
                 && !dir.is_empty()
             {
-                let order = (dir.len() <= most / 2, inode.id == added_to, dir.usable_until());
+                let order = (dir.len() <= most / 2, inode.id == added_to, dir.valid().horizon());
                 dirs.push((order, inode.id, dir.len()));
             }
         }
@@ -278,33 +307,32 @@ impl Cache {
 
     /// Updates the caches after the masters have executed or refused an operation of this mount. The session calls this
     /// in the order of its operations, before the caller gets the result.
-    pub fn applied(&self, op: &op::Op, result: &OpResult, asked: Mono) {
+    pub fn applied(&self, op: &op::Op, result: &OpResult, basis: Basis) {
         let ok = result.errno == 0;
         if ok {
-            self.names_changed(op, result, asked);
+            self.names_changed(op, result, basis);
             self.data_changed(op, result);
         } else if let op::Op::Create(create) = op
             && let (Some(attr), Some(dir)) = (&result.attr, &result.parent)
         {
-            self.looked_up(InodeId(create.parent), &create.name, Some(dir), Some(attr), asked);
+            self.name_found(InodeId(create.parent), &create.name, dir, Some(attr), basis);
         }
-        let attrs = [&result.attr, &result.parent, &result.new_parent, &result.victim];
-        for attr in attrs.into_iter().flatten() {
-            self.learn(attr, asked);
+        for (attr, basis) in attrs_of(op, result, basis) {
+            self.learn(attr, basis);
         }
         if let op::Op::Create(create) = op
             && ok
             && let Some(attr) = &result.attr
         {
-            self.created(create, attr, asked);
+            self.created(create, attr, basis);
         }
-        result.parent.iter().chain(&result.new_parent).for_each(|dir| self.exact(dir, asked));
+        result.parent.iter().chain(&result.new_parent).for_each(|dir| self.exact(dir, basis));
         self.pins_changed(op, result);
         self.locks.applied(op, result);
     }
 
     /// Records that a new inode is empty, or has the content that its create brought.
-    fn created(&self, create: &pb::CreateOp, attr: &Attr, asked: Mono) {
+    fn created(&self, create: &pb::CreateOp, attr: &Attr, basis: Basis) {
         let inode = self.table.get_or_new(InodeId(attr.inode));
         let mut state = inode.lock();
         // If the create was sent again, another client may have changed the new inode before this answer came.
@@ -312,7 +340,7 @@ impl Cache {
         match attr.kind() {
             FileKind::Directory if is_new => {
                 let parent = InodeId(create.parent);
-                state.dir().created(parent, attr.change, self.until(asked));
+                state.dir().created(parent, attr.change, self.valid(basis, inode.id));
             }
             FileKind::Regular => {
                 let file = state.file();
@@ -359,18 +387,18 @@ impl Cache {
     }
 
     /// Updates the cached names of directories after an operation of this mount.
-    fn names_changed(&self, op: &op::Op, result: &OpResult, asked: Mono) {
+    fn names_changed(&self, op: &op::Op, result: &OpResult, basis: Basis) {
         let target = result.attr.as_ref().map(Target::of);
         let parent = result.parent.as_ref();
         match op {
-            op::Op::Create(op) => self.own_change(parent, &[(&op.name, target)], asked),
-            op::Op::Link(op) => self.own_change(parent, &[(&op.name, target)], asked),
-            op::Op::Unlink(op) => self.own_change(parent, &[(&op.name, None)], asked),
-            op::Op::Rmdir(op) => self.own_change(parent, &[(&op.name, None)], asked),
-            op::Op::Rename(op) => self.renamed(op, result, target, asked),
+            op::Op::Create(op) => self.own_change(parent, &[(&op.name, target)], basis),
+            op::Op::Link(op) => self.own_change(parent, &[(&op.name, target)], basis),
+            op::Op::Unlink(op) => self.own_change(parent, &[(&op.name, None)], basis),
+            op::Op::Rmdir(op) => self.own_change(parent, &[(&op.name, None)], basis),
+            op::Op::Rename(op) => self.renamed(op, result, target, basis),
             // These change attributes of a directory and none of its names.
             op::Op::Setattr(_) | op::Op::Setxattr(_) | op::Op::Removexattr(_) => {
-                self.keep_names(result.attr.as_ref(), None, asked);
+                self.keep_names(result.attr.as_ref(), None, basis);
             }
             op::Op::Commit(_)
             | op::Op::Pin(_)
@@ -386,15 +414,15 @@ impl Cache {
         }
     }
 
-    fn renamed(&self, op: &pb::RenameOp, result: &OpResult, moved: Option<Target>, asked: Mono) {
+    fn renamed(&self, op: &pb::RenameOp, result: &OpResult, moved: Option<Target>, basis: Basis) {
         let exchange = op.flags & libc::RENAME_EXCHANGE != 0;
         let victim = result.victim.as_ref().map(Target::of);
         let left = if exchange { victim } else { None };
         let old: (&[u8], Option<Target>) = (&op.name, left);
         let new: (&[u8], Option<Target>) = (&op.new_name, moved);
-        self.keep_names(result.attr.as_ref(), Some(InodeId(op.new_parent)), asked);
+        self.keep_names(result.attr.as_ref(), Some(InodeId(op.new_parent)), basis);
         if exchange {
-            self.keep_names(result.victim.as_ref(), Some(InodeId(op.parent)), asked);
+            self.keep_names(result.victim.as_ref(), Some(InodeId(op.parent)), basis);
         }
         if moved.is_none() || (exchange && victim.is_none()) {
             // The answer does not say which inodes have the names now.
@@ -402,23 +430,23 @@ impl Cache {
             self.forget_dir(InodeId(op.new_parent));
         } else if op.parent == op.new_parent {
             let both = if op.name == op.new_name { vec![new] } else { vec![old, new] };
-            self.own_change(result.parent.as_ref().or(result.new_parent.as_ref()), &both, asked);
+            self.own_change(result.parent.as_ref().or(result.new_parent.as_ref()), &both, basis);
         } else {
-            self.own_change(result.parent.as_ref(), &[old], asked);
-            self.own_change(result.new_parent.as_ref(), &[new], asked);
+            self.own_change(result.parent.as_ref(), &[old], basis);
+            self.own_change(result.new_parent.as_ref(), &[new], basis);
         }
     }
 
     /// Records that an operation of this mount made these names of a directory lead to these inodes (`None`: removed
     /// the name).
-    fn own_change(&self, dir: Option<&Attr>, names: &[(&[u8], Option<Target>)], asked: Mono) {
+    fn own_change(&self, dir: Option<&Attr>, names: &[(&[u8], Option<Target>)], basis: Basis) {
         let Some(attr) = dir else { return };
         let inode = self.table.get_or_new(InodeId(attr.inode));
         let added = {
             let mut state = inode.lock();
             let dir = state.dir();
             let before = dir.len();
-            dir.own_change(names, attr.change, self.until(asked));
+            dir.own_change(names, attr.change, self.valid(basis, inode.id));
             dir.len().saturating_sub(before)
         };
         self.bound_names(inode.id, added);
@@ -426,11 +454,11 @@ impl Cache {
 
     /// Keeps the cached names of a directory valid after an operation of this mount that changed the directory, but
     /// none of its names. With `parent` the operation has moved the directory there. Does nothing for other inodes.
-    fn keep_names(&self, attr: Option<&Attr>, parent: Option<InodeId>, asked: Mono) {
+    fn keep_names(&self, attr: Option<&Attr>, parent: Option<InodeId>, basis: Basis) {
         let Some(attr) = attr.filter(|attr| attr.kind() == FileKind::Directory) else { return };
         let Some(inode) = self.table.get(InodeId(attr.inode)) else { return };
         if let Some(dir) = &mut inode.lock().dir {
-            dir.own_change(&[], attr.change, self.until(asked));
+            dir.own_change(&[], attr.change, self.valid(basis.unshared(), inode.id));
             parent.into_iter().for_each(|parent| dir.moved(parent));
         }
     }
@@ -476,6 +504,22 @@ impl Cache {
         }
         file.extents.change = attr.change;
     }
+}
+
+/// The attributes in the result of an operation, each with the basis on which it may be cached.
+fn attrs_of<'a>(
+    op: &op::Op,
+    result: &'a OpResult,
+    basis: Basis,
+) -> impl Iterator<Item = (&'a Attr, Basis)> + use<'a> {
+    let subject = if notices::grants_subject(op, result) { basis } else { basis.unshared() };
+    let all = [
+        (&result.attr, subject),
+        (&result.parent, basis),
+        (&result.new_parent, basis),
+        (&result.victim, basis.unshared()),
+    ];
+    all.into_iter().filter_map(|(attr, basis)| Some((attr.as_ref()?, basis)))
 }
 
 /// The inode that this operation has pinned for the session, if any.
@@ -529,12 +573,12 @@ mod tests {
             };
             let listing =
                 pb::ReaddirResult { entries: (0..8).map(entry).collect(), ..Default::default() };
-            cache.listed(InodeId(1), page * 8, Some(&dir(5)), &listing, Mono(0));
+            cache.listed(InodeId(1), page * 8, Some(&dir(5)), &listing, Basis::timed(Mono(0)));
             assert!(known(&cache) <= most, "{} names listed", known(&cache));
         }
         for change in 6..500 {
             let name = format!("gone {change}");
-            cache.own_change(Some(&dir(change)), &[(name.as_bytes(), None)], Mono(0));
+            cache.own_change(Some(&dir(change)), &[(name.as_bytes(), None)], Basis::timed(Mono(0)));
             assert!(known(&cache) <= most, "{} names that came and went", known(&cache));
         }
     }
@@ -544,16 +588,16 @@ mod tests {
     #[test]
     fn a_late_answer_to_a_create_does_not_empty_the_file() {
         let cache = Cache::new(Arc::new(Limits::tiny()));
-        let inode = cache.learn(&attr(6), Mono(0));
+        let inode = cache.learn(&attr(6), Basis::timed(Mono(0)));
         let data = pb::extent::Source::Inline("by another".into());
         let extent = pb::Extent { file_off: 0, len: 10, source: Some(data) };
         assert!(inode.lock().file().extents.load(6, 0, u64::MAX, &[extent]));
         let create = op::Op::Create(pb::CreateOp { inode: 9, pin: true, ..Default::default() });
-        cache.applied(&create, &result(5), Mono(0));
+        cache.applied(&create, &result(5), Basis::timed(Mono(0)));
         assert_eq!(known(&cache), Some(Source::Inline("by another".into())));
         assert_eq!(inode.lock().file().opens.pin(), Pin::Held, "the create has pinned the file");
         let other = pb::CreateOp { inode: 9, ..Default::default() };
-        cache.applied(&op::Op::Create(other), &result(7), Mono(0));
+        cache.applied(&op::Op::Create(other), &result(7), Basis::timed(Mono(0)));
         assert_eq!(known(&cache), Some(Source::Hole), "nothing newer is known");
     }
 
@@ -562,15 +606,15 @@ mod tests {
     #[test]
     fn a_commit_of_another_client_is_not_taken_for_an_unpin() {
         let cache = Cache::new(Arc::new(Limits::tiny()));
-        let inode = cache.learn(&attr(5), Mono(0));
+        let inode = cache.learn(&attr(5), Basis::timed(Mono(0)));
         assert!(inode.lock().file().extents.load(5, 0, u64::MAX, &[]));
         assert_eq!(known(&cache), Some(Source::Hole));
         let setxattr = op::Op::Setxattr(pb::SetxattrOp { inode: 9, ..Default::default() });
-        cache.applied(&setxattr, &result(6), Mono(0));
+        cache.applied(&setxattr, &result(6), Basis::timed(Mono(0)));
         assert_eq!(known(&cache), Some(Source::Hole), "this mount changed only attributes");
-        cache.applied(&op::Op::Unpin(pb::UnpinOp { inode: 9 }), &result(6), Mono(0));
+        cache.applied(&op::Op::Unpin(pb::UnpinOp { inode: 9 }), &result(6), Basis::timed(Mono(0)));
         assert_eq!(known(&cache), Some(Source::Hole), "no client changed the file");
-        cache.applied(&op::Op::Unpin(pb::UnpinOp { inode: 9 }), &result(7), Mono(0));
+        cache.applied(&op::Op::Unpin(pb::UnpinOp { inode: 9 }), &result(7), Basis::timed(Mono(0)));
         assert_eq!(known(&cache), None, "another client changed the file");
     }
 }

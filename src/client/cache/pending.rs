@@ -5,10 +5,11 @@
 //! of the other pending operations. While one of those is under way, it cannot predict the result of a further
 //! operation on the same inodes.
 
-use super::Cache;
 use super::dirs::CachedName;
 use super::file::Pin;
 use super::inode::{Inode, InodeState};
+use super::{Cache, attrs_of};
+use crate::client::masters::query::Basis;
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::{Attr, OpResult, op};
@@ -182,7 +183,7 @@ impl Cache {
             return true;
         }
         // Only this mount can move a held directory, so names that are newer than all leases show where each one is.
-        let until = state.dir.as_ref().map_or(Mono(0), |names| names.usable_until());
+        let until = state.dir.as_ref().map_or(Mono(0), |names| names.valid().horizon());
         let requests = self.lease_requests.lock();
         requests.under_way == 0 && until >= self.until(requests.ended)
     }
@@ -198,29 +199,25 @@ impl Cache {
 
     /// The masters have applied an operation that was answered early. The client caches the returned attributes of each
     /// inode that has no further such operation pending.
-    pub fn confirmed(&self, changes: &Changes, op: &op::Op, result: &OpResult, asked: Mono) {
+    pub fn confirmed(&self, changes: &Changes, op: &op::Op, result: &OpResult, basis: Basis) {
         let attrs = [result.attr, result.parent, result.new_parent, result.victim];
         for inode in changes.iter() {
             let found = attrs.iter().flatten().find(|attr| attr.inode == inode.id.get());
-            let is_last = {
-                let mut state = inode.lock();
-                state.ahead.early -= 1;
-                match found {
-                    Some(attr) if state.ahead.early == 0 => state.compare(attr),
-                    // Another mount has removed the file, and the masters have deleted it.
-                    None => state.outdate(),
-                    _ => {}
-                }
-                state.ahead.early == 0
-            };
-            if let Some(attr) = found.filter(|_| is_last) {
-                self.learn(attr, asked);
+            let mut state = inode.lock();
+            state.ahead.early -= 1;
+            match found {
+                Some(attr) if state.ahead.early == 0 => state.compare(attr),
+                // Another mount has removed the file, and the masters have deleted it.
+                None => state.outdate(),
+                _ => {}
             }
         }
-        if let Some(file) = &changes.unwritten {
-            file.lock().ahead.unknown -= 1;
-            if let Some(attr) = &result.attr {
-                self.learn(attr, asked);
+        changes.unwritten.iter().for_each(|file| file.lock().ahead.unknown -= 1);
+        // A query may have brought an inode into the cache since the operation was answered.
+        for (attr, basis) in attrs_of(op, result, basis) {
+            let cached = self.table.peek(InodeId(attr.inode));
+            if cached.is_some_and(|inode| inode.lock().ahead.early == 0) {
+                self.learn(attr, basis);
             }
         }
         if let op::Op::Create(op) = op
@@ -311,7 +308,7 @@ mod tests {
     /// Caches that directory 7 lacked the name "a" at the time `asked`.
     fn found_absent(cache: &Cache, asked: Mono) {
         let dir = Attr { inode: 7, change: 1, ..Attr::default() };
-        cache.looked_up(InodeId(7), b"a", Some(&dir), None, asked);
+        cache.looked_up(InodeId(7), b"a", Some(&dir), None, Basis::timed(asked));
     }
 
     /// Whether a removal of that name stops all early answers.

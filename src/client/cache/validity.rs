@@ -1,10 +1,12 @@
-//! Whether a cached fact about an inode is valid: its time to live has not ended, or this mount holds the inode.
+//! Whether a cached fact about an inode is valid: this mount shares or holds the inode, or the fact's time to live has
+//! not ended.
 //!
 //! **Invariant:** only this file reads and changes an inode's lease and the expiry of its attributes.
 
 use super::Cache;
 use super::inode::InodeState;
 use super::leases::{Lease, Leases};
+use super::shares::Valid;
 use crate::ids::{InodeId, NthSession};
 use crate::pb::{Attr, FileKind, op};
 use crate::seam::{self, Mono};
@@ -14,8 +16,10 @@ use std::sync::Arc;
 /// What makes the cached state of an inode valid.
 #[derive(Debug, Default)]
 pub struct Validity {
-    /// Until when the attributes may be used without asking the masters.
-    attr_until: Mono,
+    /// For how long the attributes may be used without asking the masters.
+    attr: Valid,
+    /// When a notice last said that another mount had changed the inode.
+    noticed: Option<Mono>,
     /// This mount's lease of the inode.
     hold: Option<Hold>,
 }
@@ -27,7 +31,9 @@ struct Hold {
     lease: Arc<Lease>,
     /// Whether this mount created the inode and has held it ever since.
     born: bool,
-    /// Until when other mounts may have cached names of this directory.
+    /// Other mounts may share the inode until this batch is settled; see [`Lease::is_settled`].
+    taken_in: u64,
+    /// Until when other mounts may have cached names of this directory for a time to live.
     seen_until: Mono,
     /// The directory that has the only name of this file, if this mount holds that directory too. Then no other mount
     /// can rename or remove the file.
@@ -41,6 +47,11 @@ struct Hold {
 }
 
 impl Hold {
+    /// Whether the other mounts have dropped what they had cached of the inode (rule S6).
+    fn is_known(&self) -> bool {
+        !crate::guard!(EARLY_ANSWER_BEFORE_HOLD_SETTLED, !self.lease.is_settled(self.taken_in))
+    }
+
     /// Whether no other mount can have changed the inode. If the leader has not answered for long, it may have ended
     /// the session.
     fn is_alone(&self) -> bool {
@@ -51,7 +62,7 @@ impl Hold {
 impl InodeState {
     /// [`InodeState::view`], unless the cached attributes have expired.
     pub fn fresh(&self, now: Mono) -> Option<Attr> {
-        if now < self.validity.attr_until || self.knows_attr(now) { self.view() } else { None }
+        if now < self.validity.attr.until() || self.knows_attr(now) { self.view() } else { None }
     }
 
     /// Whether the cached names, content and extents are valid because this mount holds the inode. For attributes see
@@ -73,11 +84,31 @@ impl InodeState {
         self.is_held(now) || self.fresh(now).is_some()
     }
 
-    /// The attributes of a file that this mount holds and whose extents are all cached. The client need not ask the
-    /// masters about such a file.
-    pub fn held_content(&self, now: Mono) -> Option<Attr> {
+    /// Whether the cached attributes show every change whose call has returned: this mount shares or holds the inode.
+    pub fn is_current(&self, now: Mono) -> bool {
+        now < self.shared_until() || self.knows_attr(now)
+    }
+
+    /// Until when a share makes the cached attributes valid.
+    pub fn shared_until(&self) -> Mono {
+        self.validity.attr.shared_until()
+    }
+
+    /// When the time to live of the cached attributes ends, if they have one.
+    pub fn timed_until(&self) -> Mono {
+        self.validity.attr.timed_until()
+    }
+
+    /// When another mount last changed the inode, as far as notices have told.
+    pub fn last_notice(&self) -> Option<Mono> {
+        self.validity.noticed
+    }
+
+    /// The attributes of a file if they are current and all its extents are cached. An open need not ask the masters
+    /// about such a file.
+    pub fn current_content(&self, now: Mono) -> Option<Attr> {
         let complete = self.file.as_ref().is_some_and(|file| file.extents.is_complete());
-        self.attr.filter(|_| complete && self.knows_attr(now))
+        self.attr.filter(|_| complete && self.is_current(now))
     }
 
     /// When a cache entry of this inode expires whose own time to live ends at `until`. The lease may extend that time.
@@ -88,12 +119,12 @@ impl InodeState {
 
     /// Until when the cached attributes are valid, by their time to live or by the lease.
     pub fn attr_valid_until(&self, now: Mono) -> Mono {
-        self.valid_until(self.validity.attr_until, now)
+        self.valid_until(self.validity.attr.until(), now)
     }
 
-    /// When the time to live of the cached attributes ends, regardless of a lease.
+    /// When a time to live would end that began with the latest answer about the attributes.
     pub(super) fn attr_expiry(&self) -> Mono {
-        self.validity.attr_until
+        self.validity.attr.horizon()
     }
 
     /// Whether only this mount can change the attributes. Another mount can change the link count and ctime of a held
@@ -114,7 +145,7 @@ impl InodeState {
     /// The lease under which an operation that changes this inode may be answered early; `None` if the operation must
     /// wait for the masters.
     pub fn may_answer(&self, now: Mono) -> Option<Arc<Lease>> {
-        let lease = &self.validity.hold.as_ref()?.lease;
+        let lease = &self.validity.hold.as_ref().filter(|hold| hold.is_known())?.lease;
         let unsure = crate::guard!(EARLY_ANSWER_AFTER_UNKNOWN_OP, self.ahead.unknown > 0);
         let late = crate::fault!("client: nothing answered early");
         let may = self.is_held(now) && lease.has_space() && !unsure && !late;
@@ -163,22 +194,21 @@ impl InodeState {
     // ---- changes ----
 
     /// Records attributes from the masters, unless newer ones are cached.
-    pub fn learn(&mut self, attr: &Attr, until: Mono) {
+    pub fn learn(&mut self, attr: &Attr, valid: impl Into<Valid>) {
         let known = self.attr.map_or(0, |known| known.change);
         let is_older = self.attr.is_some() && attr.change < known;
         // The masters have not yet applied everything that is cached.
         if is_older || self.ahead.early > 0 {
             return;
         }
-        let until = self.validity.attr_until.max(until);
+        self.validity.attr.extend(valid.into());
         if self.attr.is_some_and(|known| attr.size < known.size) {
             let file = self.file.as_ref().filter(|file| file.is_dirty() && file.resizing == 0);
             let written = file.map_or(0, |file| file.uncommitted.dirty_end());
-            // The kernel uses the old size until `until` at the latest.
-            self.keep_cut(attr.size.max(written), until);
+            // By then the kernel has the new size, and its reads by the old one have ended.
+            self.keep_cut(attr.size.max(written), self.attr_expiry());
         }
         self.attr = Some(*attr);
-        self.validity.attr_until = until;
         let is_alone = self.is_alone();
         if let Some(hold) = &mut self.validity.hold {
             hold.exact = true;
@@ -197,18 +227,18 @@ impl InodeState {
     }
 
     /// Caches attributes that an operation has just given to the inode, which has not changed otherwise.
-    pub fn set_attr(&mut self, attr: Attr, until: Mono) {
+    pub fn set_attr(&mut self, attr: Attr, valid: &Valid) {
         self.attr = Some(attr);
-        self.validity.attr_until = self.validity.attr_until.max(until);
+        self.validity.attr.extend(valid.clone());
         if let Some(file) = &mut self.file {
             file.extents.change = attr.change;
         }
     }
 
     /// Caches the attributes of an inode whose create was answered early.
-    pub fn set_first_attr(&mut self, attr: Attr, until: Mono) {
+    pub fn set_first_attr(&mut self, attr: Attr, valid: Valid) {
         self.attr = Some(attr);
-        self.validity.attr_until = until;
+        self.validity.attr = valid;
     }
 
     /// Records that the masters have granted this mount the inode's lease. The cached attributes must be current.
@@ -216,17 +246,18 @@ impl InodeState {
         let lease = lease.clone();
         let (home, exact, leaving, seen_until) = (None, true, false, Mono(0));
         self.validity.hold =
-            Some(Hold { lease, born, seen_until, home, exact, leaving, used: now });
+            Some(Hold { lease, born, taken_in: 0, seen_until, home, exact, leaving, used: now });
     }
 
-    /// The client is about to give the inode back. The cached attributes and names stay valid until `until`, as if the
-    /// client had just fetched them.
-    pub fn leave(&mut self, now: Mono, until: Mono) {
+    /// The client is about to give the inode back. The cached attributes and names stay valid as if the client had just
+    /// fetched them.
+    pub fn leave(&mut self, now: Mono, valid: impl Into<Valid>) {
         if self.knows_attr(now) {
-            self.validity.attr_until = self.validity.attr_until.max(until);
+            let valid = valid.into();
             if let Some(dir) = &mut self.dir {
-                dir.renew(until);
+                dir.renew(valid.clone());
             }
+            self.validity.attr.extend(valid);
         }
         if let Some(hold) = &mut self.validity.hold {
             hold.leaving = true;
@@ -244,9 +275,16 @@ impl InodeState {
         }
     }
 
+    /// Another mount has changed the inode, or holds it. The next answer shows by its change counter whether the cached
+    /// names and extents are still right.
+    pub(super) fn noticed(&mut self, now: Mono) {
+        (self.validity.attr, self.validity.noticed) = (Valid::default(), Some(now));
+        self.dir.iter_mut().for_each(|dir| dir.outdate());
+    }
+
     /// Makes the client ask for the attributes again before it uses them.
     pub fn outdate(&mut self) {
-        self.validity.attr_until = Mono(0);
+        self.validity.attr = Valid::default();
         if let Some(hold) = &mut self.validity.hold {
             hold.exact = false;
         }
@@ -288,8 +326,9 @@ impl InodeState {
 
 impl Cache {
     /// Records the lease that the masters have granted in answer to `op`, on the inode with these attributes. `seen` is
-    /// true for a directory whose names other mounts may have cached.
-    pub fn held(&self, op: &op::Op, attr: &Attr, seen: bool, leases: &Leases) {
+    /// true for a directory whose names other mounts may have cached for a time to live. `batch` is the number of the
+    /// answer if it has left notices open, and otherwise 0.
+    pub fn held(&self, op: &op::Op, attr: &Attr, (seen, batch): (bool, u64), leases: &Leases) {
         let (id, lease, now) = (InodeId(attr.inode), leases.current(), seam::now());
         let parent = match op {
             op::Op::Create(op) if attr.kind() != FileKind::Directory => {
@@ -306,13 +345,14 @@ impl Cache {
         }
         if let Some(names) = &mut state.dir {
             // Drop the cached names if another mount has changed the directory since.
-            names.observe(attr.change, self.until(now));
+            names.observe(attr.change, self.valid_after_lease(now));
         }
         state.begin_hold(&lease, matches!(op, op::Op::Create(_)), now);
 
         let at_home = dir.as_deref().is_some_and(InodeState::is_alone) && state.ahead.unknown == 0;
         if let Some(hold) = &mut state.validity.hold {
             hold.home = parent.as_ref().filter(|_| at_home).map(|parent| parent.id);
+            hold.taken_in = if hold.born { 0 } else { batch };
             if seen {
                 hold.seen_until = now + self.limits.name_use_max();
             }

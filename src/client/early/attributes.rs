@@ -28,7 +28,7 @@ impl Early {
     /// Changes attributes of an inode that this mount holds.
     pub fn setattr(&self, inode: &Arc<Inode>, set: &SetAttr) -> Option<Attr> {
         let mut state = inode.lock();
-        let when = self.when();
+        let when = &self.when();
         let lease = state.may_answer(when.now)?;
         let mut attr = state.attr.filter(|_| state.may_set(set))?;
         let Op::Setattr(op) = setattr_op(inode.id, set) else { return None };
@@ -36,9 +36,9 @@ impl Early {
         let _ = effects::setattr(&mut attr, &op, when.moment);
         let changed = changes([inode]);
         let place = self.session.submit_early(&lease, Op::Setattr(op), when.at_ns, changed)?;
-        state.set_attr(attr, when.until);
+        state.set_attr(attr, &when.valid);
         if let Some(names) = &mut state.dir {
-            names.own_change(&[], attr.change, when.until);
+            names.own_change(&[], attr.change, when.valid.clone());
         }
         state.answered_early(place, true, when.now);
         if let Some(file) = state.file.as_mut().filter(|_| set.mtime.is_some()) {

@@ -40,7 +40,7 @@ impl Early {
         let (mtime_ns, keep_mtime) =
             (Some(file.uncommitted.written_at()), file.uncommitted.keeps_mtime());
         let kill_priv = file.privileges.are_to_clear();
-        let when = self.when();
+        let when = &self.when();
         let lease = state.may_answer(when.now)?;
         if !state.is_changed_alone() || lease.session != written_in || self.session.is_busy() {
             return None;
@@ -57,7 +57,7 @@ impl Early {
         file.uncommitted.clear();
         file.privileges.take();
         file.extents.commit(&extents);
-        state.set_attr(attr, when.until);
+        state.set_attr(attr, &when.valid);
         state.answered_early(place, true, when.now);
         Some(bytes as usize)
     }

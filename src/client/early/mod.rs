@@ -28,6 +28,7 @@ mod rename;
 use crate::client::cache::Cache;
 use crate::client::cache::inode::{Inode, InodeState};
 use crate::client::cache::pending::Changes;
+use crate::client::cache::shares::Valid;
 use crate::client::handles::removals::Removals;
 use crate::client::masters::Masters;
 use crate::client::masters::classes::Classes;
@@ -51,7 +52,6 @@ pub struct Early {
 }
 
 /// When an operation is answered.
-#[derive(Clone, Copy, Debug)]
 struct When {
     /// By this machine's monotonic clock.
     now: Mono,
@@ -60,7 +60,7 @@ struct When {
     /// `at_ns` in the form needed to compute the operation's result.
     moment: Moment,
     /// When the cached result expires if the lease ends.
-    until: Mono,
+    valid: Valid,
 }
 
 impl Early {
@@ -97,7 +97,7 @@ impl Early {
         let (now, at_ns) = (seam::now(), self.masters.clock.now_ns());
         let rules = self.session.rules().max(RULES_LEASES);
         let moment = Moment::new(at_ns, at_ns, rules);
-        When { now, at_ns, moment, until: self.cache.until(now) }
+        When { now, at_ns, moment, valid: self.cache.valid_after_lease(now) }
     }
 }
 

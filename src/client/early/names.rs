@@ -5,6 +5,7 @@ use crate::client::cache::dirs::{CachedName, Target};
 use crate::client::cache::extents::ExtentMap;
 use crate::client::cache::inode::{Inode, InodeState};
 use crate::client::cache::leases::Lease;
+use crate::client::cache::shares::Valid;
 use crate::client::operations::create_op;
 use crate::client::types::NewNode;
 use crate::ids::InodeId;
@@ -43,12 +44,12 @@ impl InodeState {
         names: &[(&[u8], Option<Target>)],
         subdirs: i32,
         place: u64,
-        when: When,
+        when: &When,
     ) {
         let Some(mut attr) = self.attr else { return };
         effects::names_changed(&mut attr, subdirs, when.moment);
-        self.set_attr(attr, when.until);
-        self.dir().own_change(names, attr.change, when.until);
+        self.set_attr(attr, &when.valid);
+        self.dir().own_change(names, attr.change, when.valid.clone());
         self.answered_early(place, true, when.now);
     }
 
@@ -67,10 +68,10 @@ impl InodeState {
     }
 
     /// Records that the file has lost a name. Returns the number of its uncommitted bytes that are not needed any more.
-    pub(super) fn lose_name(&mut self, victim: Victim, place: u64, when: When) -> usize {
+    pub(super) fn lose_name(&mut self, victim: Victim, place: u64, when: &When) -> usize {
         if let Some(mut attr) = self.attr.filter(|_| victim.exact) {
             effects::name_removed(&mut attr, when.moment);
-            self.set_attr(attr, when.until);
+            self.set_attr(attr, &when.valid);
         } else if let Some(attr) = self.attr.as_mut().filter(|_| victim.last) {
             attr.nlink = 0;
         }
@@ -117,7 +118,7 @@ impl Early {
         let _alone = self.naming.lock();
         let dir = self.cache.table.get(parent)?;
         let mut names = dir.lock();
-        let when = self.when();
+        let when = &self.when();
         let (lease, dir_attr) = names.may_change_names(when.now)?;
         let is_free = is_name(name) && names.dir().find(name) == CachedName::Absent;
         if !is_free || !self.session.leases.may_grow() || !self.classes.knows(dir_attr.class) {
@@ -129,11 +130,11 @@ impl Early {
         attr.inode = op.inode;
         let inode = self.cache.table.get_or_new(InodeId(attr.inode));
         let mut state = inode.lock();
-        let changed = changes([&dir, &inode]);
+        let (changed, valid) = (changes([&dir, &inode]), self.cache.valid_when_created(when.now));
         let place = self.session.submit_early(&lease, Op::Create(op), when.at_ns, changed)?;
         let subdirs = i32::from(attr.kind() == FileKind::Directory);
         names.change_names(&[(name, Some(Target::of(&attr)))], subdirs, place, when);
-        state.begin(attr, parent, &lease, when);
+        state.begin(attr, parent, &lease, when, valid);
         state.answered_early(place, true, when.now);
         state.ahead.made = place;
         drop(state);
@@ -146,7 +147,7 @@ impl Early {
         let _alone = self.naming.lock();
         let dir = self.cache.table.get(parent)?;
         let mut names = dir.lock();
-        let when = self.when();
+        let when = &self.when();
         let (lease, _) = names.may_change_names(when.now)?;
         let target =
             names.dir().target(name).filter(|target| target.kind != FileKind::Directory)?;
@@ -183,7 +184,7 @@ impl Early {
         let _alone = self.naming.lock();
         let dir = self.cache.table.get(parent)?;
         let mut names = dir.lock();
-        let when = self.when();
+        let when = &self.when();
         let (lease, _) = names.may_change_names(when.now)?;
         let target =
             names.dir().target(name).filter(|target| target.kind == FileKind::Directory)?;
@@ -198,8 +199,8 @@ impl Early {
         let place = self.session.submit_early(&lease, Op::Rmdir(op), when.at_ns, changed)?;
         names.change_names(&[(name, None)], -1, place, when);
         effects::name_removed(&mut attr, when.moment);
-        state.set_attr(attr, when.until);
-        state.dir().own_change(&[], attr.change, when.until);
+        state.set_attr(attr, &when.valid);
+        state.dir().own_change(&[], attr.change, when.valid.clone());
         state.answered_early(place, true, when.now);
         state.end_hold();
         Some(())
@@ -208,10 +209,10 @@ impl Early {
 
 impl InodeState {
     /// Initializes the state of a new inode that this mount holds, in the directory `home`.
-    fn begin(&mut self, attr: Attr, home: InodeId, lease: &Arc<Lease>, when: When) {
-        self.set_first_attr(attr, when.until);
+    fn begin(&mut self, attr: Attr, home: InodeId, lease: &Arc<Lease>, when: &When, valid: Valid) {
+        self.set_first_attr(attr, valid.clone());
         match attr.kind() {
-            FileKind::Directory => self.dir().created(home, attr.change, when.until),
+            FileKind::Directory => self.dir().created(home, attr.change, valid),
             FileKind::Regular => self.file().extents = ExtentMap::of_new_file(attr.change),
             _ => {}
         }

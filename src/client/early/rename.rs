@@ -48,15 +48,15 @@ impl InodeState {
     }
 
     /// Records that the inode has a name in the directory `home` now.
-    fn move_to(&mut self, home: InodeId, moved: Moved, place: u64, when: When) {
+    fn move_to(&mut self, home: InodeId, moved: Moved, place: u64, when: &When) {
         if moved.unwritten {
             self.is_awaited_at(place);
         } else {
             if let Some(mut attr) = self.attr.filter(|_| moved.exact) {
                 when.moment.touch(&mut attr);
-                self.set_attr(attr, when.until);
+                self.set_attr(attr, &when.valid);
                 if let Some(names) = &mut self.dir {
-                    names.own_change(&[], attr.change, when.until);
+                    names.own_change(&[], attr.change, when.valid.clone());
                 }
             }
             self.answered_early(place, moved.exact, when.now);
@@ -136,7 +136,7 @@ impl Early {
         let new_dir = if new.0 == old.0 { None } else { Some(self.cache.table.get(new.0)?) };
         let mut names = dir.lock();
         let mut new_names = lock(new_dir.as_ref());
-        let when = self.when();
+        let when = &self.when();
         let (lease, _) = names.may_change_names(when.now)?;
         if let Some(new_names) = &new_names {
             new_names.may_change_names(when.now)?;

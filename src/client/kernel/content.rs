@@ -143,6 +143,13 @@ impl Frontend {
     /// Writes, and returns the length of `data`.
     pub async fn write(&self, writing: Writing, off: u64, data: Bytes) -> Result<usize, Errno> {
         let outcome = self.client.write_with(writing.handle, off, data, writing.manner).await;
+        // A write through the page cache keeps its page locked, which a notice may need (rule S4). The kernel's FSYNC
+        // follows such a write, and waits instead.
+        let open = self.client.handles.get(writing.handle);
+        if writing.manner.synchronous && open.is_ok_and(|open| open.direct.load(Ordering::Relaxed))
+        {
+            self.client.session.settled().await;
+        }
         self.answer(self.written(writing, off, outcome)).await
     }
 

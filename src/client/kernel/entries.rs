@@ -1,13 +1,14 @@
 //! Names and attributes, which the kernel caches for a while.
 
 use super::view::ALWAYS;
-use super::{Call, Frontend, export};
+use super::{Call, Frontend, Request, export};
 use crate::client::cache::truncated_tail::APPLIED_AFTER;
 use crate::client::{Attempt, NewNode, SetAttr};
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::{Attr, FileKind};
 use crate::seam::now;
+use bytes::Bytes;
 use std::time::Duration;
 
 /// Attributes of an inode for the kernel.
@@ -28,12 +29,12 @@ impl Frontend {
         if found.as_ref().is_ok_and(|attr| self.is_too_early(attr)) {
             return None;
         }
-        Some(self.entry(call, call.ino, found))
+        Some(self.entry(call, (call.ino, name), found))
     }
 
     /// Finds a name in a directory.
     pub async fn lookup(&self, call: Call, name: &[u8]) -> Result<Cacheable, Errno> {
-        let parent = call.ino;
+        let (parent, _locked) = (call.ino, self.revoker.lock(call.ino, false));
         let found = if export::is_dots(name) {
             export::lookup(&self.client, parent, name).await
         } else if call.attempt == Attempt::Second {
@@ -48,7 +49,7 @@ impl Frontend {
             self.client.lookup(parent, name).await
         };
         self.wait_for_reads(&found).await;
-        self.entry(call, parent, found)
+        self.entry(call, (parent, name), found)
     }
 
     /// [`Frontend::getattr`] from the client's caches; `None` if the masters must be asked.
@@ -67,6 +68,8 @@ impl Frontend {
     /// Changes attributes.
     pub async fn setattr(&self, call: Call, set: SetAttr) -> Result<Cacheable, Errno> {
         self.check_lock(call, &set)?;
+        self.check_path(call)?;
+        let _locked = self.revoker.lock(call.ino, true);
         let changed = self.client.setattr_by(call.ino, set, call.caller.thread).await;
         let attr = self.settle(call, changed)?;
         if set.size.is_none() {
@@ -76,7 +79,8 @@ impl Frontend {
         if self.view.answers_change(call.ino, &attr, &set) {
             return Ok(self.send_other_mtime(attr));
         }
-        Ok(Cacheable { attr, ttl: self.ttl_of(None, call.ino) })
+        // The kernel would take these attributes even after it was told to drop them, so no share may cover them.
+        Ok(Cacheable { attr, ttl: self.ttl.min(self.client.cache.timed_for(None, call.ino)) })
     }
 
     /// Creates a FIFO, socket, device or regular file.
@@ -91,14 +95,16 @@ impl Frontend {
             // get the final errno, like a second one.
             call.attempt = Attempt::Second;
         }
+        let _locked = self.revoker.lock(call.ino, true);
         let made = self.client.mknod(call.ino, name, new).await;
-        self.entry(call, call.ino, made)
+        self.entry(call, (call.ino, name), made)
     }
 
     /// Creates a directory.
     pub async fn mkdir(&self, call: Call, name: &[u8], new: NewNode) -> Result<Cacheable, Errno> {
+        let _locked = self.revoker.lock(call.ino, true);
         let made = self.client.mkdir(call.ino, name, new).await;
-        self.entry(call, call.ino, made)
+        self.entry(call, (call.ino, name), made)
     }
 
     /// Creates a symbolic link.
@@ -110,15 +116,62 @@ impl Frontend {
         uid: u32,
         gid: u32,
     ) -> Result<Cacheable, Errno> {
+        let _locked = self.revoker.lock(call.ino, true);
         let made = self.client.symlink(call.ino, name, target, uid, gid).await;
-        self.entry(call, call.ino, made)
+        self.entry(call, (call.ino, name), made)
     }
 
     /// Gives an inode another name.
     pub async fn link(&self, call: Call, parent: InodeId, name: &[u8]) -> Result<Cacheable, Errno> {
+        let _locked = self.revoker.lock(parent, true);
         let made = self.client.link(call.ino, parent, name).await;
         self.wait_for_reads(&made).await;
-        self.entry(call, parent, made)
+        self.entry(call, (parent, name), made)
+    }
+
+    /// Removes a name, but not that of a directory.
+    pub async fn unlink(&self, call: Call, name: &[u8]) -> Result<(), Errno> {
+        let _locked = self.revoker.lock(call.ino, true);
+        self.settle(call, self.client.unlink(call.ino, name).await)
+    }
+
+    /// Removes an empty directory.
+    pub async fn rmdir(&self, call: Call, name: &[u8]) -> Result<(), Errno> {
+        let removed =
+            self.client.cache.hint(call.ino, name).map(|inode| self.revoker.lock(inode.id, true));
+        let _locked = (self.revoker.lock(call.ino, true), removed);
+        self.settle(call, self.client.rmdir(call.ino, name).await)
+    }
+
+    /// Renames a name in the directory of the call. `flags` are those of renameat2(2).
+    pub async fn rename(
+        &self,
+        call: Call,
+        name: Bytes,
+        new: (InodeId, Bytes),
+        flags: u32,
+    ) -> Result<(), Errno> {
+        let _locked = [call.ino, new.0].map(|dir| self.revoker.lock(dir, true));
+        let renamed = self.client.rename(call.ino, &name, new.0, &new.1, flags).await;
+        if renamed.is_ok() {
+            self.carry_promises(&(call.ino, name), &new, flags & libc::RENAME_EXCHANGE != 0);
+        }
+        self.settle(call, renamed)
+    }
+
+    /// Fails with ESTALE if the call may have reached its inode by a name that the kernel has not dropped yet, so that
+    /// the kernel looks the path up again. A change of an open inode may come from a descriptor, and is not repeated.
+    pub(super) fn check_path(&self, call: Call) -> Result<(), Errno> {
+        let by_path = || {
+            matches!(call.kind, Request::Open | Request::Opendir)
+                || !(self.opens(call.ino).any() || self.view.is_open_directory(call.ino))
+        };
+        let is_doubtful =
+            crate::guard!(DROPPED_NAME_STILL_USED, self.revoker.is_doubtful(call.ino));
+        if is_doubtful && call.attempt == Attempt::First && by_path() {
+            return Err(self.failed(call, Errno::ESTALE));
+        }
+        Ok(())
     }
 
     /// Whether the kernel must not get these attributes yet; see [`Frontend::wait_for_reads`].
@@ -141,15 +194,15 @@ impl Frontend {
         }
     }
 
-    /// The answer to a request about a name in the directory `parent`.
+    /// The answer to a request about a name in a directory.
     fn entry(
         &self,
         call: Call,
-        parent: InodeId,
+        name: (InodeId, &[u8]),
         outcome: Result<Attr, Errno>,
     ) -> Result<Cacheable, Errno> {
         let attr = self.settle(call, outcome)?;
-        Ok(self.send(call, Some(parent), attr))
+        Ok(self.send(call, Some(name), attr))
     }
 
     /// The answer to a request about an inode.
@@ -158,17 +211,17 @@ impl Frontend {
         Ok(self.send(call, None, attr))
     }
 
-    /// Attributes that the kernel gets now; with `parent` together with a name in this directory.
-    pub(super) fn send(&self, call: Call, parent: Option<InodeId>, attr: Attr) -> Cacheable {
+    /// Attributes that the kernel gets now; with `name` together with that name in a directory.
+    pub(super) fn send(&self, call: Call, name: Option<(InodeId, &[u8])>, attr: Attr) -> Cacheable {
         let ino = InodeId(attr.inode);
-        if parent.is_some() {
+        if name.is_some() {
             self.names(ino);
         }
         let hidden = self.view.answers_question(ino, &attr, call.asked);
         if hidden.is_some_and(|known| !self.client.is_own_since(ino, known)) {
             return self.send_other_mtime(attr);
         }
-        Cacheable { attr, ttl: self.ttl_of(parent, ino) }
+        Cacheable { attr, ttl: self.ttl_of(name, &attr) }
     }
 
     /// Attributes with an mtime that is one nanosecond later than the file's. The kernel asks again at once, and drops
@@ -178,13 +231,5 @@ impl Frontend {
         attr.mtime_ns = attr.mtime_ns.saturating_add(1);
         self.view.answers_question(InodeId(attr.inode), &attr, ALWAYS);
         Cacheable { attr, ttl: Duration::ZERO }
-    }
-
-    /// How long the kernel may cache the attributes of an inode, and with `parent` also its name in this directory.
-    pub(super) fn ttl_of(&self, parent: Option<InodeId>, ino: InodeId) -> Duration {
-        if parent.is_some() && self.callers.unnumbered.is_uncacheable(ino) {
-            return Duration::ZERO;
-        }
-        self.ttl.min(self.client.usable_for(parent, ino))
     }
 }

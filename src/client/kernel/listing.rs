@@ -21,6 +21,7 @@ impl Frontend {
     /// Opens a directory and returns its handle. If it has been removed, the first attempt fails with ESTALE, because
     /// the path may lead to another directory by now. This cannot wait until readdir: the kernel repeats only the open.
     pub async fn open_directory(&self, call: Call) -> Result<u64, Errno> {
+        self.check_path(call)?;
         let mut found = self.client.open_dir(call.ino).await;
         let removed = self.client.known_attr(call.ino).is_some_and(|attr| attr.nlink == 0);
         if crate::guard!(REMADE_DIR_LISTED_EMPTY, removed && call.attempt == Attempt::First) {
@@ -54,6 +55,7 @@ impl Frontend {
         dir: &OpenDir,
         offset: u64,
     ) -> Result<Vec<ListedEntry>, Errno> {
+        let _locked = self.revoker.lock(call.ino, false);
         let listed = self.client.list(dir, offset, ENTRIES, call.lists_attrs()).await;
         listed.map_err(|error| self.failed(call, error))
     }
@@ -70,12 +72,13 @@ impl Frontend {
         mut entries: Vec<ListedEntry>,
         mut add: impl FnMut(&ListedEntry, Duration) -> bool,
     ) {
-        let (parent, with_attrs) = (Some(call.ino), call.lists_attrs());
+        let with_attrs = call.lists_attrs();
         let mut add_or_full = |entry: &ListedEntry| {
             // A change that the listing would hide must show in the next answer about the file itself.
             let hides = entry.attr.is_some_and(|attr| self.view.would_hide(entry.inode, &attr));
-            let lasts = with_attrs && !hides;
-            let ttl = if lasts { self.ttl_of(parent, entry.inode) } else { Duration::ZERO };
+            let lasting = entry.attr.filter(|_| with_attrs && !hides);
+            let name = Some((call.ino, &entry.name[..]));
+            let ttl = lasting.map_or(Duration::ZERO, |attr| self.ttl_of(name, &attr));
             let full = add(entry, ttl);
             if let Some(attr) = entry.attr.filter(|_| !full) {
                 self.names(entry.inode);

@@ -13,7 +13,9 @@ mod export;
 mod listing;
 mod locks;
 mod opening;
+mod promises;
 mod requests;
+mod revoking;
 mod view;
 pub mod xattrs;
 
@@ -28,8 +30,10 @@ pub use requests::{Counters, Request};
 use crate::client::Client;
 use crate::client::cache::file::Opens;
 use crate::ids::InodeId;
+use bytes::Bytes;
 use calls::Callers;
 use directories::Directories;
+use revoking::Revoker;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -45,19 +49,32 @@ pub trait KernelCache: Send + Sync {
     /// Drops the pages of a file that have any of these bytes. This waits for reads and writes of these pages, so it
     /// must not run on the threads that answer them.
     fn drop_pages(&self, ino: InodeId, bytes: Range<u64>) -> Dropping;
+    /// Invalidates names in a directory. This waits for the directory's lock, even if there are no names, so it must not
+    /// run on the threads that answer requests.
+    fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) -> Dropping;
 }
 
-/// Ends when the kernel has dropped the pages.
+/// Why the kernel must not use a cached name any more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NameChange {
+    /// The name was removed or replaced. The kernel drops it, with all that is cached or mounted below it.
+    Gone,
+    /// The name may change. The kernel looks it up again at its next use.
+    Expired,
+}
+
+/// Ends when the kernel has dropped the pages or names.
 pub type Dropping = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Answers the kernel's requests for one mount. Methods named `*_cached` and `*_buffered` never wait.
 pub struct Frontend {
     client: Arc<Client>,
-    /// Longest time for which the kernel may cache attributes and entries.
+    /// Longest time for which the kernel may cache attributes and entries that the mount does not share.
     ttl: Duration,
     /// See [`Frontend::allow_direct_io`].
     direct_io: AtomicBool,
-    view: KernelView,
+    view: Arc<KernelView>,
+    revoker: Arc<Revoker>,
     callers: Callers,
     directories: Directories,
     cache: Arc<dyn KernelCache>,
@@ -66,13 +83,17 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// For a kernel that has cached nothing yet. It may cache attributes and entries for `ttl` at most.
+    /// For a kernel that has cached nothing yet. It may cache what the mount does not share for `ttl` at most.
     pub fn new(client: Arc<Client>, ttl: Duration, cache: Arc<dyn KernelCache>) -> Frontend {
+        let view = Arc::<KernelView>::default();
+        let revoker = Arc::new(Revoker::new(cache.clone(), view.clone()));
+        client.cache.shares.add_above(Arc::<Revoker>::downgrade(&revoker));
         Frontend {
             client,
             ttl,
             direct_io: AtomicBool::new(false),
-            view: KernelView::default(),
+            view,
+            revoker,
             callers: Callers::default(),
             directories: Directories::default(),
             cache,
@@ -85,6 +106,11 @@ impl Frontend {
     /// outdated page of a mapping over the written bytes.
     pub fn allow_direct_io(&self) {
         self.direct_io.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets the kernel cache names for long. That needs [`NameChange::Expired`], which Linux has from 6.2 on.
+    pub fn allow_expiry(&self) {
+        self.revoker.can_expire.store(true, Ordering::Relaxed);
     }
 
     /// The kernel returns `lookups` of the answers that have named an inode. It may keep the inode all the same.

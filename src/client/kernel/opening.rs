@@ -34,7 +34,7 @@ fn flushes(flags: i32) -> bool {
 }
 
 impl Frontend {
-    /// Opens a file. The client gets the file's attributes from the masters. If the kernel has older ones, they are
+    /// Opens a file. The client makes sure that it has the file's current attributes. If the kernel has older ones, they are
     /// invalidated first. This takes no lock of the inode or its pages, so it cannot wait for the open that is being
     /// answered.
     pub async fn open(&self, mut call: Call, flags: i32) -> Result<Opened, Errno> {
@@ -42,6 +42,7 @@ impl Frontend {
         if may_repeat && self.callers.unnumbered.reopens(call.ino).await {
             call.attempt = Attempt::Second;
         }
+        self.check_path(call)?;
         let opened = self.client.open_by_path(call.ino, flags, call.attempt).await;
         let handle = self.settle(call, opened)?;
         let losses = self.client.losses();
@@ -63,9 +64,10 @@ impl Frontend {
         name: &[u8],
         new: NewFile,
     ) -> Result<(Cacheable, Opened), Errno> {
+        let _locked = self.revoker.lock(call.ino, true);
         let created = self.client.create_by_path(call.ino, name, new, call.attempt).await;
         let (attr, handle) = self.settle(call, created)?;
-        let found = self.send(call, Some(call.ino), attr);
+        let found = self.send(call, Some((call.ino, name)), attr);
         Ok((found, self.opened(InodeId(attr.inode), handle, new.flags, false)))
     }
 

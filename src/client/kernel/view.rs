@@ -139,6 +139,13 @@ impl KernelView {
         known.gets_attributes(change);
     }
 
+    /// Records that the kernel is told to drop the inode's attributes, so that it ignores the answers under way.
+    pub fn attributes_dropped(&self, ino: InodeId) {
+        if let Some(known) = self.shard(ino).records.get_mut(&ino) {
+            known.updated = self.next_moment();
+        }
+    }
+
     /// Records that a read of a file found its end. That matters only if the kernel may keep the page.
     pub fn sends_end(&self, ino: InodeId, end: u64) {
         if let Some(known) = self.shard(ino).records.get_mut(&ino)

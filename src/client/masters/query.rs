@@ -4,6 +4,7 @@
 
 use super::{MasterError, Masters};
 use crate::errno::Errno;
+use crate::ids::LogIndex;
 use crate::pb;
 use crate::pb::query::Query as Kind;
 use crate::seam::{self, Mono, Mutex, MutexGuard};
@@ -26,14 +27,37 @@ const WAITING_MAX: usize = 4096;
 
 type Done = oneshot::Sender<Result<Answer, Errno>>;
 
+/// What decides how long the facts in an answer of the masters stay valid.
+#[derive(Clone, Copy, Debug)]
+pub struct Basis {
+    /// When the call was about to be sent, less the age of the state that answered. A time to live begins then.
+    pub asked: Mono,
+    /// The answer shows all changes up to this entry of the log.
+    pub index: LogIndex,
+    /// The generation in which the leader has granted shares of its inodes; 0 if it has a time to live instead.
+    pub shares: u64,
+}
+
+impl Basis {
+    /// The basis of an answer with a time to live.
+    #[cfg(test)]
+    pub fn timed(asked: Mono) -> Basis {
+        Basis { asked, index: LogIndex(0), shares: 0 }
+    }
+
+    /// The basis for those inodes of the answer that the leader has granted no share of.
+    pub fn unshared(self) -> Basis {
+        Basis { shares: if self.shares == 0 { 0 } else { u64::MAX }, ..self }
+    }
+}
+
 /// An answer of the masters.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// The result; its errno is 0 unless it comes from [`Queries::ask_raw`].
     pub result: pb::QueryResult,
-    /// When the query was about to be sent, less the age. The time to live of everything cached from the answer begins
-    /// then.
-    pub asked: Mono,
+    /// For how long the result may be cached.
+    pub basis: Basis,
     /// How much older the state may have been; zero if the answer is linearizable.
     pub age: Duration,
 }
@@ -212,9 +236,10 @@ impl Queries {
                 let age = Duration::from_millis(reply.age_ms.into());
                 let asked =
                     if crate::guard!(TTL_IGNORES_ANSWER_AGE, true) { sent - age } else { sent };
+                let basis = Basis { asked, index: LogIndex(reply.index), shares: reply.shares };
                 let mut batch = batch.into_iter();
                 for (result, waiting) in reply.results.into_iter().zip(batch.by_ref()) {
-                    let _ = waiting.done.send(Ok(Answer { result, asked, age }));
+                    let _ = waiting.done.send(Ok(Answer { result, basis, age }));
                 }
                 let mut state = self.state(to);
                 batch.rev().for_each(|waiting| state.waiting.push_front(waiting));

@@ -50,11 +50,13 @@ impl Client {
             self.begin_write_back(&open.inode);
             return open.failure(&open.inode.lock(), Reporter::Close);
         }
-        if self.sync_close.load(Ordering::Relaxed) {
+        let committed = if self.sync_close.load(Ordering::Relaxed) {
             self.store(&open, Reporter::Close).await
         } else {
             self.commit_through(&open, Reporter::Close).await
-        }
+        };
+        self.session.settled().await;
+        committed
     }
 
     /// Ends an open file description, and then the locks that were taken through it. If it was the inode's last one on

@@ -83,7 +83,8 @@ impl OpenDir {
 }
 
 impl Client {
-    /// opendir(3). Asks the masters, because another mount may have removed the directory.
+    /// opendir(3). Asks the masters unless this mount shares or holds the directory, because another mount may have
+    /// removed it.
     pub async fn open_dir(&self, ino: InodeId) -> Result<OpenDir, Errno> {
         self.permit(ino, crate::posix::rights::READ).await?;
         let bounds = self.bounds_now(ino).await?;
@@ -177,7 +178,7 @@ impl Client {
         if end().is_some() {
             // After the answer with the directory's attributes, the cached bounds are still there only if they are
             // valid.
-            if !self.is_held(ino) {
+            if !self.is_current(ino) {
                 self.loader.getattr_nearest(ino).await?;
             }
             if let Some((parent, last)) = end() {
@@ -206,9 +207,9 @@ impl Client {
         now < self.cache.names_until(ino, now)
     }
 
-    /// Whether this mount holds the directory, so that no other mount can have changed or removed it.
-    fn is_held(&self, ino: InodeId) -> bool {
-        self.cache.table.get(ino).is_some_and(|inode| inode.lock().is_held(seam::now()))
+    /// Whether this mount shares or holds the directory, so that no other mount can have changed or removed it.
+    fn is_current(&self, ino: InodeId) -> bool {
+        self.cache.table.get(ino).is_some_and(|inode| inode.lock().is_current(seam::now()))
     }
 
     /// Cached entries after the first cookie, for a listing that ends with the second one. With attributes, ends before
@@ -322,7 +323,7 @@ impl Client {
         let answer = self.loader.ask_nearest(query).await?;
         let dir = answer.result.dir;
         let Some(Found::Readdir(page)) = answer.result.result else { return Err(Errno::EIO) };
-        self.cache.listed(ino, cookie, dir.as_ref(), &page, answer.asked);
+        self.cache.listed(ino, cookie, dir.as_ref(), &page, answer.basis);
         Ok(page)
     }
 }

@@ -15,8 +15,8 @@ use std::sync::Arc;
 const PIN_AFTER: std::time::Duration = std::time::Duration::from_millis(200);
 
 impl Client {
-    /// Opens a regular file. Asks the masters for its attributes and extents unless this mount holds the file, so that
-    /// reads return what another mount has written and closed before (close-to-open coherence).
+    /// Opens a regular file. Asks the masters for its attributes and extents unless this mount shares or holds the
+    /// file, so that reads return what another mount has written and closed before.
     pub async fn open(&self, ino: InodeId, flags: i32) -> Result<Handle, Errno> {
         self.open_by_path(ino, flags, Attempt::Second).await
     }
@@ -32,8 +32,8 @@ impl Client {
         self.permit_open(ino, flags).await?;
         let inode = self.cache.table.get_or_new(ino);
         let opening = self.removals.open();
-        let held = inode.lock().held_content(seam::now());
-        let loaded = match held {
+        let current = inode.lock().current_content(seam::now());
+        let loaded = match current {
             Some(attr) => Ok(attr),
             None => self.loader.load_extents(&inode, 0, self.cache.aged.open_age()).await,
         };

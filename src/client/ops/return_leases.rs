@@ -102,7 +102,7 @@ impl Client {
         if crate::guard!(LEASE_RETURNED_WHILE_DIRTY, state.is_dirty()) {
             return false;
         }
-        state.leave(now, self.cache.until(now));
+        state.leave(now, self.cache.valid_after_lease(now));
         true
     }
 
@@ -143,7 +143,7 @@ impl Client {
         }
         // The client commits later writes without a lease.
         let now = seam::now();
-        inode.lock().leave(now, self.cache.until(now));
+        inode.lock().leave(now, self.cache.valid_after_lease(now));
         self.submit_release(vec![inode.id.get()]);
     }
 
@@ -170,7 +170,7 @@ impl Client {
         self.session.leases.sweep(|inode| {
             let mut state = inode.lock();
             if idle.len() < IDLE_MAX && state.is_idle(now, crowded) {
-                state.leave(now, self.cache.until(now));
+                state.leave(now, self.cache.valid_after_lease(now));
                 idle.push(inode.id.get());
                 let is_dir = state.attr.is_some_and(|attr| attr.kind() == FileKind::Directory);
                 dirs.extend(is_dir.then_some(inode.id));

@@ -71,7 +71,7 @@ impl Client {
 
     /// Whether the kernel must not cache the names of this directory, because it would let a thread with a capability
     /// pass where only another ordinary user may.
-    pub(super) fn judges_each_lookup(&self, dir: InodeId) -> bool {
+    pub(in crate::client) fn judges_each_lookup(&self, dir: InodeId) -> bool {
         let is_closed = |attr: Attr| User::UNNAMED.is_bound_by(&attr) && attr.mode & 0o111 != 0o111;
         matches!(self.grant().caller(false), Some(User::Ordinary { .. }))
             && self.known_attr(dir).is_none_or(is_closed)

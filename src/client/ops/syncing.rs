@@ -61,7 +61,9 @@ impl Client {
     /// syncfs(2): returns when all that programs have changed before is durable, in open and in closed files. Fails if
     /// a write-back fails, and once for each loss of data or operations whose system calls had succeeded.
     pub async fn sync_all(&self) -> Result<(), NotDurable> {
-        self.account(self.write_back_all().await)
+        let written = self.write_back_all().await;
+        self.session.settled().await;
+        self.account(written)
     }
 
     /// [`Client::sync_all`] that leaves earlier losses to be reported later.

@@ -209,7 +209,9 @@ impl Client {
     pub async fn fsync(&self, handle: Handle, _datasync: bool) -> Result<(), Errno> {
         let open = self.handles.get(handle)?;
         open.check_lock(|| self.session.writing())?;
-        self.store(&open, Reporter::SyncOrWrite).await
+        let stored = self.store(&open, Reporter::SyncOrWrite).await;
+        self.session.settled().await;
+        stored
     }
 
     /// Commits everything written to the inode, and waits until the masters have applied all that was answered early.

@@ -11,19 +11,24 @@
 
 pub mod batching;
 pub mod doubt;
+mod notices;
 pub mod queue;
 pub mod renewal;
+mod settling;
 pub mod waiting_renames;
 pub mod watch;
 
 use crate::client::cache::leases::{Lease, Leases};
 use crate::client::cache::pending::{Changes, WaitingRename};
+use crate::client::cache::shares::Revoked;
 use crate::client::cache::{Cache, kept_by};
+use crate::client::masters::query::Basis;
 use crate::client::masters::{MasterError, Masters};
 use crate::errno::Errno;
-use crate::ids::{InodeId, NthSession, SessionId};
+use crate::ids::{InodeId, LogIndex, NthSession, SessionId};
 use crate::limits::Limits;
 use crate::pb::{self, op};
+use crate::posix::notices::caused;
 use crate::seam::{self, Mono, Mutex, MutexGuard};
 use crate::wire::{Way, calls};
 use queue::{Queued, Stream, finish, op_len};
@@ -98,6 +103,7 @@ pub struct Session {
     runtime: tokio::runtime::Handle,
     state: Mutex<Stream>,
     confirmed: doubt::Confirmed,
+    settling: settling::Settling,
     /// Notified when operations have ended.
     progress: Notify,
     /// Notified when a program waits for an operation, or when a batch is full.
@@ -156,6 +162,7 @@ impl Session {
             runtime: tokio::runtime::Handle::current(),
             state: Mutex::new(state),
             confirmed: doubt::Confirmed::default(),
+            settling: settling::Settling::default(),
             progress: Notify::new(),
             hurried: Notify::new(),
             opened: Notify::new(),
@@ -225,7 +232,8 @@ impl Session {
         self.writing().get() - 1
     }
 
-    /// Executes one operation after all that were submitted before. An errno in its result is returned as the error.
+    /// Executes one operation after all that were submitted before, and waits until the other mounts know its
+    /// change. An errno in its result is returned as the error.
     pub async fn run(self: &Arc<Session>, op: impl Into<Operation>) -> Result<pb::OpResult, Errno> {
         let result = self.execute(op).await?;
         Errno::check(result.errno)?;
@@ -237,8 +245,13 @@ impl Session {
         self: &Arc<Session>,
         op: impl Into<Operation>,
     ) -> Result<pb::OpResult, Lost> {
-        let deadline = self.limits.operation_deadline;
+        let (op, deadline): (Operation, _) = (op.into(), self.limits.operation_deadline);
+        let settles = settling::waits(&op.op);
         match self.masters.pool.clock().timeout(deadline, self.clone().carry_out(op)).await {
+            Some(Ok(result)) if settles && result.errno == 0 => {
+                self.settled().await;
+                Ok(result)
+            }
             Some(outcome) => outcome,
             None => {
                 crate::mark!("operation gave up at its deadline");
@@ -528,7 +541,7 @@ impl Session {
         let next = self.next_batch(&mut abandoned);
         if !abandoned.is_empty() {
             crate::mark!("abandoned operation was never sent");
-            abandoned.iter().for_each(|entry| self.settled(entry));
+            abandoned.iter().for_each(|entry| self.ended(entry));
             self.progress.notify_waiters();
         }
         next
@@ -646,16 +659,25 @@ impl Session {
     fn answer(self: &Arc<Session>, mut batch: Batch, reply: pb::BatchReply) {
         self.take_back_refused(&mut batch, &reply.results);
         let count = batch.entries.len() as u64;
+        let unsettled = self.note_notices(batch.request.session, &reply);
+        // Another session's change may follow this batch in the same entry of the log.
+        let (index, before) = (LogIndex(reply.index), LogIndex(reply.index.saturating_sub(1)));
+        let (mut changed, mut unheard) = (Vec::new(), Vec::new());
         for (entry, result) in batch.entries.into_iter().zip(reply.results) {
+            let basis = Basis { asked: entry.asked, index: before, shares: reply.shares };
+            changed.extend(caused(&entry.op, &result, index).map(|notice| InodeId(notice.inode)));
+            if entry.done.as_ref().is_some_and(oneshot::Sender::is_closed) {
+                unheard.extend(caused(&entry.op, &result, index));
+            }
             if let op::Op::AllocInodes(_) = entry.op {
                 self.state().granted(&result);
             }
             if entry.early {
-                self.cache.confirmed(&entry.changes, &entry.op, &result, entry.asked);
+                self.cache.confirmed(&entry.changes, &entry.op, &result, basis);
             } else {
-                self.cache.applied(&entry.op, &result, entry.asked);
-                self.lease_changed(batch.nth, &entry.op, &result, &reply.unseen);
-                self.settled(&entry);
+                self.cache.applied(&entry.op, &result, basis);
+                self.lease_changed(batch.nth, &entry.op, &result, (&reply.unseen, unsettled));
+                self.ended(&entry);
             }
             let kept = kept_by(&entry.op, &result);
             let heard = finish(entry.done, Ok(result));
@@ -669,6 +691,11 @@ impl Session {
                 self.submit_lazy(Operation::of(batch.nth, unpin));
             }
         }
+        changed.into_iter().for_each(|inode| self.cache.shares.changed(index, inode));
+        // The kernel takes an operation for failed whose caller has given up.
+        if !unheard.is_empty() {
+            self.cache.shares.revoke(Revoked::Changed(&unheard)).map(seam::spawn);
+        }
         // If the session ended before this answer came, the masters have dropped the pins and leases that the answer
         // brought.
         if self.is_over(batch.nth) {
@@ -678,7 +705,7 @@ impl Session {
     }
 
     /// Records the end of an operation that was not answered early.
-    fn settled(&self, entry: &Queued) {
+    fn ended(&self, entry: &Queued) {
         if entry.changes.blind {
             self.state().blind -= 1;
         }
@@ -686,8 +713,14 @@ impl Session {
     }
 
     /// Records what an operation has changed about the inodes that this mount holds. `unseen` are directories whose
-    /// names no other mount can have cached.
-    fn lease_changed(&self, nth: NthSession, op: &op::Op, result: &pb::OpResult, unseen: &[u64]) {
+    /// names no other mount can have cached for a time to live; `unsettled` is from [`Session::note_notices`].
+    fn lease_changed(
+        self: &Arc<Session>,
+        nth: NthSession,
+        op: &op::Op,
+        result: &pb::OpResult,
+        (unseen, unsettled): (&[u64], u64),
+    ) {
         match op {
             op::Op::Release(op) => {
                 self.cache.released(&op.inodes);
@@ -703,7 +736,11 @@ impl Session {
             && let Some(attr) = &result.attr
         {
             let seen = matches!(op, op::Op::Hold(_)) && !unseen.contains(&attr.inode);
-            self.cache.held(op, attr, seen, &self.leases);
+            self.cache.held(op, attr, (seen, unsettled), &self.leases);
+            if unsettled != 0 && matches!(op, op::Op::Hold(_)) {
+                let session = self.clone();
+                self.runtime.spawn(async move { session.settled().await });
+            }
         }
     }
 
@@ -716,7 +753,7 @@ impl Session {
                 self.state().broken += 1;
             } else {
                 self.cache.unknown(&entry.op);
-                self.settled(&entry);
+                self.ended(&entry);
             }
             finish(entry.done, Err(why));
         }

@@ -23,6 +23,7 @@ impl Session {
             // Do this under the state lock, so that a lock request and its operation belong to the same session.
             self.grants.end_session();
             self.leases.end_session();
+            self.cache.shares.end();
             let (bound, rest): (Vec<_>, Vec<_>) =
                 state.queue.drain(..).partition(|entry| entry.session.is_some());
             state.queue = rest.into();

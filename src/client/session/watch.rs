@@ -1,11 +1,13 @@
 //! The client always has one long poll open at the leader, [`calls::Watch`]. The call keeps the session alive. Its
 //! answer lists the lock requests that were granted, and [`Grants`] wakes the programs that made them. The answer also
-//! lists the inodes that the leader recalls from this mount ([`Leases`]).
+//! lists the inodes that the leader recalls from this mount ([`Leases`]), and those that other mounts have changed
+//! ([`Notices`]).
 //!
 //! [`Leases`]: crate::client::cache::leases::Leases
 //!
 //! A master of version 0.1.0 does not know the call. The client sends keepalives to it.
 
+use super::notices::Notices;
 use super::{Lost, Session};
 use crate::client::masters::{Masters, jitter};
 use crate::ids::NthSession;
@@ -25,6 +27,8 @@ const WATCH_RULES: u32 = 1;
 /// How long a call waits at the leader while this mount holds inodes. The answers keep its leases usable, and tell
 /// whether there is room for early answers.
 const WAIT_HOLDING: Duration = Duration::from_millis(250);
+/// How long a call waits at the leader while this mount has shares. The answers keep them usable.
+const WAIT_SHARING: Duration = Duration::from_millis(500);
 /// A grant can arrive before [`Grants::expect`] is called, because the answer to the request comes by another call. The
 /// client keeps such a grant until it has numbered this many newer requests, far more than can be under way at once.
 const EARLY_KEPT: u64 = 1 << 16;
@@ -183,12 +187,14 @@ struct Watcher {
     heard: Vec<u64>,
     /// According to its last answer, the leader reports all grants made after this log index.
     since: u64,
+    notices: Notices,
 }
 
 /// Keeps the client's sessions alive and receives grants and recalls from the leader, until the client is closed.
 pub async fn run(masters: Arc<Masters>, session: Arc<Session>) {
     let limits = masters.limits.clone();
-    let mut watcher = Watcher { masters, session, heard: Vec::new(), since: 0 };
+    let mut watcher =
+        Watcher { masters, session, heard: Vec::new(), since: 0, notices: Notices::default() };
     let mut backoff = limits.backoff();
     loop {
         if crate::fault!("client: keepalive late") {
@@ -206,7 +212,8 @@ pub async fn run(masters: Arc<Masters>, session: Arc<Session>) {
             Ended::Unknown => {
                 crate::mark!("keepalive for a master that does not know Watch");
                 watcher.session.keepalive().await;
-                let _ = tokio::time::timeout(limits.keepalive, watcher.left(&master)).await;
+                let _ =
+                    tokio::time::timeout(limits.keepalive, left(&watcher.masters, &master)).await;
                 continue;
             }
         }
@@ -232,18 +239,25 @@ impl Watcher {
         }
         let leases = &self.session.leases;
         let (lease, holding) = (leases.current(), leases.any());
-        let wait = if holding { WAIT_HOLDING.min(limits.keepalive) } else { limits.keepalive };
+        let shares = Some(self.notices.heard()).filter(|_| self.session.cache.wants_shares());
+        let wait = match shares {
+            _ if holding => WAIT_HOLDING.min(limits.keepalive),
+            Some(heard) if heard.generation != 0 => WAIT_SHARING.min(limits.keepalive),
+            _ => limits.keepalive,
+        };
         let request = pb::WatchRequest {
             session: session.id.get(),
             wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
             heard: self.heard.clone(),
             since: self.since,
+            shares,
         };
         let (began, deadline) = (seam::now(), wait + WATCH_ANSWER_TIME);
         let answer = tokio::select! {
             biased;
             answer = pool.call::<calls::Watch>(master, &request, Vec::new(), deadline) => answer,
-            () = self.left(master) => return Ended::Early,
+            () = left(&self.masters, master) => return Ended::Early,
+            () = self.notices.dropped() => return Ended::InOrder,
             () = leases.began(), if !holding => return Ended::InOrder,
         };
         match answer {
@@ -261,13 +275,7 @@ impl Watcher {
                     pool.trust().hint(vec![master.to_owned()]);
                     pool.trust().heard(reply.roster_version);
                 }
-                leases.recall(&reply.recalled);
-                self.session.grants.heard(&reply.granted);
-                if std::mem::replace(&mut self.since, reply.since) != reply.since {
-                    self.session.grants.begin_anew();
-                }
-                self.heard = reply.granted;
-                let news = !(self.heard.is_empty() && reply.recalled.is_empty());
+                let news = self.take(reply, began);
                 let waited = seam::now().since(began) >= wait / 2;
                 if waited || news { Ended::InOrder } else { Ended::Early }
             }
@@ -278,13 +286,25 @@ impl Watcher {
         }
     }
 
-    /// Returns when the client's other calls go to another master, because that one leads now.
-    async fn left(&self, master: &str) {
-        while self.masters.target() == master {
-            tokio::time::sleep(self.masters.limits.retry_pause_max).await;
+    /// Passes on the recalls, grants and notices of an answer. Returns whether there were any.
+    fn take(&mut self, reply: pb::WatchReply, asked: seam::Mono) -> bool {
+        let noticed = self.notices.take(&self.session.cache, reply.shares, asked);
+        self.session.leases.recall(&reply.recalled);
+        self.session.grants.heard(&reply.granted);
+        if std::mem::replace(&mut self.since, reply.since) != reply.since {
+            self.session.grants.begin_anew();
         }
-        crate::mark!("watch moved to another master");
+        self.heard = reply.granted;
+        noticed || !(self.heard.is_empty() && reply.recalled.is_empty())
     }
+}
+
+/// Returns when the client's other calls go to another master, because that one leads now.
+async fn left(masters: &Masters, master: &str) {
+    while masters.target() == master {
+        tokio::time::sleep(masters.limits.retry_pause_max).await;
+    }
+    crate::mark!("watch moved to another master");
 }
 
 #[cfg(test)]

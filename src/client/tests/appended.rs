@@ -3,7 +3,9 @@
 use super::cluster::Cluster;
 use super::*;
 use crate::client::SetAttr;
-use crate::client::kernel::{Call, Caller, Dropping, Frontend, KernelCache, Request, WriteRequest};
+use crate::client::kernel::{
+    Call, Caller, Dropping, Frontend, KernelCache, NameChange, Request, WriteRequest,
+};
 use crate::limits::Limits;
 use crate::seam::now;
 use std::time::Duration;
@@ -15,6 +17,10 @@ impl KernelCache for Kernel {
     fn drop_attributes(&self, _: InodeId) {}
 
     fn drop_pages(&self, _: InodeId, _: std::ops::Range<u64>) -> Dropping {
+        Box::pin(std::future::ready(()))
+    }
+
+    fn drop_names(&self, _: InodeId, _: Vec<(Bytes, NameChange)>) -> Dropping {
         Box::pin(std::future::ready(()))
     }
 }

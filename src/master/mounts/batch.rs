@@ -1,6 +1,6 @@
 //! The call SubmitBatch: proposes a session's operations, and does what their results ask of the leader.
 
-use super::{directory_readers, lock_waits, recall, sessions, space};
+use super::{directory_readers, lock_waits, recall, sessions, settle, space};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, SessionId};
 use crate::master::Shared;
@@ -49,6 +49,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
     lock_waits::note(shared, &locks, &reply.results);
     let held = reply.results.iter().map(|result| result.held).filter(|inode| *inode != 0);
     recall::begin(shared, session, &held.collect::<Vec<_>>())?;
+    settle::finish(shared, session, index, &mut reply).await?;
     Ok(Outgoing::new::<calls::SubmitBatch>(&reply))
 }
 

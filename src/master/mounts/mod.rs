@@ -7,6 +7,8 @@ pub(super) mod open_chunk;
 pub(super) mod queries;
 pub(super) mod recall;
 pub(super) mod sessions;
+pub(super) mod settle;
+mod shares;
 pub(super) mod space;
 mod statfs;
 pub(super) mod watch;

@@ -1,6 +1,6 @@
 //! Answers the queries of mounts: the leader from the present state, a follower from one of known age (rule L3).
 
-use super::{directory_readers, recall, statfs};
+use super::{directory_readers, recall, settle, statfs};
 use crate::ids::{LogIndex, ServerId, SessionId, Term};
 use crate::master::Shared;
 use crate::master::access::{authority, gate};
@@ -49,13 +49,14 @@ pub(crate) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryReques
     // The caller is judged last, so that the answer holds nothing from after its rights have changed.
     let pass = gate::mount(shared, peer, request.session).await?;
     let session = SessionId(request.session);
-    let (reply, held) = loop {
+    let (mut reply, held) = loop {
         let (reply, held) = answer(shared, &pass, session, &request.queries)?;
         if directory_readers::tell(shared, session, &reply.results) {
             break (reply, held);
         }
         crate::mark!("query answered anew, because of a new lease");
     };
+    settle::grant(shared, session, &mut reply)?;
     recall::begin(shared, session, &held)?;
     Ok(dated(reply, term, age))
 }

@@ -1,6 +1,6 @@
 //! Client sessions: the leader opens them, keeps them alive, and commits the expiry of silent ones (rule B2).
 
-use super::{lock_waits, recall};
+use super::{lock_waits, recall, settle};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, SessionId, Term};
 use crate::master::Shared;
@@ -81,6 +81,7 @@ pub(crate) async fn open(
             "the client of an export must know leases",
         ));
     }
+    settle::expire(shared)?;
     let (client_nonce, host, leases) = (request.client_nonce, request.host, request.leases);
     let command = pb::OpenSessionCmd { client_nonce, host, leases, export: pass.export };
     let (_, _, outcome) =
@@ -136,12 +137,14 @@ pub(crate) async fn close(
     request: pb::CloseSessionRequest,
 ) -> Result<Outgoing, Refusal> {
     let outcome = end(shared, SessionId(request.session), false).await?;
+    settle::leave(shared, SessionId(request.session))?;
     Ok(Outgoing::new::<calls::CloseSession>(&pb::CloseSessionReply { errno: outcome.errno }))
 }
 
 /// Commits the expiry of sessions that were silent for too long, or have kept what others want for too long (rules B2
 /// and G3).
 pub(crate) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
+    settle::expire(shared)?;
     let all: Vec<(SessionId, Mono)> =
         shared.leader_state().sessions.0.iter().map(|(session, last)| (*session, *last)).collect();
     let mut over = Vec::new();

@@ -1,24 +1,22 @@
 //! The call Watch. It keeps a session alive like Keepalive, and waits at the leader until there is news for the client:
-//! granted lock requests, and recalls of inodes that the client holds.
+//! granted lock requests, recalls of inodes that the client holds, and notices about those that it shares.
 //!
 //! [`Watches`] remembers each grant since the session's first Watch, until the client acknowledges it. The leader may
 //! drop this state at any time. Each answer names the log index after which grants are remembered; when that index
 //! changes, the client asks about its earlier lock requests (rule F5). Dropped recalls come back, because clients that
 //! want an inode keep asking for it (see `recall`).
 
-use super::directory_readers::DirectoryReaders;
 use super::recall::{self, Recalled, TELL_AGAIN};
-use super::{sessions, space};
+use super::{sessions, settle, space};
 use crate::ids::{InodeId, LogIndex, SessionId, Term};
 use crate::limits::WATCH_ANSWER_TIME;
 use crate::master::Shared;
 use crate::master::leadership::{clock, must_lead};
 use crate::pb;
-use crate::raft::{Applied, Observe, Taken};
+use crate::raft::{Applied, Taken};
 use crate::seam::{self, Mono, Mutex};
 use crate::wire::{Outgoing, Refusal, calls};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -74,25 +72,9 @@ struct Begun {
 }
 
 impl Watches {
-    /// Returns an observer that passes each entry that this master applies to `self`, then to `readers` and `other`.
-    pub(crate) fn observing(
-        self: &Arc<Watches>,
-        readers: Arc<DirectoryReaders>,
-        other: Option<Observe>,
-    ) -> Observe {
-        let watches = self.clone();
-        Arc::new(move |applied| {
-            watches.applied(applied);
-            readers.applied(applied);
-            if let Some(observe) = &other {
-                observe(applied);
-            }
-        })
-    }
-
     /// Records the releases and grants of an entry. A new term or a Raft snapshot first drops all news and wakes all
     /// calls, because this master no longer leads in the term in which they were collected.
-    fn applied(&self, applied: &Applied<'_>) {
+    pub(crate) fn applied(&self, applied: &Applied<'_>) {
         let (proposals, outcomes): (&[pb::Proposal], &[pb::Outcome]) = match applied.what {
             Taken::Command(command, outcomes) => (&command.proposals[..], outcomes),
             Taken::Other | Taken::Snapshot => (&[], &[]),
@@ -280,12 +262,12 @@ pub(crate) async fn watch(
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
     let session = SessionId(request.session);
-    let mut since = LogIndex(0);
+    let (arrived, mut since) = (seam::now(), LogIndex(0));
     if sessions::is_live(shared, session)? {
         sessions::renew(shared, session);
         let wait = Duration::from_millis(request.wait_ms.into()).min(shared.limits.keepalive);
         let until = (seam::now() + wait).min(deadline - WATCH_ANSWER_TIME / 2);
-        since = wait_for_news(shared, &request, until).await;
+        since = wait_for_news(shared, &request, until).await?;
     }
     let (term, errno) = sessions::confirm(shared, session).await?;
     if errno != 0 {
@@ -302,21 +284,28 @@ pub(crate) async fn watch(
         recalled: recall::to_tell(shared, session)?,
         roomy: space::has_space(shared)?,
         roster_version: shared.pool.trust().credential().roster().version,
+        shares: if errno == 0 { settle::news(shared, &request, arrived)? } else { None },
     };
     Ok(Outgoing::new::<calls::Watch>(&reply))
 }
 
 /// Waits until there is news for the session besides what the client knows, and at the latest until `until`. Returns
 /// the index after which all grants are remembered.
-async fn wait_for_news(shared: &Shared, request: &pb::WatchRequest, until: Mono) -> LogIndex {
+async fn wait_for_news(
+    shared: &Shared,
+    request: &pb::WatchRequest,
+    until: Mono,
+) -> Result<LogIndex, Refusal> {
     let session = SessionId(request.session);
     let begun = shared.watches.begin(session);
     let waits = shared.watches.update(&begun, &request.heard);
+    let notices = settle::watch(shared, request)?;
     if waits && begun.since.get() == request.since {
         let longest = shared.watches.longest_wait(session).min(seam::now().until(until));
-        let _ = tokio::time::timeout(longest, begun.news).await;
+        let news = futures_util::future::select_all([begun.news].into_iter().chain(notices));
+        let _ = tokio::time::timeout(longest, news).await;
     }
-    begun.since
+    Ok(begun.since)
 }
 
 #[cfg(test)]
@@ -464,6 +453,7 @@ mod lock_tests {
     use crate::pb::op::Op;
     use crate::seam::Disk;
     use crate::wire::{Call, Identity, Pool, Role};
+    use std::sync::Arc;
 
     /// Deadline of a call, and longer than any wait of these tests should take.
     const LONG: Duration = Duration::from_secs(8);

@@ -40,6 +40,12 @@ impl CalmDay {
         self
     }
 
+    /// Whether mounts get shares. Otherwise the seed decides.
+    pub fn shares(mut self, granted: bool) -> CalmDay {
+        self.options.no_shares = !granted;
+        self
+    }
+
     pub fn chunkservers(mut self, chunkservers: u32) -> CalmDay {
         self.options.chunkservers = chunkservers;
         self

@@ -201,7 +201,7 @@ async fn run(seed: u64) {
     let (faults, mounts) = (Faults::draw(&mut rng), rng.range(2, 5) as u32);
     let masters = if faults.leaders > 0 { 3 } else { 1 };
     // Keep the clock skew small: a leader with a wrong clock would transfer leadership, which stalls all programs.
-    let day = CalmDay::new(seed).masters(masters).drawn_limits().clocks_off_ms(1_000);
+    let day = CalmDay::new(seed).shares(true).masters(masters).drawn_limits().clocks_off_ms(1_000);
     let mut day = day.clients(mounts).latency_us(200, *rng.pick(&[500, 3_000, 10_000]));
     if faults.frames {
         day = day.frames(|options| disturb(options, &CALLS, &mut rng));
@@ -325,7 +325,7 @@ impl Mount {
         let limits = Limits { inodes_held_max, ..(*machine.config.limits).clone() };
         let config = ClientConfig { limits: Arc::new(limits), ..machine.config.clone() };
         let client = connect(&machine.context, &config).await;
-        let kernel = Kernel::new(client.clone(), KERNEL_TTL, rng.fork("kernel"));
+        let kernel = Kernel::new(client.clone(), config.limits.attr_ttl, rng.fork("kernel"));
         shared.early.watch_kernel(&host, &kernel);
         let sights = Sights::new(shared.stops[&host].clone(), kernel.is_old());
         let (changes, steps) = (Mutex::default(), machine.steps.clone());
@@ -396,9 +396,6 @@ impl Mount {
         self.timed(name, self.sights.locking(call)).await
     }
 }
-
-/// Longest time for which the kernel may cache names and attributes.
-const KERNEL_TTL: Duration = Duration::from_secs(60);
 
 /// Runs one to three programs on a mount. Then the mount looks at the whole tree, which no longer changes.
 async fn use_files(machine: Machine, shared: Arc<Shared>) -> Arc<Mount> {

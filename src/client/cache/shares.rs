@@ -1,0 +1,238 @@
+//! Shares: the leader's promise to tell this mount before another mount's change of an inode returns (rules S). Under a
+//! share, what the client has cached is valid without a time to live.
+//!
+//! The leader may forget shares, so they belong to a generation, and all end with it. The client relies on them only for
+//! [`SHARES_RELIED_ON`] after it has sent a Watch that the leader has answered.
+
+use super::Cache;
+use crate::client::masters::query::Basis;
+use crate::ids::{InodeId, LogIndex};
+use crate::limits::SHARES_RELIED_ON;
+use crate::pb::Notice;
+use crate::posix::notices::RecentChanges;
+use crate::seam::{self, Mono, Mutex};
+use futures_util::future::{BoxFuture, FutureExt, join_all};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use tokio::sync::Notify;
+
+/// What all shares of one generation have in common.
+#[derive(Debug, Default)]
+struct Generation {
+    number: u64,
+    /// Until when the shares may be relied on, nanoseconds of the monotonic clock.
+    until: AtomicU64,
+    over: AtomicBool,
+}
+
+impl Generation {
+    fn until(&self) -> Mono {
+        let over = self.over.load(Ordering::Acquire);
+        Mono(if over { 0 } else { self.until.load(Ordering::Acquire) })
+    }
+}
+
+/// For how long a cached fact is valid.
+#[derive(Clone, Debug, Default)]
+pub struct Valid {
+    /// When a time to live would end that began with the fact's latest answer.
+    horizon: Mono,
+    /// When its time to live ends, if it has one.
+    timed: Mono,
+    share: Option<Arc<Generation>>,
+}
+
+impl From<Mono> for Valid {
+    /// A time to live that ends at this time.
+    fn from(timed: Mono) -> Valid {
+        Valid { horizon: timed, timed, share: None }
+    }
+}
+
+impl Valid {
+    /// Until when the fact is valid, unless a notice comes or the leader renews the shares.
+    pub fn until(&self) -> Mono {
+        self.timed.max(self.shared_until())
+    }
+
+    /// When its time to live ends, if it has one.
+    pub fn timed_until(&self) -> Mono {
+        self.timed
+    }
+
+    /// Until when a share makes the fact valid.
+    pub fn shared_until(&self) -> Mono {
+        self.share.as_ref().map_or(Mono(0), |generation| generation.until())
+    }
+
+    /// When a time to live would end that began with the fact's latest answer.
+    pub fn horizon(&self) -> Mono {
+        self.horizon
+    }
+
+    /// Adds what makes the same fact valid by another answer.
+    pub fn extend(&mut self, other: Valid) {
+        (self.horizon, self.timed) = (self.horizon.max(other.horizon), self.timed.max(other.timed));
+        self.share = other.share.or(self.share.take());
+    }
+}
+
+/// What the kernel must drop.
+#[derive(Clone, Copy, Debug)]
+pub enum Revoked<'a> {
+    /// What these changes make out of date.
+    Changed(&'a [Notice]),
+    /// All that it caches under shares.
+    All,
+}
+
+/// A cache above the client that holds facts for as long as their shares last: that of the kernel.
+pub trait Revoke: Send + Sync {
+    /// Begins to drop facts that the client's own cache has dropped. Returns `None` if that is done; otherwise the rest,
+    /// which takes a bounded time.
+    fn revoke(self: Arc<Self>, what: Revoked<'_>) -> Option<BoxFuture<'static, ()>>;
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// `None` while the leader grants no shares.
+    generation: Option<Arc<Generation>>,
+    /// Notices of this generation, and this mount's own changes.
+    recent: RecentChanges,
+}
+
+/// The shares of a mount.
+#[derive(Debug, Default)]
+pub struct Shares {
+    state: Mutex<State>,
+    above: Mutex<Vec<Weak<dyn Revoke>>>,
+    /// Notified when the leader has renewed or ended the shares.
+    changed: Notify,
+    /// The mount option `exact`: no fact has a time to live.
+    exact: AtomicBool,
+}
+
+impl Shares {
+    /// From now on no fact is valid by a time to live.
+    pub fn forbid_timed(&self) {
+        self.exact.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether facts may be valid by a time to live.
+    pub fn allows_timed(&self) -> bool {
+        !self.exact.load(Ordering::Relaxed)
+    }
+
+    /// Whether the leader grants this mount shares.
+    pub fn are_granted(&self) -> bool {
+        self.state.lock().generation.is_some()
+    }
+
+    /// Makes `cache` hear of all that is revoked from now on.
+    pub fn add_above(&self, cache: Weak<dyn Revoke>) {
+        self.above.lock().push(cache);
+    }
+
+    /// Passes `what` to the caches above the client. Returns what is left to wait for.
+    pub fn revoke(&self, what: Revoked<'_>) -> Option<BoxFuture<'static, ()>> {
+        let above: Vec<_> = self.above.lock().iter().filter_map(Weak::upgrade).collect();
+        let rest: Vec<_> = above.into_iter().filter_map(|cache| cache.revoke(what)).collect();
+        (!rest.is_empty()).then(|| join_all(rest).map(drop).boxed())
+    }
+
+    /// Ends all shares, and begins the generation with this number; 0 if the leader grants none.
+    pub fn begin(&self, number: u64) {
+        self.end();
+        let generation =
+            (number != 0).then(|| Arc::new(Generation { number, ..Default::default() }));
+        *self.state.lock() = State { generation, ..State::default() };
+    }
+
+    /// Ends all shares.
+    pub fn end(&self) {
+        self.state.lock().generation.iter().for_each(|all| all.over.store(true, Ordering::Release));
+        self.changed.notify_one();
+    }
+
+    /// The client has had every notice that the leader had queued at this time.
+    pub fn renew(&self, at: Mono) {
+        if let Some(generation) = &self.state.lock().generation {
+            generation.until.fetch_max((at + SHARES_RELIED_ON).0, Ordering::AcqRel);
+        }
+        self.changed.notify_one();
+    }
+
+    /// Records that this mount has changed an inode, so that an older answer which comes later is not cached.
+    pub fn changed(&self, index: LogIndex, inode: InodeId) {
+        self.state.lock().recent.add(index, inode);
+    }
+
+    /// Empties the caches above the client whenever the shares cannot be relied on any more (rule S3). Never ends.
+    pub async fn guard(&self) {
+        loop {
+            let until = self.state.lock().generation.as_ref().map_or(Mono(0), |all| all.until());
+            let left = seam::now().until(until);
+            if !left.is_zero() {
+                let _ = tokio::time::timeout(left, self.changed.notified()).await;
+                continue;
+            }
+            if crate::guard!(KERNEL_KEEPS_LAPSED_SHARES, true) {
+                self.revoke(Revoked::All).into_iter().for_each(|rest| drop(seam::spawn(rest)));
+            }
+            self.changed.notified().await;
+        }
+    }
+}
+
+impl Cache {
+    /// Whether this mount asks the leader for shares.
+    pub fn wants_shares(&self) -> bool {
+        self.limits.share_blocks_max > 0 && !self.limits.attr_ttl.is_zero()
+    }
+
+    /// For how long an answer makes a fact about the inode valid. The caller must have locked the inode, so that a
+    /// notice either shows here or ends the validity afterwards.
+    pub fn valid(&self, basis: Basis, inode: InodeId) -> Valid {
+        let horizon = self.until(basis.asked);
+        if basis.shares == 0 || !self.wants_shares() {
+            return self.timed(horizon);
+        }
+        let state = self.shares.state.lock();
+        let is_late = crate::guard!(NOTICE_OVERTAKES_ANSWER, state.recent.has(basis.index, inode));
+        crate::maybe!(is_late, "answer came after a later change");
+        let share = state.generation.clone().filter(|all| all.number == basis.shares && !is_late);
+        Valid { horizon, timed: Mono(0), share }
+    }
+
+    fn timed(&self, horizon: Mono) -> Valid {
+        let timed = if self.shares.allows_timed() { horizon } else { Mono(0) };
+        Valid { horizon, timed, share: None }
+    }
+
+    /// For how long a fact about a held inode stays valid if its lease ends. A share of the inode outlasts the lease by
+    /// itself, because this mount's own changes keep it.
+    pub fn valid_after_lease(&self, now: Mono) -> Valid {
+        let horizon = self.until(now);
+        if self.shares.are_granted() {
+            Valid { horizon, ..Valid::default() }
+        } else {
+            self.timed(horizon)
+        }
+    }
+
+    /// [`Cache::valid_after_lease`] for an inode whose create is answered early. The leader grants its share when it
+    /// applies the create, in this generation or in one that ends this one.
+    pub fn valid_when_created(&self, now: Mono) -> Valid {
+        let share = self.shares.state.lock().generation.clone();
+        Valid { share, ..self.valid_after_lease(now) }
+    }
+
+    /// Invalidates what another mount has changed.
+    pub fn noticed(&self, notice: &Notice) {
+        let id = InodeId(notice.inode);
+        self.shares.changed(LogIndex(notice.index), id);
+        if let Some(inode) = self.table.peek(id) {
+            inode.lock().noticed(seam::now());
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! What the kernel may cache under shares, and for how long. The kernel does not ask again in that time, so the client
+//! records each such promise, and [`super::revoking`] takes it back when a notice comes.
+
+use super::Frontend;
+use crate::client::cache::truncated_tail::APPLIED_AFTER;
+use crate::ids::InodeId;
+use crate::pb::Attr;
+use crate::seam::{Mono, now};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How long the kernel may cache what the mount shares. The kernel does so even while the mount's process is stopped.
+const SHARED_TTL: Duration = Duration::from_secs(300);
+/// After a notice the kernel gets no time to live for this long, so that the next notices need nothing of it.
+const BUSY_FOR: Duration = Duration::from_secs(2);
+/// Promises that have expired are removed only if there are more promises than this.
+const PRUNED_ABOVE: usize = 1024;
+
+/// A name in a directory.
+pub(super) type Name = (InodeId, Bytes);
+
+/// An answer with a time to live.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Promise {
+    /// Of a name: its inode. Of attributes: the directory of the last answer that brought them with a name.
+    pub other: InodeId,
+    /// When the last answer with a name was given.
+    pub at: Mono,
+    /// The kernel does not use the answer after this time.
+    pub until: Mono,
+    /// The number of the revocation that is taking it back; 0 if there is none.
+    pub revoked_by: u64,
+}
+
+/// The promises that the kernel may still rely on.
+#[derive(Default)]
+pub(super) struct Promises {
+    pub attrs: BTreeMap<InodeId, Promise>,
+    pub names: BTreeMap<Name, Promise>,
+    /// Number of revocations so far.
+    pub revocations: u64,
+    pruned_above: usize,
+}
+
+impl Promises {
+    /// Whether there is room for promises that last long.
+    fn has_room(&mut self, most: usize, now: Mono) -> bool {
+        if self.attrs.len().max(self.names.len())
+            > self.pruned_above.max(PRUNED_ABOVE.min(most / 2))
+        {
+            self.attrs.retain(|_, promise| now < promise.until);
+            self.names.retain(|_, promise| now < promise.until);
+            self.pruned_above = self.attrs.len().max(self.names.len()) * 3 / 2;
+        }
+        self.attrs.len().max(self.names.len()) < most
+    }
+
+    fn add(&mut self, ino: InodeId, name: Option<(InodeId, &[u8])>, now: Mono, ttl: Duration) {
+        let until = now + ttl + APPLIED_AFTER;
+        let new = Promise { other: InodeId(0), at: Mono(0), until, revoked_by: 0 };
+        let attrs = self.attrs.entry(ino).or_insert(new);
+        (attrs.until, attrs.revoked_by) = (attrs.until.max(until), 0);
+        if let Some((dir, name)) = name {
+            (attrs.other, attrs.at) = (dir, now);
+            let named = self.names.entry((dir, Bytes::copy_from_slice(name))).or_insert(new);
+            *named = Promise { other: ino, at: now, until: named.until.max(until), revoked_by: 0 };
+        }
+    }
+}
+
+/// What the client's cache says of an answer at the moment when the kernel gets it.
+enum Standing {
+    /// The answer is out of date, or about to be.
+    Fleeting,
+    /// A share covers the answer until this time, unless the leader renews it.
+    Shared(Mono),
+    /// A share covers it, but this mount's pending changes may alter the attributes unseen by the kernel.
+    Changing(Mono),
+    /// No share covers it.
+    Unshared,
+}
+
+impl Frontend {
+    /// How long the kernel may cache these attributes, and with `name` also that name. Records the promise.
+    pub(super) fn ttl_of(&self, name: Option<(InodeId, &[u8])>, attr: &Attr) -> Duration {
+        let (ino, dir) = (InodeId(attr.inode), name.map(|(dir, _)| dir));
+        let is_judged = |dir| {
+            self.client.judges_each_lookup(dir) || self.callers.unnumbered.is_uncacheable(ino)
+        };
+        if dir.is_some_and(is_judged) || self.revoker.is_doubtful(ino) {
+            return Duration::ZERO;
+        }
+        // Without expiry, names must run out by themselves. So must those that a squashed root may not look up: the
+        // kernel lets root use the names that other users have brought into its cache.
+        let is_closed = |dir| {
+            let is_open =
+                || self.client.known_attr(dir).is_some_and(|attr| attr.mode & 0o111 == 0o111);
+            self.client.grant().squash && !is_open()
+        };
+        let lasts = dir
+            .is_none_or(|dir| self.revoker.can_expire.load(Ordering::Relaxed) && !is_closed(dir));
+        // A notice first invalidates the client's cache and then takes this lock, so it cannot miss the promise.
+        let (mut promises, now) = (self.revoker.promises.lock(), now());
+        let has_room = promises.has_room(self.client.limits.inodes_cached_max, now);
+        let ttl = match self.standing(name, attr, now) {
+            Standing::Fleeting => return Duration::ZERO,
+            Standing::Unshared => return self.ttl.min(self.client.cache.timed_for(dir, ino)),
+            Standing::Shared(_) if lasts && has_room => SHARED_TTL,
+            Standing::Shared(until) | Standing::Changing(until) => {
+                self.ttl.min(Duration::from_secs(1)).min(now.until(until))
+            }
+        };
+        promises.add(ino, name, now, ttl);
+        ttl
+    }
+
+    fn standing(&self, name: Option<(InodeId, &[u8])>, attr: &Attr, now: Mono) -> Standing {
+        let is_busy = |noticed: Option<Mono>| noticed.is_some_and(|at| now.since(at) < BUSY_FOR);
+        let (table, ino) = (&self.client.cache.table, InodeId(attr.inode));
+        let Some(inode) = table.peek(ino) else { return Standing::Fleeting };
+        let state = inode.lock();
+        let (mut until, is_changing) =
+            (state.shared_until(), state.is_dirty() || state.ahead.early > 0);
+        let is_newest = state.attr.is_some_and(|known| known.change == attr.change);
+        if now < until && (is_busy(state.last_notice()) || !is_newest) {
+            return Standing::Fleeting;
+        }
+        drop(state);
+        if let Some((dir, name)) = name {
+            let Some(dir) = table.peek(dir) else { return Standing::Fleeting };
+            let state = dir.lock();
+            let Some(names) = &state.dir else { return Standing::Fleeting };
+            until = until.min(names.valid().shared_until());
+            if now < until && (is_busy(state.last_notice()) || names.hint(name) != Some(ino)) {
+                return Standing::Fleeting;
+            }
+        }
+        match (now < until, is_changing) {
+            (false, _) => Standing::Unshared,
+            (true, false) => Standing::Shared(until),
+            (true, true) => Standing::Changing(until),
+        }
+    }
+
+    /// Must be called when a rename has succeeded. The kernel moves its cached name, with its time to live, and for an
+    /// exchange also the other one.
+    pub(super) fn carry_promises(&self, old: &Name, new: &Name, exchanges: bool) {
+        let (mut promises, now) = (self.revoker.promises.lock(), now());
+        let moved = [(promises.names.remove(old), new), (promises.names.remove(new), old)];
+        let mut wrong = Vec::new();
+        for (promise, to) in moved.into_iter().take(1 + usize::from(exchanges)) {
+            let Some(promise) = promise.filter(|promise| now < promise.until) else { continue };
+            let is_right = self.client.cache.names_of(to.0, |names| {
+                now < names.valid().shared_until() && names.hint(&to.1) == Some(promise.other)
+            });
+            if is_right != Some(true) || promise.revoked_by != 0 {
+                crate::mark!("renamed name was out of date in the kernel");
+                wrong.push(to.clone());
+            }
+            if crate::guard!(RENAME_LOSES_PROMISE, true) {
+                promises.names.insert(to.clone(), Promise { revoked_by: 0, ..promise });
+            }
+        }
+        drop(promises);
+        self.revoker.doubt(&wrong);
+    }
+}

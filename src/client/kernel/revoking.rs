@@ -1,0 +1,304 @@
+//! Takes back what the kernel has cached under shares (rule S4).
+//!
+//! Attributes go at once. A name goes only under the lock of its directory, which a system call may hold while it waits
+//! for another mount, and that mount may wait for this one. So the client acknowledges the notice before such a name is
+//! gone, and meanwhile fails the first attempt to open or change the name's inode. The kernel then looks the path up
+//! anew.
+//!
+//! The kernel applies an answer only when the thread that asked runs again, which may be after a revocation. The thread
+//! holds the directory's lock until it has added a new inode, and the kernel ignores late attributes of an inode that it
+//! has. A name that was dropped stays so, but an expired one would be renewed: so names expire only after
+//! [`APPLIED_AFTER`].
+
+use super::promises::{Name, Promise, Promises};
+use super::view::KernelView;
+use super::{KernelCache, NameChange};
+use crate::client::cache::shares::{Revoke, Revoked};
+use crate::client::cache::truncated_tail::APPLIED_AFTER;
+use crate::ids::InodeId;
+use crate::pb::Notice;
+use crate::seam::{self, Mono, Mutex, now};
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+/// While the kernel drops names, the client checks this often whether a request keeps their directory locked.
+const CHECKED_EVERY: Duration = Duration::from_millis(2);
+/// Longest wait for the lock of one directory before the notice is acknowledged.
+const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// The promises of one mount, and the means to take them back.
+pub(super) struct Revoker {
+    pub promises: Mutex<Promises>,
+    /// Whether the kernel can expire a name without detaching what is mounted below it.
+    pub can_expire: AtomicBool,
+    cache: Arc<dyn KernelCache>,
+    view: Arc<KernelView>,
+    /// Requests under way for which the kernel has locked a directory.
+    locks: Mutex<Vec<DirLock>>,
+    /// Inodes that the kernel may reach by a name that is gone, with the number of revocations that doubt each.
+    doubtful: Mutex<BTreeMap<InodeId, u32>>,
+    /// Length of `doubtful`, which is nearly always 0. Requests read it without taking the lock.
+    doubts: AtomicUsize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct DirLock {
+    dir: InodeId,
+    since: Mono,
+    /// The request changes the directory, so no other one uses it meanwhile.
+    exclusive: bool,
+}
+
+/// A request for which the kernel has locked a directory. It ends when this is dropped.
+pub(super) struct Locked<'a>(&'a Revoker, DirLock);
+
+impl Drop for Locked<'_> {
+    fn drop(&mut self) {
+        let mut locks = self.0.locks.lock();
+        locks.iter().position(|lock| *lock == self.1).map(|at| locks.swap_remove(at));
+    }
+}
+
+/// What one revocation does under the lock of one directory.
+#[derive(Default)]
+struct InDir {
+    names: Vec<(Bytes, NameChange)>,
+    /// The inodes of these names.
+    named: Vec<InodeId>,
+    /// Inodes that the kernel may be about to add from an answer about this directory.
+    young: Vec<InodeId>,
+    /// No name expires before this time.
+    not_before: Mono,
+}
+
+/// One revocation.
+#[derive(Default)]
+struct Plan {
+    number: u64,
+    attrs: Vec<InodeId>,
+    dirs: BTreeMap<InodeId, InDir>,
+}
+
+impl Plan {
+    fn attributes(&mut self, ino: InodeId, promise: &mut Promise, now: Mono) {
+        promise.revoked_by = self.number;
+        if now < promise.until {
+            self.attrs.push(ino);
+        }
+        if crate::guard!(
+            NOTICE_OVERTAKES_LOOKUP,
+            now < promise.at + APPLIED_AFTER && promise.other.get() != 0
+        ) {
+            self.dirs.entry(promise.other).or_default().young.push(ino);
+        }
+    }
+
+    /// `change` is `None` for a name that must run out by itself.
+    fn name(&mut self, (dir, name): &Name, promise: &mut Promise, change: Option<NameChange>) {
+        if promise.until <= now() {
+            return;
+        }
+        promise.revoked_by = self.number;
+        let dir = self.dirs.entry(*dir).or_default();
+        dir.not_before = dir.not_before.max(match change {
+            Some(NameChange::Gone) => Mono(0),
+            Some(NameChange::Expired) => promise.at + APPLIED_AFTER,
+            None => promise.until,
+        });
+        dir.names.extend(change.map(|change| (name.clone(), change)));
+        dir.named.push(promise.other);
+    }
+
+    fn notice(&mut self, promises: &mut Promises, notice: &Notice, expiry: Option<NameChange>) {
+        let ino = InodeId(notice.inode);
+        promises
+            .attrs
+            .get_mut(&ino)
+            .into_iter()
+            .for_each(|promise| self.attributes(ino, promise, now()));
+        let name = (InodeId(notice.parent), notice.name.clone());
+        if let Some(promise) = promises.names.get_mut(&name) {
+            self.name(&name, promise, Some(NameChange::Gone));
+        }
+        if notice.held {
+            let inside = (ino, Bytes::new())..(InodeId(ino.get() + 1), Bytes::new());
+            promises
+                .names
+                .range_mut(inside)
+                .for_each(|(name, promise)| self.name(name, promise, expiry));
+        }
+    }
+}
+
+impl Revoker {
+    pub fn new(cache: Arc<dyn KernelCache>, view: Arc<KernelView>) -> Revoker {
+        let (promises, locks, doubtful) = Default::default();
+        let (can_expire, doubts) = Default::default();
+        Revoker { promises, can_expire, cache, view, locks, doubtful, doubts }
+    }
+
+    /// Must be called for each request that may wait while the kernel has locked this directory.
+    pub fn lock(&self, dir: InodeId, exclusive: bool) -> Locked<'_> {
+        let lock = DirLock { dir, since: now(), exclusive };
+        self.locks.lock().push(lock);
+        Locked(self, lock)
+    }
+
+    /// Whether the kernel may have reached the inode by a name that is gone.
+    pub fn is_doubtful(&self, ino: InodeId) -> bool {
+        self.doubts.load(Ordering::Acquire) > 0 && self.doubtful.lock().contains_key(&ino)
+    }
+
+    fn expiry(&self) -> Option<NameChange> {
+        self.can_expire.load(Ordering::Relaxed).then_some(NameChange::Expired)
+    }
+
+    /// Takes back names that may be wrong.
+    pub fn doubt(self: &Arc<Revoker>, names: &[Name]) {
+        if names.is_empty() {
+            return;
+        }
+        let rest = self.carry_out(|plan, promises| {
+            for name in names {
+                let Some(promise) = promises.names.get_mut(name) else { continue };
+                plan.name(name, promise, self.expiry());
+            }
+        });
+        rest.map(seam::spawn);
+    }
+
+    /// Drops the attributes that `fill` plans. Returns the work that needs locks of directories.
+    fn carry_out(
+        self: &Arc<Revoker>,
+        fill: impl FnOnce(&mut Plan, &mut Promises),
+    ) -> Option<BoxFuture<'static, ()>> {
+        let mut promises = self.promises.lock();
+        promises.revocations += 1;
+        let mut plan = Plan { number: promises.revocations, ..Plan::default() };
+        fill(&mut plan, &mut promises);
+        drop(promises);
+        let Plan { number, attrs, dirs } = plan;
+        let me = self.clone();
+        // A thread that serves the kernel must not spend long here.
+        if dirs.is_empty() && attrs.len() <= 64 {
+            self.drop_attributes(&attrs);
+            self.forget(number, &attrs, []);
+            return None;
+        }
+        Some(
+            async move {
+                for some in attrs.chunks(256) {
+                    me.drop_attributes(some);
+                    tokio::task::yield_now().await;
+                }
+                for (dir, work) in dirs {
+                    me.in_directory(number, dir, work).await;
+                }
+                me.forget(number, &attrs, []);
+            }
+            .boxed(),
+        )
+    }
+
+    fn drop_attributes(&self, inodes: &[InodeId]) {
+        for ino in inodes {
+            self.view.attributes_dropped(*ino);
+            self.cache.drop_attributes(*ino);
+        }
+    }
+
+    /// Forgets the promises that the revocation with this number has taken back, unless they were made again.
+    fn forget(&self, number: u64, attrs: &[InodeId], names: impl IntoIterator<Item = Name>) {
+        let mut promises = self.promises.lock();
+        for ino in attrs {
+            if promises.attrs.get(ino).is_some_and(|promise| promise.revoked_by == number) {
+                promises.attrs.remove(ino);
+            }
+        }
+        for name in names {
+            if promises.names.get(&name).is_some_and(|promise| promise.revoked_by == number) {
+                promises.names.remove(&name);
+            }
+        }
+    }
+
+    fn is_locked(&self, dir: InodeId, by: impl Fn(&DirLock) -> bool) -> bool {
+        self.locks.lock().iter().any(|lock| lock.dir == dir && by(lock))
+    }
+
+    /// Does the work in one directory. If its lock is not to be had soon, the work goes on after this has returned.
+    async fn in_directory(self: &Arc<Revoker>, number: u64, dir: InodeId, work: InDir) {
+        let InDir { names, named, young, not_before } = work;
+        if now() < not_before {
+            tokio::time::sleep(now().until(not_before)).await;
+        }
+        if names.is_empty() && young.is_empty() {
+            return;
+        }
+        let (me, added) = (self.clone(), young.clone());
+        let mut task = seam::spawn(async move {
+            // A thread that waits for the lock cannot be killed, and would keep this process from ending.
+            while me.is_locked(dir, |lock| now().since(lock.since) >= CHECKED_EVERY) {
+                tokio::time::sleep(CHECKED_EVERY).await;
+            }
+            me.cache.drop_names(dir, names.clone()).await;
+            me.drop_attributes(&added);
+            me.forget(number, &[], names.into_iter().map(|(name, _)| (dir, name)));
+        });
+        let until = now() + LOCK_WAIT_MAX;
+        while tokio::time::timeout(CHECKED_EVERY, &mut task).await.is_err() {
+            let is_stuck = self
+                .is_locked(dir, |lock| lock.exclusive && now().since(lock.since) >= CHECKED_EVERY);
+            if now() < until && !crate::guard!(NOTICE_WAITS_FOR_LOCKED_DIR, is_stuck) {
+                continue;
+            }
+            crate::mark!("notice acknowledged while a directory is locked");
+            self.change_doubts(&named, 1);
+            self.drop_attributes(&young);
+            self.drop_attributes(&named);
+            let me = self.clone();
+            seam::spawn(async move {
+                let _ = task.await;
+                me.change_doubts(&named, -1);
+            });
+            return;
+        }
+    }
+
+    fn change_doubts(&self, inodes: &[InodeId], by: i32) {
+        let mut doubtful = self.doubtful.lock();
+        for ino in inodes {
+            let count = doubtful.remove(ino).unwrap_or(0).saturating_add_signed(by);
+            doubtful.extend((count > 0).then_some((*ino, count)));
+        }
+        self.doubts.store(doubtful.len(), Ordering::Release);
+    }
+}
+
+impl Revoke for Revoker {
+    fn revoke(self: Arc<Self>, what: Revoked<'_>) -> Option<BoxFuture<'static, ()>> {
+        let expiry = self.expiry();
+        self.carry_out(|plan, promises| match what {
+            Revoked::Changed(notices) => {
+                notices.iter().for_each(|notice| plan.notice(promises, notice, expiry));
+            }
+            Revoked::All => {
+                let now = now();
+                promises
+                    .attrs
+                    .iter_mut()
+                    .for_each(|(ino, promise)| plan.attributes(*ino, promise, now));
+                promises
+                    .names
+                    .iter_mut()
+                    .for_each(|(name, promise)| plan.name(name, promise, expiry));
+                // Each path begins in a directory, whose attributes the kernel checks first.
+                plan.attrs.sort_by_key(|ino| !plan.dirs.contains_key(ino));
+            }
+        })
+    }
+}

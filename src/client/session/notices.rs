@@ -1,0 +1,74 @@
+//! Takes the notices in the answers to Watch, and acknowledges them when the client and the kernel have dropped what
+//! they name. The kernel may need a while for that, in which the client goes on watching.
+
+use crate::client::cache::Cache;
+use crate::client::cache::shares::Revoked;
+use crate::pb;
+use crate::seam::{self, Mono};
+use std::collections::VecDeque;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+
+/// The notices of the current generation.
+#[derive(Default)]
+pub(super) struct Notices {
+    heard: pb::SharesHeard,
+    /// What the kernel is dropping, each with the number of the last notice that it covers, in order.
+    dropping: VecDeque<(u64, JoinHandle<()>)>,
+}
+
+impl Notices {
+    /// What the next Watch says.
+    pub fn heard(&mut self) -> pb::SharesHeard {
+        while self.dropping.front().is_some_and(|(_, task)| task.is_finished()) {
+            self.advance();
+        }
+        self.heard
+    }
+
+    /// The first entry of `dropping` is done.
+    fn advance(&mut self) {
+        let done = self.dropping.pop_front().map_or(0, |(last, _)| last);
+        self.heard.acknowledged = if self.dropping.is_empty() { self.heard.received } else { done };
+    }
+
+    /// Returns when there is more to acknowledge.
+    pub async fn dropped(&mut self) {
+        match self.dropping.front_mut() {
+            Some((_, task)) => _ = task.await,
+            None => std::future::pending().await,
+        }
+        self.advance();
+    }
+
+    /// Takes the answer to a Watch that was sent at `asked`. Returns whether it had news.
+    pub fn take(&mut self, cache: &Cache, news: Option<pb::ShareNews>, asked: Mono) -> bool {
+        let news = news.unwrap_or_default();
+        let is_new = news.generation != self.heard.generation;
+        if is_new {
+            crate::maybe!(self.heard.generation != 0, "client lost all its shares");
+            cache.shares.begin(news.generation);
+            let heard = pb::SharesHeard { generation: news.generation, ..Default::default() };
+            *self = Notices { heard, dropping: VecDeque::new() };
+        } else if news.last <= self.heard.received {
+            cache.shares.renew(relied_from(&news, asked));
+            return false;
+        }
+        news.notices.iter().for_each(|notice| cache.noticed(notice));
+        let what = if is_new { Revoked::All } else { Revoked::Changed(&news.notices) };
+        let rest = cache.shares.revoke(what).map(seam::spawn);
+        cache.shares.renew(relied_from(&news, asked));
+        self.heard.received = news.last;
+        match rest.filter(|_| crate::guard!(NOTICE_ACKNOWLEDGED_BEFORE_KERNEL, true)) {
+            Some(task) => self.dropping.push_back((news.last, task)),
+            None if self.dropping.is_empty() => self.heard.acknowledged = news.last,
+            None => {}
+        }
+        true
+    }
+}
+
+/// The leader gives a notice up some time after it has queued it, so the reliance on shares must not begin later.
+fn relied_from(news: &pb::ShareNews, asked: Mono) -> Mono {
+    asked - Duration::from_millis(news.open_ms.into())
+}

@@ -1,0 +1,62 @@
+//! The wait of a program until the other mounts know its change (rule S1). It lies outside the stream, so that a slow
+//! mount delays neither write-backs nor the return of leases.
+
+use super::Session;
+use crate::limits::NOTICE_WAIT_MAX;
+use crate::pb::{self, op::Op};
+use crate::posix::{Touch, touched};
+use crate::seam::{self, Mono, Mutex};
+use crate::wire::calls;
+
+/// The latest batch whose reply has said that notices are open.
+#[derive(Clone, Copy)]
+struct Open {
+    /// Its number among such batches, from 1.
+    batch: u64,
+    request: pb::SettledRequest,
+    /// By then every other mount has either had its notices, or relies on its shares no more.
+    until: Mono,
+}
+
+/// What a session knows of the notices that its changes have caused.
+#[derive(Default)]
+pub(super) struct Settling(Mutex<(u64, Option<Open>)>);
+
+/// Whether the program that makes the operation waits for the settling. Write-backs do not, but fsync and close.
+pub(super) fn waits(op: &Op) -> bool {
+    let changes = touched(op).any(|(_, touch)| touch != Touch::Uses);
+    (changes && !matches!(op, Op::Commit(_))) || matches!(op, Op::Unlock(_))
+}
+
+impl Session {
+    /// Records what the reply to a batch says of notices. Returns the batch's number if some are open, and otherwise 0.
+    pub(super) fn note_notices(&self, session: u64, reply: &pb::BatchReply) -> u64 {
+        let (count, open) = &mut *self.settling.0.lock();
+        if !reply.unsettled {
+            *open = None;
+            self.leases.current().settled(*count);
+            return 0;
+        }
+        *count += 1;
+        let request = pb::SettledRequest { session, index: reply.index };
+        *open = Some(Open { batch: *count, request, until: seam::now() + NOTICE_WAIT_MAX });
+        *count
+    }
+
+    /// Waits until the other mounts know all changes of this one that the masters have applied so far. That takes
+    /// [`NOTICE_WAIT_MAX`] at most, even if no master answers.
+    pub async fn settled(&self) {
+        let Some(Open { batch, request, until }) = self.settling.0.lock().1 else { return };
+        crate::mark!("program waited for notices");
+        while crate::guard!(CHANGE_RETURNS_BEFORE_NOTICE, seam::now() < until) {
+            let call = self.masters.call::<calls::Settled>(&request, until);
+            match tokio::time::timeout(seam::now().until(until), call).await {
+                Ok(Ok(reply)) if reply.settled => break,
+                Ok(Ok(_)) | Err(_) => {}
+                Ok(Err(_)) => tokio::time::sleep(seam::now().until(until)).await,
+            }
+        }
+        self.settling.0.lock().1.take_if(|open| open.batch <= batch);
+        self.leases.current().settled(batch);
+    }
+}

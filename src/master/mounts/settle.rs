@@ -1,0 +1,184 @@
+//! Lets the calls of mounts use the leader's [`Shares`], and the call Settled wait for acknowledgements.
+
+use super::shares::{ONCE, Shares};
+use crate::ids::{LogIndex, SessionId};
+use crate::master::Shared;
+use crate::master::leadership::{Answer, must_lead};
+use crate::namespace::tables::Sessions;
+use crate::pb::{self, Attr, query_result::Result as Found};
+use crate::posix::RULES_SHARES;
+use crate::raft::{Applied, Taken};
+use crate::seam::{self, Mono, Mutex};
+use crate::tables::Read;
+use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+
+/// Longest wait of one call Settled. The client takes a leader that answers much later for one that hangs.
+const WAIT_MAX: Duration = Duration::from_millis(250);
+
+/// The shares, and the calls that wait for them.
+///
+/// No other lock may be taken while this one is held, because Raft reports each entry while it is being applied.
+#[derive(Default)]
+pub(crate) struct Sharing {
+    shares: Mutex<Shares>,
+    /// Notified when a session has acknowledged notices, or has left.
+    acknowledged: Notify,
+}
+
+impl Sharing {
+    /// Queues the notices and grants the shares of an entry that this master applies.
+    pub(crate) fn applied(&self, applied: &Applied<'_>, blocks_max: usize) {
+        let (proposals, outcomes): (&[pb::Proposal], &[pb::Outcome]) = match applied.what {
+            Taken::Command(command, outcomes) => (&command.proposals[..], outcomes),
+            Taken::Other | Taken::Snapshot => (&[], &[]),
+        };
+        let batches = proposals.iter().zip(outcomes).filter_map(|pair| match pair {
+            (
+                pb::Proposal { kind: Some(pb::proposal::Kind::Batch(batch)) },
+                pb::Outcome { kind: Some(pb::outcome::Kind::Batch(reply)), .. },
+            ) => Some((batch, reply)),
+            _ => None,
+        });
+        let (mut shares, now) = (self.shares.lock(), seam::now());
+        shares.turn(applied.term, now);
+        shares.applied((applied.index, now), batches);
+        shares.bound(blocks_max);
+    }
+}
+
+/// Calls `act` on the shares of this term. `None` if this leader grants none.
+fn with<T>(
+    shared: &Shared,
+    act: impl FnOnce(&mut Shares, Mono) -> T,
+) -> Result<Option<T>, Refusal> {
+    if shared.limits.share_blocks_max == 0 || shared.raft.rules() < RULES_SHARES {
+        return Ok(None);
+    }
+    let term = shared.raft.term();
+    loop {
+        let (mut shares, now) = (shared.sharing.shares.lock(), seam::now());
+        shares.turn(term, now);
+        if !shares.must_inherit(now) {
+            return Ok(Some(act(&mut shares, now)));
+        }
+        drop(shares);
+        must_lead(shared)?;
+        let mut sessions = Vec::new();
+        for row in shared.raft.view().range::<Sessions>(&SessionId(0), None) {
+            let (session, row) = row.map_err(|error| shared.broken(&error))?;
+            sessions.extend((!row.ended && row.leases).then_some(session));
+        }
+        shared.sharing.shares.lock().inherit(&sessions);
+    }
+}
+
+/// Forgets the shares of silent sessions. The first call of a term also notes the sessions of earlier leaders, so it
+/// should come before this leader opens one.
+pub(crate) fn expire(shared: &Shared) -> Result<(), Refusal> {
+    with(shared, Shares::expire).map(drop)
+}
+
+/// The session's client relies on no share.
+pub(super) fn leave(shared: &Shared, session: SessionId) -> Result<(), Refusal> {
+    with(shared, |shares, _| shares.leave(session))?;
+    shared.sharing.acknowledged.notify_waiters();
+    Ok(())
+}
+
+/// Takes the acknowledgements of a Watch. The receiver ends when the session has notices.
+pub(super) fn watch(
+    shared: &Shared,
+    request: &pb::WatchRequest,
+) -> Result<Option<oneshot::Receiver<()>>, Refusal> {
+    let session = SessionId(request.session);
+    let Some(heard) = &request.shares else { return leave(shared, session).map(|()| None) };
+    let news = with(shared, |shares, now| shares.watch(session, heard, now))?;
+    shared.sharing.acknowledged.notify_waiters();
+    Ok(news)
+}
+
+/// The notices for a Watch that arrived at `arrived`. The leader must have confirmed its lead since.
+pub(super) fn news(
+    shared: &Shared,
+    request: &pb::WatchRequest,
+    arrived: Mono,
+) -> Result<Option<pb::ShareNews>, Refusal> {
+    let Some(heard) = &request.shares else { return Ok(None) };
+    with(shared, |shares, now| shares.news(SessionId(request.session), heard, (arrived, now)))
+}
+
+/// Grants the session shares of the inodes in the leader's answer to its queries.
+pub(super) fn grant(
+    shared: &Shared,
+    session: SessionId,
+    reply: &mut pb::QueryReply,
+) -> Result<(), Refusal> {
+    let inodes = reply.results.iter().flat_map(attrs_in);
+    let generation = with(shared, |shares, now| {
+        let generation = shares.grant(session, (LogIndex(reply.index), now), inodes);
+        shares.bound(shared.limits.share_blocks_max);
+        generation
+    })?;
+    reply.shares = generation.unwrap_or(0);
+    Ok(())
+}
+
+fn attrs_in(result: &pb::QueryResult) -> impl Iterator<Item = &Attr> {
+    let (attr, entries): (_, &[pb::DirEntry]) = match &result.result {
+        Some(Found::Attr(attr)) => (Some(attr), &[]),
+        Some(Found::Extents(found)) => (found.attr.as_ref(), &[]),
+        Some(Found::Readdir(page)) => (None, &page.entries),
+        _ => (None, &[]),
+    };
+    result.dir.iter().chain(attr).chain(entries.iter().filter_map(|entry| entry.attr.as_ref()))
+}
+
+/// Completes the reply to a batch that was applied, or repeated, at `index`. If notices are open and the client does not
+/// know the call Settled, the reply itself waits for them (rule S7).
+pub(super) async fn finish(
+    shared: &Shared,
+    session: SessionId,
+    index: LogIndex,
+    reply: &mut pb::BatchReply,
+) -> Result<(), Refusal> {
+    let settles = with(shared, |shares, now| {
+        // The results of a repeated batch are old.
+        let is_old = crate::guard!(REPEATED_BATCH_GRANTS_SHARES, reply.index != index.get());
+        reply.shares = if is_old { ONCE } else { shares.generation_at(session, index) };
+        reply.unsettled = shares.unsettled(session, &mut shares.awaited(session), now).is_some();
+        shares.settles(session)
+    })?;
+    if reply.unsettled && settles == Some(false) {
+        crate::mark!("reply to a batch waited for notices");
+        reply.unsettled = !wait(shared, session, Mono(u64::MAX)).await?;
+    }
+    Ok(())
+}
+
+/// Answers when the other mounts know the session's changes, and at the latest after [`WAIT_MAX`].
+pub(crate) async fn settled(shared: &Shared, request: pb::SettledRequest) -> Answer {
+    must_lead(shared)?;
+    // A deposed leader knows nothing of the notices that a later change has caused.
+    if with(shared, |shares, _| shares.index().get() < request.index)? == Some(true) {
+        return Err(Refusal::new(RefusalCode::NotLeader, ""));
+    }
+    let settled = wait(shared, SessionId(request.session), seam::now() + WAIT_MAX).await?;
+    Ok(Outgoing::new::<calls::Settled>(&pb::SettledReply { settled }))
+}
+
+/// Waits for the notices that the session's changes have caused so far. Returns `false` if `until` comes first.
+async fn wait(shared: &Shared, session: SessionId, until: Mono) -> Result<bool, Refusal> {
+    let mut awaited = with(shared, |shares, _| shares.awaited(session))?.unwrap_or_default();
+    loop {
+        let mut acknowledged = std::pin::pin!(shared.sharing.acknowledged.notified());
+        acknowledged.as_mut().enable();
+        let next = with(shared, |shares, now| shares.unsettled(session, &mut awaited, now))?;
+        let Some(next) = next.flatten() else { return Ok(true) };
+        if seam::now() >= until {
+            return Ok(false);
+        }
+        let _ = tokio::time::timeout(seam::now().until(next.min(until)), acknowledged).await;
+    }
+}

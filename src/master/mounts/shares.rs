@@ -1,0 +1,490 @@
+//! The leader's record of which session caches which inode, and of the notices that are under way (rules S).
+//!
+//! The leader applies a change first, and then queues a notice for each other session that shares the inode. Only the
+//! writer's program waits, until each of these sessions has acknowledged its notice or relies on its shares no more.
+//! Nothing here is in the log. A new leader instead takes every session for one that shares everything.
+//!
+//! This file decides; [`super::settle`] has the calls that wait.
+
+use crate::guard;
+use crate::ids::{InodeId, LogIndex, SessionId, Term};
+use crate::limits::NOTICE_WAIT_MAX;
+use crate::pb::{self, Attr, FileKind, Notice};
+use crate::posix::notices::{self, RecentChanges};
+use crate::seam::Mono;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use tokio::sync::oneshot;
+
+/// Inodes in one [`Block`].
+const BLOCK_INODES: u64 = u64::BITS as u64;
+/// Most notices that wait for one session. With more it loses all its shares, which takes one notice.
+const OPEN_MAX: usize = 4096;
+/// In place of a generation: the results are valid for the one call that asked.
+pub(super) const ONCE: u64 = u64::MAX;
+/// Number of the notice that ends all earlier generations.
+const FIRST: u64 = 1;
+
+/// One session's shares of consecutive inodes, with one bit for each.
+#[derive(Clone, Copy, Default)]
+struct Block {
+    /// The mount may cache attributes, content and listing.
+    state: u64,
+    /// The mount's kernel may cache a name of the inode. Only a notice about that name ends this.
+    named: u64,
+    /// The mount's kernel may cache names in the directory.
+    inside: u64,
+    /// A notice has cleared the bit in `state`. Until it is acknowledged, a further change must wait for it too.
+    told: u64,
+    /// Number of the last notice about one of these inodes.
+    told_in: u64,
+}
+
+/// A session that takes shares.
+struct Sharer {
+    generation: u64,
+    /// The last applied entry when the generation began.
+    began: LogIndex,
+    /// When its latest Watch arrived; for a session of an earlier leader, at first when the term began.
+    watched: Mono,
+    /// Whether it has sent this leader a Watch.
+    has_watched: bool,
+    /// Numbers of its blocks.
+    blocks: Vec<u64>,
+    /// Notices that are not acknowledged, and when each was queued. The last one has the number `last`.
+    open: VecDeque<(Mono, Notice)>,
+    last: u64,
+    acknowledged: u64,
+    /// Dropping this sender wakes the session's Watch.
+    waiting: Option<oneshot::Sender<()>>,
+}
+
+impl Sharer {
+    /// From this time on the mount relies on its shares no more, unless it acknowledges or watches before (rule S3).
+    fn deadline(&self) -> Mono {
+        let oldest = self.open.front().map_or(self.watched, |(queued, _)| *queued);
+        oldest.min(self.watched) + NOTICE_WAIT_MAX
+    }
+
+    fn queue(&mut self, notice: &Notice, now: Mono) {
+        self.open.push_back((now, notice.clone()));
+        self.last += 1;
+        self.waiting = None;
+    }
+}
+
+/// For each session: the generation and the number of the notice that it must acknowledge.
+pub(super) type Awaited = BTreeMap<SessionId, (u64, u64)>;
+
+/// All shares of one term.
+#[derive(Default)]
+pub(super) struct Shares {
+    term: Term,
+    /// When this master first acted in the term.
+    began: Mono,
+    /// Whether the sessions of earlier leaders are among the sharers.
+    has_inherited: bool,
+    /// The last applied entry.
+    index: LogIndex,
+    /// Generations so far.
+    generations: u64,
+    sharers: BTreeMap<SessionId, Sharer>,
+    blocks: BTreeMap<(u64, SessionId), Block>,
+    /// Sessions that may rely on shares of an earlier generation, and until when. Every change waits for them.
+    unknown: BTreeMap<SessionId, Mono>,
+    /// The notices that the changes of each session have caused.
+    awaited: BTreeMap<SessionId, Awaited>,
+    recent: RecentChanges,
+}
+
+fn place(inode: u64) -> (u64, u64) {
+    (inode / BLOCK_INODES, 1 << (inode % BLOCK_INODES))
+}
+
+impl Shares {
+    /// Forgets everything if `term` is a later one.
+    pub fn turn(&mut self, term: Term, now: Mono) {
+        if self.term < term {
+            *self = Shares { term, began: now, index: self.index, ..Shares::default() };
+            self.recent.forget(self.index);
+        }
+    }
+
+    /// The last applied entry.
+    pub fn index(&self) -> LogIndex {
+        self.index
+    }
+
+    /// Whether [`Shares::inherit`] must be called before this leader answers a mount.
+    pub fn must_inherit(&self, now: Mono) -> bool {
+        !self.has_inherited && now < self.began + NOTICE_WAIT_MAX
+    }
+
+    /// These sessions may rely on shares that earlier leaders have granted (rule S5).
+    pub fn inherit(&mut self, sessions: &[SessionId]) {
+        if std::mem::replace(&mut self.has_inherited, true) {
+            return;
+        }
+        for session in sessions.iter().filter(|_| guard!(NEW_LEADER_FORGETS_SHARES, true)) {
+            self.begin(*session, self.began);
+            self.unknown.insert(*session, self.began + NOTICE_WAIT_MAX);
+        }
+    }
+
+    /// Gives the session a new generation, without shares.
+    fn begin(&mut self, session: SessionId, watched: Mono) {
+        self.generations += 1;
+        let sharer = Sharer {
+            generation: self.term.get().rotate_left(32) ^ self.generations,
+            began: self.index,
+            watched,
+            has_watched: false,
+            blocks: Vec::new(),
+            open: VecDeque::new(),
+            last: FIRST,
+            acknowledged: 0,
+            waiting: None,
+        };
+        self.sharers.insert(session, sharer);
+    }
+
+    fn remove(&mut self, session: SessionId) -> Option<Sharer> {
+        let sharer = self.sharers.remove(&session)?;
+        sharer.blocks.iter().for_each(|block| _ = self.blocks.remove(&(*block, session)));
+        Some(sharer)
+    }
+
+    /// Ends all shares of a session that still relies on them, to make room.
+    fn restart(&mut self, session: SessionId) {
+        let Some(old) = self.remove(session) else { return };
+        crate::mark!("all shares of a session taken back");
+        self.begin(session, old.watched);
+        self.sharers.entry(session).and_modify(|new| new.has_watched = old.has_watched);
+        if guard!(SHARES_DROPPED_WITHOUT_NOTICE, true) {
+            let until = self.unknown.entry(session).or_default();
+            *until = old.deadline().max(*until);
+        }
+    }
+
+    /// The session's client has said that it relies on no share.
+    pub fn leave(&mut self, session: SessionId) {
+        self.remove(session);
+        self.unknown.remove(&session);
+    }
+
+    /// Forgets the sessions that rely on their shares no more, and the notices that no change waits for.
+    pub fn expire(&mut self, now: Mono) {
+        let late = self.sharers.iter().filter(|(_, sharer)| sharer.deadline() <= now);
+        for session in late.map(|(session, _)| *session).collect::<Vec<_>>() {
+            crate::mark!("shares of a silent session given up");
+            self.remove(session);
+        }
+        self.unknown.retain(|_, until| now < *until);
+        let mut awaited = std::mem::take(&mut self.awaited);
+        awaited.retain(|_, notices| self.still_open(notices, now).is_some());
+        self.awaited = awaited;
+    }
+
+    // ---- grants ----
+
+    /// Grants shares of the inodes in an answer from the state at `index`. Returns the generation, or [`ONCE`].
+    pub fn grant<'a>(
+        &mut self,
+        session: SessionId,
+        (index, now): (LogIndex, Mono),
+        inodes: impl Iterator<Item = &'a Attr>,
+    ) -> u64 {
+        let Some(sharer) = self.sharers.get_mut(&session) else { return ONCE };
+        let mut generation = sharer.generation;
+        for attr in inodes {
+            let (number, bit) = place(attr.inode);
+            let block = self.blocks.entry((number, session)).or_insert_with(|| {
+                sharer.blocks.push(number);
+                Block::default()
+            });
+            block.state |= bit;
+            block.named |= bit;
+            block.inside |= if attr.kind() == FileKind::Directory { bit } else { 0 };
+            if guard!(SHARE_OF_CHANGED_INODE, self.recent.has(index, InodeId(attr.inode))) {
+                crate::mark!("inode changed while a query was answered");
+                // The kernel may keep pages that the mount reads by this answer.
+                let (inode, index) = (attr.inode, self.index.get());
+                sharer.queue(&Notice { inode, index, ..Notice::default() }, now);
+                generation = ONCE;
+            }
+        }
+        if sharer.open.len() > OPEN_MAX {
+            self.restart(session);
+        }
+        generation
+    }
+
+    /// Takes all shares of the sessions that have most, until there are at most `blocks_max` blocks.
+    pub fn bound(&mut self, blocks_max: usize) {
+        while self.blocks.len() > blocks_max {
+            let most = self.sharers.iter().max_by_key(|(_, sharer)| sharer.blocks.len());
+            let Some((session, _)) = most else { return };
+            self.restart(*session);
+        }
+    }
+
+    /// The generation in which the session got the shares of a batch that was applied at `index`, or [`ONCE`].
+    pub fn generation_at(&self, session: SessionId, index: LogIndex) -> u64 {
+        let sharer = self.sharers.get(&session).filter(|sharer| sharer.began < index);
+        sharer.map_or(ONCE, |sharer| sharer.generation)
+    }
+
+    // ---- changes ----
+
+    /// Queues the notices and grants the shares of an applied entry.
+    pub fn applied<'a>(
+        &mut self,
+        (index, now): (LogIndex, Mono),
+        batches: impl Iterator<Item = (&'a pb::Batch, &'a pb::BatchReply)>,
+    ) {
+        self.index = index;
+        if self.sharers.is_empty() {
+            return self.recent.forget(index);
+        }
+        for (batch, reply) in batches {
+            let session = SessionId(batch.session);
+            for (op, result) in batch.ops.iter().zip(&reply.results) {
+                let Some(op) = &op.op else { continue };
+                for notice in notices::caused(op, result, index) {
+                    self.tell_others(session, &notice, now);
+                }
+                self.grant(session, (index, now), notices::granted(op, result));
+            }
+        }
+    }
+
+    fn tell_others(&mut self, writer: SessionId, notice: &Notice, now: Mono) {
+        self.recent.add(self.index, InodeId(notice.inode));
+        let (number, bit) = place(notice.inode);
+        let mut crowded = BTreeSet::new();
+        let all = (number, SessionId(0))..(number + 1, SessionId(0));
+        for ((_, session), block) in self.blocks.range_mut(all) {
+            let named = if notice.parent != 0 { block.named } else { 0 };
+            let inside =
+                if guard!(HOLD_KEEPS_NAMES_INSIDE, notice.held) { block.inside } else { 0 };
+            let is_cached = (block.state | named | inside) & bit != 0;
+            if *session == writer || !(is_cached || block.told & bit != 0) {
+                continue;
+            }
+            let Some(sharer) = self.sharers.get_mut(session) else { continue };
+            if block.told_in <= sharer.acknowledged {
+                block.told = 0;
+            }
+            if is_cached {
+                sharer.queue(notice, now);
+                block.state &= !bit;
+                block.inside &= !(inside & bit);
+                (block.told, block.told_in) = (block.told | bit, sharer.last);
+                crowded.extend((sharer.open.len() > OPEN_MAX).then_some(*session));
+            }
+            if is_cached || guard!(SECOND_CHANGE_DOES_NOT_WAIT, block.told & bit != 0) {
+                let awaited = self.awaited.entry(writer).or_default();
+                let notice = awaited.entry(*session).or_default();
+                let earlier = if notice.0 == sharer.generation { notice.1 } else { 0 };
+                *notice = (sharer.generation, block.told_in.max(earlier));
+            }
+        }
+        crowded.into_iter().for_each(|session| self.restart(session));
+    }
+
+    /// The notices that the session's changes so far have caused.
+    pub fn awaited(&self, session: SessionId) -> Awaited {
+        self.awaited.get(&session).cloned().unwrap_or_default()
+    }
+
+    /// Removes from `awaited` what needs no more waiting. Returns when the next of the others is given up.
+    fn still_open(&self, awaited: &mut Awaited, now: Mono) -> Option<Mono> {
+        let deadline = |session: &SessionId, (generation, number): (u64, u64)| {
+            let sharer = self.sharers.get(session)?;
+            let is_open = sharer.generation == generation && sharer.acknowledged < number;
+            Some(sharer.deadline()).filter(|deadline| is_open && now < *deadline)
+        };
+        awaited.retain(|session, notice| deadline(session, *notice).is_some());
+        awaited.iter().filter_map(|(session, notice)| deadline(session, *notice)).min()
+    }
+
+    /// `None` if all other mounts know the changes of `writer` that have caused `awaited`. Otherwise the time at which
+    /// that may become true without an acknowledgement.
+    pub fn unsettled(&self, writer: SessionId, awaited: &mut Awaited, now: Mono) -> Option<Mono> {
+        let unknown =
+            self.unknown.iter().filter(|(other, until)| **other != writer && now < **until);
+        unknown.map(|(_, until)| *until).chain(self.still_open(awaited, now)).min()
+    }
+
+    /// Whether the session's client knows the call Settled.
+    pub fn settles(&self, session: SessionId) -> bool {
+        self.sharers.get(&session).is_some_and(|sharer| sharer.has_watched)
+    }
+
+    // ---- Watch ----
+
+    /// The session's record for a Watch that arrived at `arrived`.
+    fn watcher(&mut self, session: SessionId, arrived: Mono, now: Mono) -> &mut Sharer {
+        // Writers may have stopped waiting for this session, so its generation must not be renewed.
+        if self.sharers.get(&session).is_some_and(|sharer| sharer.deadline() <= now) {
+            self.remove(session);
+        }
+        if !self.sharers.contains_key(&session) {
+            self.begin(session, arrived);
+        }
+        let sharer = self.sharers.get_mut(&session).expect("the session has a record");
+        (sharer.watched, sharer.has_watched) = (sharer.watched.max(arrived), true);
+        sharer
+    }
+
+    /// Takes the acknowledgements of a Watch. Returns a receiver that ends when there is news for the session.
+    pub fn watch(
+        &mut self,
+        session: SessionId,
+        heard: &pb::SharesHeard,
+        now: Mono,
+    ) -> oneshot::Receiver<()> {
+        let (waiting, news) = oneshot::channel();
+        let sharer = self.watcher(session, now, now);
+        let is_current = heard.generation == sharer.generation;
+        if is_current {
+            sharer.acknowledged = sharer.acknowledged.max(heard.acknowledged.min(sharer.last));
+            let open = (sharer.last - sharer.acknowledged) as usize;
+            sharer.open.drain(..sharer.open.len().saturating_sub(open));
+        }
+        sharer.waiting = Some(waiting).filter(|_| is_current && heard.received >= sharer.last);
+        if sharer.acknowledged >= FIRST {
+            self.unknown.remove(&session);
+        }
+        news
+    }
+
+    /// The answer to a Watch that arrived at `arrived`.
+    pub fn news(
+        &mut self,
+        session: SessionId,
+        heard: &pb::SharesHeard,
+        (arrived, now): (Mono, Mono),
+    ) -> pb::ShareNews {
+        let sharer = self.watcher(session, arrived, now);
+        let received = if heard.generation == sharer.generation { heard.received } else { 0 };
+        let new = sharer.last.saturating_sub(received) as usize;
+        let notices = sharer.open.iter().skip(sharer.open.len().saturating_sub(new));
+        let age = sharer.open.front().map(|(queued, _)| now.since(*queued)).unwrap_or_default();
+        pb::ShareNews {
+            generation: sharer.generation,
+            notices: notices.map(|(_, notice)| notice.clone()).collect(),
+            last: sharer.last,
+            open_ms: age.as_nanos().div_ceil(1_000_000) as u32,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pb::op::Op;
+
+    const READER: SessionId = SessionId(1);
+    const WRITER: SessionId = SessionId(2);
+    const OTHER: SessionId = SessionId(3);
+    const NOW: Mono = Mono(1);
+
+    fn file(inode: u64) -> Attr {
+        Attr { inode, kind: FileKind::Regular.into(), ..Attr::default() }
+    }
+
+    /// The reader gets the news, and acknowledges them at `now`.
+    fn hear(shares: &mut Shares, now: Mono) -> pb::ShareNews {
+        let news = shares.news(READER, &pb::SharesHeard::default(), (now, now));
+        let (generation, received) = (news.generation, news.last);
+        drop(shares.watch(
+            READER,
+            &pb::SharesHeard { generation, received, acknowledged: received },
+            now,
+        ));
+        news
+    }
+
+    /// A leader whose reader shares these inodes.
+    fn sharing(inodes: &[u64]) -> Shares {
+        let mut shares = Shares::default();
+        shares.turn(Term(1), NOW);
+        let generation = hear(&mut shares, NOW).generation;
+        let attrs: Vec<Attr> = inodes.iter().copied().map(file).collect();
+        assert_eq!(shares.grant(READER, (LogIndex(0), NOW), attrs.iter()), generation);
+        shares
+    }
+
+    fn chmod(shares: &mut Shares, session: SessionId, inode: u64) {
+        let op = Some(Op::Setattr(pb::SetattrOp { inode, ..Default::default() }));
+        let ops = vec![pb::Op { op, ..Default::default() }];
+        let batch = pb::Batch { session: session.get(), ops, ..Default::default() };
+        let results = vec![pb::OpResult { attr: Some(file(inode)), ..Default::default() }];
+        let reply = pb::BatchReply { results, ..Default::default() };
+        shares.applied((LogIndex(shares.index.get() + 1), NOW), [(&batch, &reply)].into_iter());
+    }
+
+    fn waits(shares: &Shares, session: SessionId, now: Mono) -> bool {
+        shares.unsettled(session, &mut shares.awaited(session), now).is_some()
+    }
+
+    #[test]
+    fn two_changes_wait_for_one_notice_and_a_third_for_none() {
+        let mut shares = sharing(&[7]);
+        chmod(&mut shares, WRITER, 8);
+        chmod(&mut shares, READER, 7);
+        assert!(!waits(&shares, WRITER, NOW) && !waits(&shares, READER, NOW));
+        chmod(&mut shares, WRITER, 7);
+        chmod(&mut shares, OTHER, 7);
+        assert!(waits(&shares, WRITER, NOW) && waits(&shares, OTHER, NOW));
+        assert_eq!(hear(&mut shares, NOW).notices.len(), 1);
+        chmod(&mut shares, WRITER, 7);
+        assert!(!waits(&shares, WRITER, NOW) && !waits(&shares, OTHER, NOW));
+    }
+
+    #[test]
+    fn a_mount_that_watches_and_acknowledges_nothing_loses_its_shares() {
+        let mut shares = sharing(&[7]);
+        let generation = hear(&mut shares, NOW).generation;
+        chmod(&mut shares, WRITER, 7);
+        let deaf = pb::SharesHeard { generation, received: 2, acknowledged: 1 };
+        let (soon, late) = (NOW + NOTICE_WAIT_MAX / 2, NOW + NOTICE_WAIT_MAX);
+        drop(shares.watch(READER, &deaf, soon));
+        assert_eq!(shares.news(READER, &deaf, (soon, soon)).open_ms, 1250);
+        assert!(waits(&shares, WRITER, soon) && !waits(&shares, WRITER, late));
+        assert_ne!(shares.news(READER, &deaf, (soon, late)).generation, generation);
+        assert!(shares.blocks.is_empty());
+    }
+
+    #[test]
+    fn an_answer_that_a_change_has_overtaken_is_used_once() {
+        let mut shares = sharing(&[]);
+        chmod(&mut shares, WRITER, 7);
+        assert_eq!(shares.grant(READER, (LogIndex(0), NOW), [file(7)].iter()), ONCE);
+        assert_ne!(shares.grant(READER, (LogIndex(1), NOW), [file(7)].iter()), ONCE);
+    }
+
+    #[test]
+    fn blocks_and_notices_are_bounded() {
+        let mut shares = sharing(&[0, 64, 128]);
+        shares.bound(2);
+        assert!(shares.blocks.is_empty() && waits(&shares, WRITER, NOW), "until the mount knows");
+        hear(&mut shares, NOW);
+        assert!(!waits(&shares, WRITER, NOW));
+
+        let inodes: Vec<u64> = (0..=OPEN_MAX as u64).collect();
+        let mut shares = sharing(&inodes);
+        inodes.iter().for_each(|inode| chmod(&mut shares, WRITER, *inode));
+        assert!(shares.sharers[&READER].open.is_empty() && waits(&shares, WRITER, NOW));
+    }
+
+    #[test]
+    fn a_new_leader_waits_for_the_other_sessions_of_the_old_one() {
+        let mut shares = Shares::default();
+        shares.turn(Term(2), NOW);
+        shares.inherit(&[READER, WRITER]);
+        assert!(waits(&shares, WRITER, NOW) && !waits(&shares, WRITER, NOW + NOTICE_WAIT_MAX));
+        hear(&mut shares, NOW);
+        assert!(!waits(&shares, WRITER, NOW) && waits(&shares, READER, NOW));
+    }
+}

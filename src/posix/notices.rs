@@ -1,0 +1,113 @@
+//! What an applied operation means for the caches of mounts: which shares it grants to its own session, and which it
+//! breaks for the others (rules S).
+
+use crate::ids::{InodeId, LogIndex};
+use crate::pb::{Attr, Notice, OpResult, op::Op};
+use std::collections::VecDeque;
+
+/// Most changes that [`RecentChanges`] remembers.
+const RECENT_MAX: usize = 4096;
+
+/// Whether the operation grants a share of the inode in [`OpResult::attr`]. Every operation grants shares of the
+/// directories in its result. A file that only gains or loses a name may be held by another session, and a commit grants
+/// nothing, so that two mounts which write one file send each other no notices.
+pub fn grants_subject(op: &Op, result: &OpResult) -> bool {
+    result.errno == 0 && matches!(op, Op::Create(_) | Op::Hold(_))
+}
+
+/// The inodes whose shares the operation grants to its session.
+pub fn granted<'a>(op: &Op, result: &'a OpResult) -> impl Iterator<Item = &'a Attr> + use<'a> {
+    let subject = result.attr.as_ref().filter(|_| grants_subject(op, result));
+    [subject, result.parent.as_ref(), result.new_parent.as_ref()].into_iter().flatten()
+}
+
+/// What the operation, applied at `index`, makes out of date in the caches of other mounts.
+pub fn caused(op: &Op, result: &OpResult, index: LogIndex) -> impl Iterator<Item = Notice> + use<> {
+    let changed = |attr: Option<Attr>| {
+        attr.map(|attr| Notice { inode: attr.inode, index: index.get(), ..Notice::default() })
+    };
+    let lost = |attr, parent, name: &bytes::Bytes| {
+        changed(attr).map(|notice| Notice { parent, name: name.clone(), ..notice })
+    };
+    let (attr, victim, dir) = (result.attr, result.victim, changed(result.parent));
+    let notices = match op {
+        _ if result.errno != 0 => Default::default(),
+        Op::Create(_) => [dir, None, None, None],
+        Op::Link(_) => [dir, changed(attr), None, None],
+        Op::Unlink(op) => [dir, lost(victim.or(attr), op.parent, &op.name), None, None],
+        Op::Rmdir(op) => [dir, lost(victim.or(attr), op.parent, &op.name), None, None],
+        Op::Rename(op) => {
+            let victim = victim.filter(|_| crate::guard!(REPLACED_FILE_NOT_NOTICED, true));
+            let moved = lost(attr, op.parent, &op.name);
+            [dir, changed(result.new_parent), moved, lost(victim, op.new_parent, &op.new_name)]
+        }
+        Op::Setattr(_)
+        | Op::Commit(_)
+        | Op::Setxattr(_)
+        | Op::Removexattr(_)
+        | Op::MakeVolume(_) => [changed(attr), None, None, None],
+        Op::Hold(_) => {
+            [changed(attr).map(|notice| Notice { held: true, ..notice }), None, None, None]
+        }
+        Op::Pin(_)
+        | Op::Unpin(_)
+        | Op::AllocInodes(_)
+        | Op::SealOwn(_)
+        | Op::Refused(_)
+        | Op::Lock(_)
+        | Op::Unlock(_)
+        | Op::Release(_) => Default::default(),
+    };
+    notices.into_iter().flatten()
+}
+
+/// The latest changes of inodes. An answer and a later change travel on different ways, so the change may be known
+/// first. Such an answer must not be cached (rule S2).
+#[derive(Debug, Default)]
+pub struct RecentChanges {
+    /// Indexes never fall.
+    changes: VecDeque<(LogIndex, InodeId)>,
+    /// Changes up to this index may be missing.
+    forgotten: LogIndex,
+}
+
+impl RecentChanges {
+    /// Records a change.
+    pub fn add(&mut self, index: LogIndex, inode: InodeId) {
+        let index = self.changes.back().map_or(index, |(last, _)| index.max(*last));
+        if self.changes.len() == RECENT_MAX
+            && let Some((oldest, _)) = self.changes.pop_front()
+        {
+            self.forgotten = self.forgotten.max(oldest);
+        }
+        self.changes.push_back((index, inode));
+    }
+
+    /// Records that any inode may have changed up to this index.
+    pub fn forget(&mut self, index: LogIndex) {
+        self.changes.clear();
+        self.forgotten = index;
+    }
+
+    /// Whether the inode may have changed after this index.
+    pub fn has(&self, after: LogIndex, inode: InodeId) -> bool {
+        let mut later = self.changes.iter().rev().take_while(|(index, _)| *index > after);
+        after < self.forgotten || later.any(|(_, changed)| *changed == inode)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_that_was_forgotten_may_concern_any_inode() {
+        let mut recent = RecentChanges::default();
+        recent.add(LogIndex(5), InodeId(1));
+        assert!(recent.has(LogIndex(4), InodeId(1)));
+        assert!(!recent.has(LogIndex(5), InodeId(1)) && !recent.has(LogIndex(4), InodeId(2)));
+        (0..RECENT_MAX).for_each(|_| recent.add(LogIndex(6), InodeId(3)));
+        assert!(recent.has(LogIndex(4), InodeId(2)) && !recent.has(LogIndex(5), InodeId(2)));
+        assert_eq!(recent.changes.len(), RECENT_MAX);
+    }
+}
