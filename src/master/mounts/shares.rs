@@ -11,7 +11,7 @@ use crate::ids::{InodeId, LogIndex, SessionId, Term};
 use crate::limits::NOTICE_WAIT_MAX;
 use crate::pb::{self, Attr, FileKind, Notice};
 use crate::posix::notices::{self, RecentChanges};
-use crate::seam::Mono;
+use crate::seam::{self, Mono};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tokio::sync::oneshot;
 
@@ -85,7 +85,7 @@ pub(super) struct Shares {
     has_inherited: bool,
     /// The last applied entry.
     index: LogIndex,
-    /// Generations so far.
+    /// The latest generation.
     generations: u64,
     sharers: BTreeMap<SessionId, Sharer>,
     blocks: BTreeMap<(u64, SessionId), Block>,
@@ -101,10 +101,12 @@ fn place(inode: u64) -> (u64, u64) {
 }
 
 impl Shares {
-    /// Forgets everything if `term` is a later one.
+    /// Forgets everything if `term` is a later one. Generations begin at a random number, because a master that restarts
+    /// may lead in its old term again.
     pub fn turn(&mut self, term: Term, now: Mono) {
         if self.term < term {
-            *self = Shares { term, began: now, index: self.index, ..Shares::default() };
+            let (index, generations) = (self.index, seam::rng::random_u64() >> 1);
+            *self = Shares { term, began: now, index, generations, ..Shares::default() };
             self.recent.forget(self.index);
         }
     }
@@ -134,7 +136,7 @@ impl Shares {
     fn begin(&mut self, session: SessionId, watched: Mono) {
         self.generations += 1;
         let sharer = Sharer {
-            generation: self.term.get().rotate_left(32) ^ self.generations,
+            generation: self.generations,
             began: self.index,
             watched,
             has_watched: false,
@@ -379,7 +381,7 @@ impl Shares {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(feature = "sim")))]
 mod tests {
     use super::*;
     use crate::pb::op::Op;
