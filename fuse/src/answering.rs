@@ -11,11 +11,10 @@ use mooseng::client::kernel::{Call, KernelCache, Request as Kind};
 use mooseng::errno::Errno;
 use mooseng::ids::InodeId;
 use mooseng::seam;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -154,12 +153,11 @@ impl MooseFilesystem {
             });
         }
         let _runtime = self.runtime.enter();
-        // No wake-up is lost, because the task polls the work again. A panic ends the request, not this thread.
-        let first = || work.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-        match catch_unwind(AssertUnwindSafe(first)) {
-            Ok(Poll::Ready(outcome)) => return send(reply, outcome),
-            Ok(Poll::Pending) => {}
-            Err(_) => return,
+        match seam::poll_once(work.as_mut()) {
+            Some(Poll::Ready(outcome)) => return send(reply, outcome),
+            Some(Poll::Pending) => {}
+            // A panic ends the request, not this thread.
+            None => return,
         }
         let shared = self.shared.clone();
         let answer = async move {

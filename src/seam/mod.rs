@@ -18,6 +18,6 @@ pub use disk::{DIRECT_ALIGN, Disk, DiskFile, DiskLock, OpenMode, Space, is_full,
 pub use memory::return_memory;
 pub use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 pub use pulse::Pulse;
-pub use work::{blocking, blocking_here, concurrently, settle, spawn, spawn_eager};
+pub use work::{blocking, blocking_here, concurrently, poll_once, settle, spawn, spawn_eager};
 #[cfg(feature = "sim")]
 pub use work::{on_stall, owe, owed};

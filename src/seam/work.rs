@@ -1,6 +1,9 @@
 //! Tasks, and work that blocks.
 
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
 pub use tokio::task::JoinHandle;
 
 /// Starts a task on the calling node's runtime.
@@ -10,6 +13,14 @@ where
     F::Output: Send + 'static,
 {
     tokio::spawn(future)
+}
+
+/// Runs a future on the calling thread until it first waits. Nothing wakes the future, so the caller must give a pending
+/// one to a task, which polls it again. `None` if the future has panicked: the panic hook has reported that, and the
+/// caller goes on.
+#[inline]
+pub fn poll_once<F: Future + ?Sized>(future: Pin<&mut F>) -> Option<Poll<F::Output>> {
+    catch_unwind(AssertUnwindSafe(|| future.poll(&mut Context::from_waker(Waker::noop())))).ok()
 }
 
 /// Starts a task and runs it on the calling thread until it first waits. So a request is sent by the thread that
@@ -22,11 +33,7 @@ where
     #[cfg(not(feature = "sim"))]
     {
         let mut future = Box::pin(future);
-        // No wake-up is lost: the spawned task polls the future again.
-        let mut cx = std::task::Context::from_waker(std::task::Waker::noop());
-        let first = std::panic::AssertUnwindSafe(|| future.as_mut().poll(&mut cx).is_pending());
-        // A panic ends the task, not the caller. The panic hook has already reported it.
-        if std::panic::catch_unwind(first).unwrap_or(false) {
+        if poll_once(future.as_mut()) == Some(Poll::Pending) {
             spawn(future);
         }
     }
