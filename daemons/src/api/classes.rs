@@ -5,7 +5,6 @@ use crate::fail::Fail;
 use mooseng::erasure::Layout;
 use mooseng::pb;
 use serde::Serialize;
-use std::path::PathBuf;
 
 /// A storage class. [`pb::Policy`] explains the last three fields.
 #[derive(Serialize)]
@@ -57,7 +56,7 @@ pub(crate) struct ClassOfPath {
 /// The class that a call has chosen for a path.
 #[derive(Serialize)]
 pub(crate) struct ChosenClass {
-    pub path: PathBuf,
+    pub path: String,
     pub class: String,
 }
 
@@ -141,7 +140,7 @@ impl Target {
             }
         };
         self.write_class(&name, layout).await?;
-        Ok(ChosenClass { path: self.typed.clone(), class: name })
+        Ok(ChosenClass { path: self.typed.display().to_string(), class: name })
     }
 }
 

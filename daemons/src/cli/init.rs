@@ -29,7 +29,7 @@ pub(super) struct InitArgs {
 #[derive(serde::Serialize)]
 struct NewCluster {
     cluster: String,
-    data: PathBuf,
+    data: String,
     credential: Option<String>,
 }
 
@@ -51,7 +51,8 @@ pub(super) fn run(common: &Common, args: &InitArgs) -> Result<(), Fail> {
     let credential =
         crate::nodes::format_master(&dir, cluster, layout, &limits, !args.without_identity)?;
     if common.json {
-        out::json(&NewCluster { cluster: cluster.to_string(), data: dir, credential });
+        let data = dir.display().to_string();
+        out::json(&NewCluster { cluster: cluster.to_string(), data, credential });
     } else {
         say!("cluster {cluster}");
         say!("start its first master: mooseng-master --data {}", dir.display());

@@ -16,13 +16,13 @@ pub(super) struct UmountArgs {
 
 #[derive(serde::Serialize)]
 struct Unmounted {
-    unmounted: PathBuf,
+    unmounted: String,
 }
 
 pub(super) fn run(common: &Common, args: &UmountArgs) -> Result<(), Fail> {
     let dir = unmount(&args.dir, args.manner)?;
     if common.json {
-        out::json(&Unmounted { unmounted: dir });
+        out::json(&Unmounted { unmounted: dir.display().to_string() });
     }
     Ok(())
 }

@@ -111,6 +111,18 @@ fn wrong_mount_points_are_one_line() {
 }
 
 #[test]
+fn json_names_a_path_that_is_not_utf8() {
+    use std::os::unix::ffi::OsStrExt;
+    let temp = TempDir::new("latin1");
+    let dir = temp.path().join(std::ffi::OsStr::from_bytes(b"M\xfcller"));
+    let mut init = std::process::Command::new(common::program("mooseng"));
+    let output = init.args(["--json", "init", "--data"]).arg(&dir).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let printed: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(printed["data"], format!("{}/M\u{fffd}ller", text(temp.path())));
+}
+
+#[test]
 fn a_closed_pipe_is_no_error() {
     use std::process::{Command, Stdio};
     let temp = common::TempDir::new("pipe");
