@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Measures all figures of docs/reference/benchmarks.md in one run, in about 20 minutes. Needs root and an idle machine.
+# Measures all figures of benchmarks.md and transport-benchmarks.md in docs/reference in one run, in about 20 minutes.
+# Needs root and an idle machine.
 set -euo pipefail
 cd "$(dirname "$0")"
 ../.ci/install iproute2 python3 rsync fuse3 libfuse3-dev pkg-config vde-switch vde-wirefilter vdeplug

@@ -30,3 +30,29 @@ soon() {
     done
     eval "$1"
 }
+
+# local_cluster CHUNKSERVERS [MASTERS]: starts a cluster at the address $host, with its data in the current directory.
+host=127.0.0.1
+local_cluster() {
+    local admin="mooseng --masters $host" n
+    mooseng init --data master1 > /dev/null
+    local_master 1
+    soon "$admin token master"
+    for n in $(seq 2 "${2:-1}"); do
+        local_master $n --join "$($admin token master 2> /dev/null)"
+        soon "$admin master add $(master_address $n)"
+    done
+    for n in $(seq "$1"); do
+        mkdir server$n
+        mooseng-chunkserver --data server$n --listen $host:943$n --masters $host &
+    done
+    soon "$admin chunkserver list | grep s$1"
+}
+
+# local_master NUMBER [FLAGS]: starts a master of that cluster, and keeps its process id in master_pids.
+local_master() {
+    mooseng-master --data master$1 --listen "$(master_address $1)" "${@:2}" &
+    master_pids[$1]=$!
+    disown
+}
+master_address() { echo $host:$((9418 + 2 * $1)); }

@@ -2,12 +2,8 @@
 # Shows a mount's memory while it makes $1 small files (1,000,000), and then writes and reads 1 GiB.
 # Needs root, and Debian's iproute2 and python3.
 . "$(dirname "$0")/common.sh"
-mkdir -p mount 1 2
-mooseng init --data master > /dev/null
-mooseng-master --data master --listen 127.0.0.1 &
-soon "mooseng --masters 127.0.0.1 token master"
-for n in 1 2; do mooseng-chunkserver --data $n --listen 127.0.0.1:943$n --masters 127.0.0.1 & done
-soon "mooseng --masters 127.0.0.1 chunkserver list | grep s2"
+mkdir mount
+local_cluster 2
 mooseng-mount -f 127.0.0.1 mount &
 pid=$!
 soon "mountpoint mount"
