@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Measures all figures of benchmarks.md and transport-benchmarks.md in docs/reference in one run, in about 20 minutes.
+# Measures all figures of benchmarks.md and transport-benchmarks.md in docs/reference in one run, in about 40 minutes.
 # Needs root and an idle machine.
 set -euo pipefail
 cd "$(dirname "$0")"
-../.ci/install iproute2 python3 rsync fuse3 libfuse3-dev pkg-config vde-switch vde-wirefilter vdeplug
+../.ci/install git iproute2 python3 rsync fuse3 libfuse3-dev pkg-config vde-switch vde-wirefilter vdeplug
 echo "commit $(git rev-parse --short HEAD), Linux $(uname -r), $(nproc) cores"
 part() { echo "== $*" && "$@"; }
 part ./passthrough.sh --rounds 3 --size-mib 512 --files 2000 --accesses 2000 --tree-files 2000
@@ -12,3 +12,4 @@ part ./memory.sh 600000
 part env MIB=8 ./slow_links.sh
 part ./compression.sh
 part ./regions.sh 20
+part ./sharing.sh

@@ -56,3 +56,6 @@ local_master() {
     disown
 }
 master_address() { echo $host:$((9418 + 2 * $1)); }
+
+# mounts NAME...: mounts that cluster on new directories, ten at a time.
+mounts() { mkdir "$@" && printf '%s\n' "$@" | xargs -n 1 -P 10 mooseng-mount $host; }

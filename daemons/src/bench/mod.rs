@@ -1,21 +1,27 @@
 //! `mooseng bench`: measures how fast a directory is, or compares directories in interleaved rounds.
 
+mod cached;
 mod caches;
 mod report;
+mod second;
 mod shared;
 mod small;
 mod stream;
 mod tree;
 
 use crate::fail::Fail;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use report::{Report, Results};
+use second::{Pair, exchanges, readers, writers};
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tree::SourceTree;
+
+/// Longer than the second for which a mount may use cached names and attributes that it cannot be sure of.
+const PAST_TTL: Duration = Duration::from_millis(1_200);
 
 #[derive(Args)]
 pub(crate) struct BenchArgs {
@@ -24,6 +30,14 @@ pub(crate) struct BenchArgs {
     /// Another directory to compare with; all are measured in turns. Can be given several times
     #[arg(long, value_name = "DIR2")]
     against: Vec<PathBuf>,
+    /// The same directory through another mount: measures what two mounts get that share files. Give it once for DIR,
+    /// and then once for each --against
+    #[arg(long, value_name = "DIR2")]
+    second: Vec<PathBuf>,
+    /// Workloads to run, separated by commas; those from `exchanges` on need --second. Without this flag all of those
+    /// run if --second is given, and otherwise all before them
+    #[arg(long, value_delimiter = ',', value_name = "WORKLOAD")]
+    only: Vec<Workload>,
     /// Number of rounds; the report shows their medians
     #[arg(long, default_value_t = 5)]
     rounds: usize,
@@ -36,12 +50,51 @@ pub(crate) struct BenchArgs {
     /// Number of small files
     #[arg(long, default_value_t = 5000)]
     files: usize,
-    /// Number of random reads and writes
+    /// Number of random reads and writes, and of hand-overs, appends and increments
     #[arg(long, default_value_t = 5000)]
     accesses: usize,
     /// Number of files in the source tree that tar, grep, rsync and rm work on
     #[arg(long, default_value_t = 5400)]
     tree_files: usize,
+    /// Number of exchanges of each kind, in which one mount changes a file and the second one looks
+    #[arg(long, default_value_t = 1000)]
+    exchanges: usize,
+    /// Seconds after which a measurement on two mounts ends early, in each round
+    #[arg(long, default_value_t = 10)]
+    seconds: u32,
+}
+
+/// Measurements that run together, and that `--only` can choose.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+enum Workload {
+    LargeFile,
+    CachedFile,
+    SmallFiles,
+    OneDirectory,
+    SourceTree,
+    Exchanges,
+    HandOvers,
+    Appends,
+    Watched,
+    Creates,
+    Increments,
+    Walks,
+}
+
+impl Workload {
+    /// Its name on the command line.
+    fn name(self) -> String {
+        self.to_possible_value().expect("no workload is hidden").get_name().to_owned()
+    }
+
+    fn needs_second(self) -> bool {
+        self >= Workload::Exchanges
+    }
+
+    /// In which rounds it runs: 2 means in every second one.
+    fn every(self) -> usize {
+        if matches!(self, Workload::SourceTree | Workload::Walks) { 2 } else { 1 }
+    }
 }
 
 /// Rounds and sizes of a run.
@@ -52,6 +105,9 @@ pub(crate) struct Sizes {
     pub(crate) files: usize,
     pub(crate) accesses: usize,
     pub(crate) tree_files: usize,
+    pub(crate) exchanges: usize,
+    /// After this time a measurement on two mounts ends early.
+    pub(crate) row_time_max: Duration,
 }
 
 impl BenchArgs {
@@ -62,6 +118,8 @@ impl BenchArgs {
             files: self.files.max(8),
             accesses: self.accesses.max(16),
             tree_files: self.tree_files.max(1),
+            exchanges: self.exchanges.max(1),
+            row_time_max: Duration::from_secs(self.seconds.max(1).into()),
         };
         if !self.quick {
             return full;
@@ -72,7 +130,37 @@ impl BenchArgs {
             files: full.files.min(200),
             accesses: full.accesses.min(200),
             tree_files: full.tree_files.min(200),
+            exchanges: full.exchanges.min(50),
+            row_time_max: Duration::from_secs(1),
         }
+    }
+
+    /// The workloads to run, in their order.
+    fn workloads(&self) -> Result<Vec<Workload>, Fail> {
+        let has_second = !self.second.is_empty();
+        if let Some(workload) = self.only.iter().find(|one| one.needs_second() && !has_second) {
+            return Err(Fail::usage(format!("--only {} needs --second", workload.name())));
+        }
+        let is_chosen = |workload: &Workload| match self.only.as_slice() {
+            [] => workload.needs_second() == has_second,
+            only => only.contains(workload),
+        };
+        Ok(Workload::value_variants().iter().copied().filter(is_chosen).collect())
+    }
+
+    /// Prepares the measured directories.
+    fn places(&self) -> Result<Vec<Place>, Fail> {
+        if !self.second.is_empty() && self.second.len() != 1 + self.against.len() {
+            return Err(Fail::usage("give --second once for DIR, and once for each --against"));
+        }
+        let place = |(number, dir): (usize, &PathBuf)| {
+            let mut place = Place::new(dir)?;
+            if let Some(second) = self.second.get(number) {
+                place.second = Some(second::find(&place, number, second)?);
+            }
+            Ok(place)
+        };
+        std::iter::once(&self.dir).chain(&self.against).enumerate().map(place).collect()
     }
 }
 
@@ -82,13 +170,19 @@ pub(crate) struct Place {
     pub(crate) name: String,
     /// The benchmark's own directory inside.
     pub(crate) work: PathBuf,
+    /// The same directory through a second mount.
+    pub(crate) second: Option<PathBuf>,
 }
 
 impl Place {
+    fn work_name() -> String {
+        format!("mooseng-bench-{}", std::process::id())
+    }
+
     fn new(dir: &Path) -> Result<Place, Fail> {
-        let work = dir.join(format!("mooseng-bench-{}", std::process::id()));
+        let work = dir.join(Place::work_name());
         std::fs::create_dir(&work).map_err(|e| Fail::new(format!("{}: {e}", work.display())))?;
-        Ok(Place { name: dir.display().to_string(), work })
+        Ok(Place { name: dir.display().to_string(), work, second: None })
     }
 }
 
@@ -100,41 +194,61 @@ impl Drop for Place {
 
 /// Runs the benchmark and prints what it measured.
 pub(crate) fn run(json: bool, args: &BenchArgs) -> Result<(), Fail> {
-    let sizes = args.sizes();
-    let dirs = std::iter::once(&args.dir).chain(&args.against);
-    let places = dirs.map(|dir| Place::new(dir)).collect::<Result<Vec<Place>, Fail>>()?;
-    let tree = SourceTree::new(sizes.tree_files)?;
-    let mut report = Report::new(&places, sizes);
-    // Each workload with its name. The number says in which rounds it runs: 2 means in every second one.
-    let workloads: [(&str, usize, &Workload<'_>); 4] = [
-        ("large file", 1, &|place, results| stream::run(place, sizes, results)),
-        ("small files", 1, &|place, results| small::run(place, sizes, results)),
-        ("one directory", 1, &|place, results| shared::run(place, sizes, results)),
-        ("source tree", 2, &|place, results| tree.run(place, results)),
-    ];
+    let (report, failures) = measure(args, !json)?;
+    report.print(json);
+    match failures {
+        0 => Ok(()),
+        _ => Err(Fail::new("a workload on two mounts has failed; the report says why")),
+    }
+}
+
+/// Runs all rounds. Also returns how often a workload on two mounts has failed. The others go on after that, because a
+/// filesystem may lack what one of them needs, such as locks.
+fn measure(args: &BenchArgs, shows_progress: bool) -> Result<(Report, usize), Fail> {
+    let (sizes, workloads, places) = (args.sizes(), args.workloads()?, args.places()?);
+    let needs_tree = workloads.contains(&Workload::SourceTree);
+    let tree = needs_tree.then(|| SourceTree::new(sizes.tree_files)).transpose()?;
+    let (mut report, mut failures) = (Report::new(&places, sizes), 0);
     for round in 0..sizes.rounds {
-        for (name, every, workload) in workloads {
-            if !round.is_multiple_of(every) {
-                continue;
-            }
+        for workload in workloads.iter().filter(|one| round.is_multiple_of(one.every())) {
             // If there are several directories, they take turns in being measured first.
             for turn in 0..places.len() {
-                let index = (turn + round / every) % places.len();
-                let place = &places[index];
-                if !json {
+                let index = (turn + round / workload.every()) % places.len();
+                let (place, name) = (&places[index], workload.name());
+                if shows_progress {
                     eprintln!("round {} of {}: {name}, {}", round + 1, sizes.rounds, place.name);
                 }
-                workload(place, &mut Results { report: &mut report, place: index })?;
+                let results = &mut Results { report: &mut report, place: index };
+                let mut on_two = |run: fn(&Pair, &mut Results<'_>) -> io::Result<()>| {
+                    let pair = Pair::new(place, &format!("{name}-{round}"), sizes);
+                    if let Err(error) = pair.and_then(|pair| run(&pair, results)) {
+                        results.leave_out(&name, error.to_string());
+                        failures += 1;
+                    }
+                };
+                match workload {
+                    Workload::LargeFile => stream::run(place, sizes, results)?,
+                    Workload::CachedFile => cached::run(place, sizes, results)?,
+                    Workload::SmallFiles => small::run(place, sizes, results)?,
+                    Workload::OneDirectory => shared::run(place, sizes, results)?,
+                    Workload::SourceTree => {
+                        tree.as_ref().expect("made for this workload").run(place, results)?;
+                    }
+                    Workload::Exchanges => on_two(exchanges::run),
+                    Workload::HandOvers => on_two(writers::hand_over),
+                    Workload::Appends => on_two(writers::append),
+                    Workload::Watched => on_two(readers::watch),
+                    Workload::Creates => on_two(writers::create),
+                    Workload::Increments => on_two(writers::increment),
+                    Workload::Walks => on_two(readers::walk),
+                }
             }
         }
     }
-    report.print(json);
-    Ok(())
+    Ok((report, failures))
 }
 
-type Workload<'a> = dyn Fn(&Place, &mut Results<'_>) -> Result<(), Fail> + 'a;
-
-/// A measured quantity. Larger is better for all of them.
+/// A measured quantity. Larger is better for speeds, and smaller for counts of errors.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Metric {
     pub(crate) name: &'static str,
@@ -168,6 +282,11 @@ pub(crate) fn timed<F>(threads: usize, work: F) -> Result<f64, Fail>
 where
     F: Fn(usize) -> io::Result<()> + Sync,
 {
+    on_threads(threads, work).map_err(|e| Fail::new(format!("the benchmark failed: {e}")))
+}
+
+/// [`timed`], which returns the error of a thread as it is.
+fn on_threads(threads: usize, work: impl Fn(usize) -> io::Result<()> + Sync) -> io::Result<f64> {
     let begin = Instant::now();
     let outcome: io::Result<()> = thread::scope(|scope| {
         let running: Vec<_> = (0..threads)
@@ -181,9 +300,7 @@ where
         };
         running.into_iter().try_for_each(join)
     });
-    let seconds = begin.elapsed().as_secs_f64();
-    outcome.map_err(|e| Fail::new(format!("the benchmark failed: {e}")))?;
-    Ok(seconds)
+    outcome.map(|()| begin.elapsed().as_secs_f64())
 }
 
 /// Adds the path to an error.
@@ -199,29 +316,51 @@ fn describe(path: &Path, error: &dyn Display) -> String {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_quick_run_measures_everything_on_both_directories() {
-        let dirs = ["a", "b"].map(|name| {
-            let dir = std::env::temp_dir().join(format!("mooseng-{name}-{}", std::process::id()));
+    /// A temporary directory. Dropping it removes it.
+    pub(super) struct Scratch(Place);
+
+    impl Scratch {
+        pub(super) fn new(name: &str) -> Scratch {
+            let work = std::env::temp_dir().join(format!("mooseng-{name}-{}", std::process::id()));
+            Scratch(Place { name: name.to_owned(), work, second: None })
+        }
+
+        pub(super) fn dir(&self, name: &str) -> PathBuf {
+            let dir = self.0.work.join(name);
             std::fs::create_dir_all(&dir).unwrap();
             dir
-        });
-        let sizes =
-            Sizes { rounds: 1, file_bytes: 2 << 20, files: 16, accesses: 16, tree_files: 120 };
-        let places = dirs.iter().map(|dir| Place::new(dir).unwrap()).collect::<Vec<_>>();
-        let mut report = Report::new(&places, sizes);
-        let tree = SourceTree::new(sizes.tree_files).unwrap();
-        for (index, place) in places.iter().enumerate() {
-            let results = &mut Results { report: &mut report, place: index };
-            stream::run(place, sizes, results).unwrap();
-            small::run(place, sizes, results).unwrap();
-            shared::run(place, sizes, results).unwrap();
-            tree.run(place, results).unwrap();
         }
-        let value = report.as_json();
+
+        /// The arguments of a command line in which `A` and `B` stand for two directories.
+        fn args(&self, line: &str) -> BenchArgs {
+            let mut args = parse(line);
+            let dirs = [&mut args.dir].into_iter().chain(&mut args.against).chain(&mut args.second);
+            dirs.for_each(|dir| *dir = self.dir(dir.to_str().unwrap()));
+            args
+        }
+
+        fn assert_clean(&self) {
+            for dir in ["A", "B"].map(|name| self.dir(name)) {
+                assert_eq!(std::fs::read_dir(dir).unwrap().count(), 0, "files of the run are left");
+            }
+        }
+    }
+
+    pub(super) fn parse(line: &str) -> BenchArgs {
+        let command = BenchArgs::augment_args(clap::Command::new("bench").no_binary_name(true));
+        let matches = command.try_get_matches_from(line.split(' ')).unwrap();
+        clap::FromArgMatches::from_arg_matches(&matches).unwrap()
+    }
+
+    #[test]
+    fn a_quick_run_measures_everything_on_both_directories() {
+        let scratch = Scratch::new("quick");
+        let line =
+            "A --against B --rounds 1 --size-mib 2 --files 16 --accesses 16 --tree-files 120";
+        let value = measure(&scratch.args(line), false).unwrap().0.as_json();
         let results = value["results"].as_array().unwrap();
         let left_out = value["left_out"].as_array().unwrap();
-        assert_eq!(results.len() + left_out.len() / places.len(), 33, "{value:#}");
+        assert_eq!(results.len() + left_out.len() / 2, 34, "{value:#}");
         for one in left_out {
             let reason = one["reason"].as_str().unwrap();
             assert!(reason.ends_with("is not installed"), "{one}");
@@ -230,11 +369,39 @@ mod tests {
             assert!(result["ratio"].as_f64().unwrap() > 0.0, "{result}");
             assert_eq!(result["places"].as_array().unwrap().len(), 2);
         }
-        drop(places);
-        for dir in dirs {
-            assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0, "files of the run are left");
-            std::fs::remove_dir(dir).unwrap();
+        scratch.assert_clean();
+    }
+
+    #[test]
+    fn a_local_directory_as_its_own_second_mount_is_never_stale() {
+        let scratch = Scratch::new("second");
+        let args = scratch.args("A --second A --quick --rounds 1 --exchanges 10");
+        let (report, failures) = measure(&args, false).unwrap();
+        let value = report.as_json();
+        let results = value["results"].as_array().unwrap();
+        assert_eq!((results.len(), failures), (27, 0), "{value:#}");
+        for result in results {
+            let place = &result["places"][0];
+            match result["unit"].as_str().unwrap() {
+                "stale" | "lost" => assert!(place["count"] == 0 && place["of"] != 0, "{result}"),
+                _ => assert!(place["median"].as_f64().unwrap() > 0.0, "{result}"),
+            }
         }
+        scratch.assert_clean();
+    }
+
+    #[test]
+    fn a_wrong_second_mount_is_refused() {
+        let scratch = Scratch::new("refused");
+        for (line, says) in [
+            ("A --only appends", "--only appends needs --second"),
+            ("A --against B --second A", "once for each --against"),
+            ("A --against B --second A --second A", "/B through another mount, but"),
+        ] {
+            let fail = measure(&scratch.args(line), false).err().expect(line);
+            assert!(fail.code() == 2 && fail.to_string().contains(says), "{line}: {fail}");
+        }
+        scratch.assert_clean();
     }
 
     #[test]

@@ -1,17 +1,14 @@
 //! Measures many small files.
 
 use super::report::Results;
-use super::{Place, Sizes, at, caches, metric, noise, timed};
+use super::{PAST_TTL, Place, Sizes, at, caches, metric, noise, timed};
 use crate::fail::Fail;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// Size of each file.
 const BYTES: usize = 4096;
-/// Longer than a mount uses cached names and attributes without asking the masters.
-const PAST_TTL: Duration = Duration::from_millis(1_200);
 
 /// Names of the measured steps in the report.
 struct Names {
@@ -98,7 +95,7 @@ fn steps(
         Ok(())
     };
     measure(names.create, &|dir, n| File::create(dir.join(format!("f{n}")))?.write_all(&data))?;
-    // The caches stay: the mount knows the files that it created, but must ask the masters whether they have changed.
+    // The caches stay: the mount knows the files that it created, but may have to ask whether they have changed.
     std::thread::sleep(PAST_TTL);
     measure(names.stat_known, &|dir, n| fs::symlink_metadata(dir.join(format!("f{n}"))).map(drop))?;
     std::thread::sleep(PAST_TTL);

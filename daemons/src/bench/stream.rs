@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// Size of a random access.
-const BLOCK: usize = 4096;
+pub(super) const BLOCK: usize = 4096;
 /// Size of a sequential access.
 const PIECE: usize = 1 << 20;
 const READERS: usize = 16;
@@ -52,7 +52,7 @@ pub(super) fn run(place: &Place, sizes: Sizes, results: &mut Results<'_>) -> Res
     std::fs::remove_file(&path).map_err(|e| Fail::new(format!("{}: {e}", path.display())))
 }
 
-fn write(path: &Path, bytes: u64) -> io::Result<()> {
+pub(super) fn write(path: &Path, bytes: u64) -> io::Result<()> {
     let mut file = File::create(path)?;
     let piece = noise(bytes, PIECE);
     let mut left = bytes;
@@ -65,7 +65,11 @@ fn write(path: &Path, bytes: u64) -> io::Result<()> {
 }
 
 fn read(path: &Path, bytes: u64) -> io::Result<()> {
-    let mut file = File::open(path)?;
+    read_all(&mut File::open(path)?, bytes)
+}
+
+/// Reads a file of `bytes` bytes to its end.
+pub(super) fn read_all(file: &mut File, bytes: u64) -> io::Result<()> {
     let mut piece = vec![0; PIECE];
     let mut seen = 0;
     loop {
@@ -78,7 +82,7 @@ fn read(path: &Path, bytes: u64) -> io::Result<()> {
 }
 
 /// Random offsets of blocks in a file of `bytes` bytes.
-fn offsets(bytes: u64, seed: u64) -> impl Iterator<Item = u64> {
+pub(super) fn offsets(bytes: u64, seed: u64) -> impl Iterator<Item = u64> {
     let blocks = (bytes / BLOCK as u64).max(1);
     let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
     std::iter::repeat_with(move || random.next() % blocks * BLOCK as u64)

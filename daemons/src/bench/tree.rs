@@ -60,21 +60,7 @@ impl Source {
 
 impl SourceTree {
     pub(super) fn new(files: usize) -> Result<SourceTree, Fail> {
-        let mut dirs = vec![ROOT.to_owned()];
-        for number in 1..DIRS {
-            let path = format!("{}/d{number}", dirs[(number - 1) / SUBDIRS]);
-            dirs.push(path);
-        }
-        let mut random = Random(0x9e37_79b9_7f4a_7c15);
-        let mut below = |bound: usize| (random.next() % bound as u64) as usize;
-        let file = |number: usize| {
-            let path = format!("{}/f{number}", dirs[below(DIRS)]);
-            let range = below(SIZES.len() - 1);
-            let [least, most] = [range, range + 1].map(|at| SIZES[at]);
-            Source { path, number, bytes: least + below(most - least) }
-        };
-        let mut files: Vec<Source> = (0..files).map(file).collect();
-        files.sort_by(|a, b| a.path.cmp(&b.path));
+        let (dirs, files) = plan(files);
         let archive = archive(&dirs, &files)
             .map_err(|e| Fail::new(format!("cannot make an archive in memory: {e}")))?;
         let origin = origin(&dirs, &files);
@@ -88,7 +74,7 @@ impl SourceTree {
             let metric = metric(name, "files/s");
             match seconds {
                 Ok(seconds) => results.add(metric, self.files.len() as f64 / seconds),
-                Err(reason) => results.leave_out(metric, reason),
+                Err(reason) => results.leave_out(name, reason),
             }
         };
         let unpacked = self.unpack(&place.work);
@@ -162,11 +148,37 @@ impl SourceTree {
     }
 }
 
+/// The directories and the files of a tree with this number of files.
+fn plan(files: usize) -> (Vec<String>, Vec<Source>) {
+    let mut dirs = vec![ROOT.to_owned()];
+    for number in 1..DIRS {
+        let path = format!("{}/d{number}", dirs[(number - 1) / SUBDIRS]);
+        dirs.push(path);
+    }
+    let mut random = Random(0x9e37_79b9_7f4a_7c15);
+    let mut below = |bound: usize| (random.next() % bound as u64) as usize;
+    let file = |number: usize| {
+        let path = format!("{}/f{number}", dirs[below(DIRS)]);
+        let range = below(SIZES.len() - 1);
+        let [least, most] = [range, range + 1].map(|at| SIZES[at]);
+        Source { path, number, bytes: least + below(most - least) }
+    };
+    let mut files: Vec<Source> = (0..files).map(file).collect();
+    files.sort_by(|a, b| a.path.cmp(&b.path));
+    (dirs, files)
+}
+
+/// Writes a tree with this number of files into a directory.
+pub(super) fn write_new(files: usize, into: &Path) -> io::Result<()> {
+    let (dirs, files) = plan(files);
+    write(&dirs, &files, into)
+}
+
 /// Writes the tree to a temporary directory, or tells why rsync cannot be measured.
 fn origin(dirs: &[String], files: &[Source]) -> Result<Place, String> {
     succeed(Command::new("rsync").arg("--version"))?;
     let work = std::env::temp_dir().join(format!("mooseng-bench-tree-{}", std::process::id()));
-    let place = Place { name: work.display().to_string(), work };
+    let place = Place { name: work.display().to_string(), work, second: None };
     write(dirs, files, &place.work).map_err(|e| e.to_string())?;
     Ok(place)
 }
@@ -243,7 +255,7 @@ fn time(command: &mut Command) -> Result<(f64, Output), String> {
 }
 
 /// [`time`], which also returns an error if the program fails.
-fn succeed(command: &mut Command) -> Result<(f64, Output), String> {
+pub(super) fn succeed(command: &mut Command) -> Result<(f64, Output), String> {
     let (seconds, output) = time(command)?;
     if output.status.success() { Ok((seconds, output)) } else { Err(complaint(&output)) }
 }
