@@ -31,7 +31,7 @@ pub(crate) struct Cli {
     /// The word that `mooseng token master` prints, or addresses of the masters of the cluster to join
     #[arg(long, value_delimiter = ',', value_name = "TOKEN|ADDR")]
     join: Vec<String>,
-    /// Addresses to which other masters of its group have moved, separated by commas
+    /// Addresses of other masters that have moved, or that are not reached at those in the token, separated by commas
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     masters: Vec<String>,
     /// Where the master stands, such as region=eu; a mount is in the region of the master that answers fastest
@@ -73,10 +73,11 @@ fn run(cli: Cli) -> Result<(), Fail> {
     };
     let metrics = nodes::metrics_address(&config)?;
     let (admission, mut join) = credentials::joining("mooseng-master", &cli.join, &config)?;
-    let moved = config.masters_or(&cli.masters)?;
-    // Only --join makes a new master of an empty directory.
-    if dir.join("superblock").exists() {
-        join.splice(..0, moved);
+    let named = config.masters_or(&cli.masters)?;
+    // These addresses alone make no new master of an empty directory. A token has only the masters' first addresses,
+    // which this machine may not reach.
+    if admission.token.is_some() || dir.join("superblock").exists() {
+        join.splice(..0, named);
     }
     let (fatal, failed) = mpsc::channel(1);
     let plan = MasterPlan {

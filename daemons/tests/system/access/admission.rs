@@ -140,6 +140,30 @@ fn a_token_admits_and_bad_ones_name_the_remedy() {
 }
 
 #[test]
+fn a_master_joins_through_an_address_that_its_token_lacks() {
+    let _turn = turn();
+    let cluster = Cluster::start("elsewhere", Options::new(1, 0));
+    let masters = cluster.masters_flag();
+    // No master listens at the token's address, as if that were in a network which the new master does not reach.
+    let token = pb::JoinToken {
+        masters: vec![format!("127.0.0.1:{}", free_ports(1))],
+        ..pb::JoinToken::from_word(&cluster.token("master")).unwrap()
+    };
+    let (mut command, _) = newcomer(&cluster, "master", "flag", &token.to_word());
+    let _by_flag = cluster.run_beside("flag", command.args(["--masters", &masters]));
+    until("the master with --masters has joined", 30, || (group(&cluster).0 == 2).then_some(()));
+    let (mut command, _) = newcomer(&cluster, "master", "setting", &token.to_word());
+    let _by_setting =
+        cluster.run_beside("setting", command.env("MOOSENG_CLUSTER__MASTERS", &masters));
+    until("the master with the setting has joined", 30, || (group(&cluster).0 == 3).then_some(()));
+
+    let mut command = cluster.stranger("mooseng-master");
+    command.arg("--data").arg(cluster.temp.dir("unmounted")).args(["--masters", &masters]);
+    let line = refused("mooseng-master", &mut command, 1);
+    assert!(line.contains("not a master's data directory"), "without a token: {line}");
+}
+
+#[test]
 fn bad_credentials_name_the_remedy() {
     let _turn = turn();
     let cluster = Cluster::start("credentials", Options::new(1, 0));
