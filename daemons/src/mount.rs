@@ -229,6 +229,7 @@ fn is_known(option: &str) -> bool {
 async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
     let mut stop = Stop::catch()?;
     let limits = Arc::new(config.limits.limits()?);
+    let names_export = !plan.admission.export.is_empty();
     let (admission, report) = waiting::watched(plan.admission, &plan.masters);
     let settings = ClientConfig {
         masters: plan.masters.clone(),
@@ -243,6 +244,10 @@ async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
         client = client => client.map_err(Fail::new)?,
         never = report => match never {},
     };
+    let export = client.trust().credential().export.clone();
+    if !names_export && !export.is_empty() {
+        tracing::info!("this mount uses the open export {export}; -o export=NAME chooses another");
+    }
     if let Some(line) = client.unreachable_servers().await {
         tracing::warn!("{line}");
     }

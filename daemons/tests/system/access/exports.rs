@@ -180,6 +180,24 @@ fn a_mount_follows_the_changes_of_its_export() {
 }
 
 #[test]
+fn a_mount_that_names_no_export_says_which_open_one_it_uses() {
+    let _turn = turn();
+    let cluster = Cluster::start("unnamed", Options::new(1, 0));
+    for flags in ["c", "a --from 10.1.2.3", "b --ro"] {
+        cluster.admin(&format!("export create {flags} --volume / --open"));
+    }
+    crate::common::need_fuse();
+    let (dir, mut command) = (cluster.temp.dir("mount"), cluster.stranger("mooseng-mount"));
+    command.args(["-f", &cluster.masters_flag()]).arg(&dir);
+    let mount = Mount { dir, daemon: Some(cluster.run_beside("mount", &mut command)) };
+    let log = until("the mount is up", 30, || {
+        Some(mount.daemon.as_ref()?.log()).filter(|log| log.contains("mounted"))
+    });
+    assert!(log.contains("uses the open export b;"), "{log}");
+    fails(&mount, 0, "touch new", "Read-only");
+}
+
+#[test]
 fn no_capability_and_no_group_0_opens_the_files_of_root() {
     let _turn = turn();
     if Command::new("setpriv").arg("--version").output().is_err() {
