@@ -254,8 +254,16 @@ impl Link {
                 return Some(reply.term);
             }
             Some(reply) => {
-                let errno = Errno::new(reply.errno);
-                tracing::info!("registering again: the leader refused the heartbeat: {errno}");
+                match Errno::new(reply.errno) {
+                    Errno::ESTALE => {
+                        tracing::info!("the leader asks this chunkserver to register again");
+                    }
+                    errno => {
+                        tracing::info!(
+                            "registering again: the leader refused the heartbeat: {errno}"
+                        );
+                    }
+                }
                 self.registered = false;
             }
             None => {}

@@ -157,7 +157,8 @@ pub struct RaftCounters {
 
 /// The remedy for a master that may have lost votes or entries that it acknowledged.
 const REPLACE: &str = "remove this master from the group and start a new one in an empty \
-                       directory with --join; restore a single master from its backup";
+                       directory with --join; a single master can go on only with an earlier copy of \
+                       its whole directory, and loses all later changes";
 
 /// Creates an empty log in a new data directory. Call this before the node id is written to the directory, because
 /// a node with an id and without a log refuses to start (rule B4).

@@ -362,11 +362,13 @@ fn check_complete(disks: &[Claimed], forget: &[Uuid]) -> Result<BTreeSet<Uuid>, 
         for uuid in listed.filter(|uuid| !forget.contains(uuid)) {
             if !here.contains(&uuid) {
                 let what = format!("this server's disk {uuid} is missing");
+                let used = disks.iter().filter(|disk| !disk.fresh);
+                let ids: Vec<String> = used.map(|disk| disk.uuid().to_string()).collect();
                 let remedy = format!(
-                    "mount it and name its directory; if it is lost or in another machine, add \
-                     --forget-disk {uuid}; if this server runs on with it elsewhere, make a new \
-                     one of this disk with --join TOKEN and --adopt-disk {}",
-                    disk.uuid()
+                    "mount it and name its directory; if this is a new server with disks of \
+                     another one, start it with --join TOKEN and --adopt-disk {}; if the missing \
+                     disk is lost or has moved away, add --forget-disk {uuid}",
+                    ids.join(",")
                 );
                 return Err(DiskError::new(&*disk.disk, SUPERBLOCK, &what, &remedy));
             }

@@ -57,7 +57,8 @@ pub enum TableError {
     /// The disk returned other bytes than were written. A snapshot of another master can replace the file.
     #[error(
         "{file} is corrupt: {detail}; remove this master from the group and start a new one in an \
-         empty directory with --join; restore a single master from its backup"
+         empty directory with --join; a single master can go on only with an earlier copy of \
+         its whole directory, and loses all later changes"
     )]
     Corrupt {
         /// Path of the file.

@@ -74,7 +74,8 @@ pub enum WalError {
     #[error(
         "{file}: {detail}; this master may have lost votes or entries that it acknowledged and \
          must not take part again: remove it from the group and start a new one in an empty \
-         directory with --join; restore a single master from its backup"
+         directory with --join; a single master can go on only with an earlier copy of \
+         its whole directory, and loses all later changes"
     )]
     Corrupt { file: String, detail: String },
     /// The log was fenced by an earlier error.

@@ -9,6 +9,10 @@ use mooseng::pb::Owner;
 use mooseng::trust::credential::Place;
 use std::path::{Path, PathBuf};
 
+/// The help of `export set --all-as`, which can do less than the same flag of `export create`.
+const SET_ALL_AS: &str =
+    "Another user for an export that was created with --all-as; no other export can get the flag";
+
 #[derive(Subcommand)]
 pub(super) enum VolumeCommand {
     /// Make a volume of a new or empty directory
@@ -30,6 +34,7 @@ pub(super) enum ExportCommand {
     /// Show all exports
     List,
     /// Change an export; other rights end the sessions of its mounts, which lose what they have not synced
+    #[command(mut_arg("all_as", |flag| flag.help(SET_ALL_AS)))]
     Set {
         /// Name of the export
         name: String,

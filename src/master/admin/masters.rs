@@ -55,7 +55,7 @@ pub(super) async fn add_master(shared: &Shared, address: &str) -> Result<u64, Fa
             None => {
                 let text = format!(
                     "no master at {address} asks to be admitted: start one there with an empty \
-                     data directory and --join naming the masters"
+                     data directory and --join with the word of `mooseng token master`"
                 );
                 return Err(Failure::new(Code::FailedPrecondition, text));
             }

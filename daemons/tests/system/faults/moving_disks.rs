@@ -66,8 +66,10 @@ fn the_disks_of_a_dead_server_join_other_servers_with_the_only_copies() {
     let other = id_for("--forget-disk", &refusal(&[&one], port + 1, &[]));
     let first = start(&cluster, &[&one], port + 1, &["--forget-disk", &other]);
     until("chunks are lost", 30, || (cluster.try_status()?["unreadable"] != 0).then_some(()));
-    let other = id_for("--forget-disk", &refusal(&[&two], port + 2, &[]));
+    let line = refusal(&[&two], port + 2, &[]);
+    let other = id_for("--forget-disk", &line);
     let own = id_for("--adopt-disk", &refusal(&[&two], port + 2, &["--forget-disk", &other]));
+    assert_eq!(id_for("--adopt-disk", line.split("--forget-disk").next().unwrap()), own);
     let second = start(&cluster, &[&two], port + 2, &["--adopt-disk", &own]);
     is_whole("on a new server");
 
