@@ -314,8 +314,10 @@ impl Session {
         }
         for inode in wanted.into_iter().flatten() {
             let hold = op::Op::Hold(pb::HoldOp { inode: inode.get() });
+            // This counts the request, and locks no inode.
+            let changes = self.cache.begun(&hold);
             let hold = Operation::of(state.writing(), hold);
-            state.push(Queued::new(hold, None, at_ns));
+            state.push(Queued { changes, ..Queued::new(hold, None, at_ns) });
         }
         state.urgent = true;
         if !patient || self.fills_batch(&state) {
