@@ -48,6 +48,8 @@ impl Client {
             self.cache.dirty.changed(dropped, 0);
         }
         self.cache.dirty.remove(inode);
+        // The kernel has the old size until it gets the answer, so the old bytes must stay during this wait.
+        self.session.settled().await;
         drop(resizing);
         let view = inode.lock().view();
         view.ok_or(Errno::EIO)
@@ -103,6 +105,7 @@ impl Client {
         if kills {
             inode.lock().file().privileges.commit_answered(outcome.is_ok());
         }
+        self.session.settled().await;
         outcome.map(drop)
     }
 
