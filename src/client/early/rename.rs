@@ -64,13 +64,12 @@ impl InodeState {
         self.set_home(moved.at_home.then_some(home));
     }
 
-    /// Whether a rename of this dirty file can wait for its data in the session's stream.
+    /// Whether a rename of this dirty file can wait for its data in the session's stream. An earlier rename that waits
+    /// counts as an operation with an unknown result, which the caller has ruled out.
     fn can_be_awaited(&self) -> bool {
         let session = self.holding_session();
         let can = |file: &FileData| {
-            !file.uncommitted.is_frozen()
-                && !file.uncommitted.is_awaited()
-                && session == Some(file.uncommitted.session())
+            !file.uncommitted.is_frozen() && session == Some(file.uncommitted.session())
         };
         self.file.as_deref().is_some_and(can)
     }
