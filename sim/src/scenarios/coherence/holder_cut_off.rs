@@ -25,7 +25,7 @@ pub const SCENARIO: Scenario = Scenario {
     name: "holder_cut_off",
     about: "a mount is cut off just when it has answered before the masters",
     seeds: 4,
-    limit: Duration::from_secs(300),
+    limit: Duration::from_secs(400),
     must_count: &["calls answered without the network", "stories of holders"],
     run: |seed| Box::pin(run(seed)),
 };
@@ -36,6 +36,8 @@ const MOMENT: Duration = Duration::from_millis(100);
 const LEASE_OVER: Duration = Duration::from_millis(2_300);
 /// Within this time lost calls are repeated, and a living holder has given back what another mount wants.
 const GIVEN_BACK: Duration = Duration::from_secs(14);
+/// A mount gives up a rename whose data it cannot store for a minute.
+const GIVEN_UP: Duration = Duration::from_secs(70);
 const DIRECTORY: NewNode =
     NewNode { kind: FileKind::Directory, mode: 0o755, uid: 0, gid: 0, rdev: 0 };
 
@@ -50,8 +52,9 @@ async fn run(seed: u64) {
         another_mount_waits_for_the_data(Holder::new(&machine, "closed").await).await;
         a_lost_recall_is_repeated(Holder::new(&machine, "recalled").await).await;
         the_next_descriptor_reports_a_loss(Holder::new(&machine, "reported").await).await;
+        a_rename_without_data_is_given_up(Holder::new(&machine, "given up").await).await;
     });
-    program.ends(Duration::from_secs(200), "the stories do not end").await;
+    program.ends(Duration::from_secs(280), "the stories do not end").await;
     day.cluster.converge(&day.world).await;
 }
 
@@ -135,6 +138,23 @@ async fn the_next_descriptor_reports_a_loss(holder: Holder) {
         }
         holder.client.release(file).await;
     }
+}
+
+/// The rename holds up the stream, and with it the directory that another mount wants. The mount must give the rename
+/// up before the masters end its session. The file stays open, because a closed one is given up for other reasons.
+async fn a_rename_without_data_is_given_up(holder: Holder) {
+    let Holder { client, dir, other, .. } = &holder;
+    holder.cut(Role::Chunkserver);
+    holder.write("new").await;
+    at_once(client.rename(*dir, b"new", *dir, b"old", 0)).await;
+    let found = timeout(GIVEN_UP, other.lookup(*dir, b"old")).await;
+    if found != Ok(Err(Errno::ENOENT)) || client.stats().sessions_lost > 0 {
+        violation("O7", format!("a rename has no data for {GIVEN_UP:?}; a lookup gives {found:?}"));
+    }
+    if client.fsync_dir(*dir).await != Err(Errno::EIO) {
+        violation("O11", "fsync of a directory does not report a rename that was given up");
+    }
+    holder.world.no_holes();
 }
 
 /// O7: the call must return within `MOMENT`, because it needs neither masters nor chunkservers.

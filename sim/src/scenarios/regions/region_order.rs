@@ -1,4 +1,5 @@
-//! The regions have an order. The first one goes, comes back unsteadily, then with a wrong clock, and at last whole.
+//! The regions have an order. The first one goes, comes back unsteadily, then with a wrong clock, then without its
+//! chunkservers, and at last whole. In every fourth run the first region loses its voter and keeps an observer.
 //!
 //! Checked (O7): which region leads at each step; a writer gets no error; bad orders are refused.
 
@@ -7,6 +8,7 @@ use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::make;
+use crate::world::Role;
 use crate::world::regions::{Distances, REGIONS, region_of};
 use crate::{stats, trace};
 use std::time::Duration;
@@ -25,7 +27,12 @@ const RETURNS: &str = "leaderships that went back";
 
 async fn run(seed: u64) {
     let calm = CalmDay::new(seed).masters(3).chunkservers(6).deadline_s(20).clocks_off_ms(50);
-    let day = calm.frames(|net| net.regions = Some(Distances::of([30, 80, 30]))).begin().await;
+    let distances = Distances { observer: seed.is_multiple_of(4), ..Distances::of([30, 80, 30]) };
+    let calm = if distances.observer { calm.masters(6) } else { calm };
+    let day = calm.frames(|net| net.regions = Some(distances)).begin().await;
+    if distances.observer {
+        return observer_comes_first(&day).await;
+    }
     let (world, cluster, mut rng) = (&day.world, &day.cluster, day.world.rng("order"));
     let first = rng.index(REGIONS.len());
     let second = (first + 1 + rng.index(2)) % REGIONS.len();
@@ -50,9 +57,26 @@ async fn run(seed: u64) {
     world.step_clock(&master, 3_600_000);
     sleep(quiet * 3).await;
     leads(&day, second, "the first has a wrong clock");
+    // One silent chunkserver would count as dead after a while, but a whole silent region does not (rule R2).
+    let mut servers = world.names(Role::Chunkserver);
+    servers.retain(|server| there.contains(server));
+    let masters = world.names(Role::Master);
+    world.cut(&servers, &masters);
+    sleep(world.limits().server_suspect * 2).await;
     world.step_clock(&master, -3_600_000);
+    sleep(quiet * 2).await;
+    leads(&day, second, "the first has no chunkservers");
+    world.join(&servers, &masters);
     leads_soon(&day, first).await;
     stats::count(RETURNS);
+}
+
+/// The observer stands in the last of [`REGIONS`], beside master 6. It must not keep the next region from leading.
+async fn observer_comes_first(day: &Day) {
+    let second = usize::from(region_of(&day.leader().await) == 0);
+    day.cluster.order_regions(&day.world, &[REGIONS[2], REGIONS[second]]).await.expect("an order");
+    day.world.kill("m6");
+    leads_soon(day, second).await;
 }
 
 async fn writes(machine: Machine) {
