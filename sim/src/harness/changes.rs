@@ -11,7 +11,7 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 /// The general scenarios, which look for all kinds of mistakes.
-pub const SCENARIOS: [&str; 14] = [
+pub const SCENARIOS: [&str; 19] = [
     "wal_faults",
     "wal_model",
     "store_model",
@@ -26,6 +26,11 @@ pub const SCENARIOS: [&str; 14] = [
     "erasure_chaos",
     "client_model_chaos",
     "tables_model",
+    "lease_races",
+    "lock_turns",
+    "leases",
+    "locks",
+    "region_names",
 ];
 
 /// Most seeds of each other scenario.
@@ -174,8 +179,8 @@ mod tests {
     fn the_general_scenarios_take_turns_and_the_others_follow() {
         let runs = runs(SCENARIOS.len() + 1, &[scenario(SCENARIOS[0], 9), scenario("a story", 2)]);
         assert_eq!((&*runs[1].scenario, runs[1].seed), (SCENARIOS[1], 1));
-        assert_eq!((&*runs[14].scenario, runs[14].seed), (SCENARIOS[0], 2));
-        assert_eq!((&*runs[16].scenario, runs[16].seed, runs.len()), ("a story", 2, 17));
+        assert_eq!((&*runs[19].scenario, runs[19].seed), (SCENARIOS[0], 2));
+        assert_eq!((&*runs[21].scenario, runs[21].seed, runs.len()), ("a story", 2, 22));
     }
 
     #[test]

@@ -84,7 +84,10 @@ pub fn changes() -> Result<Vec<Change>, String> {
         let harmless = after("# no fault: ").map(str::to_owned);
         Change { label: patch.labels, file, about, harmless }
     };
-    Ok(patches_in(CHANGES)?.into_iter().map(change).collect())
+    let mut changes: Vec<Change> = patches_in(CHANGES)?.into_iter().map(change).collect();
+    // By their names, C100 would come before C11.
+    changes.sort_by_key(|change| change.label.len());
+    Ok(changes)
 }
 
 /// Whether the bug is a patch, and not a `guard!` in the sources that this program was built from.

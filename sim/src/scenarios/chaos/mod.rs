@@ -4,6 +4,8 @@ pub(super) mod cluster_chaos;
 pub(super) mod damage_chaos;
 mod erasure_chaos;
 pub(super) mod frame_chaos;
+mod lease_races;
+mod lock_turns;
 mod members_chaos;
 mod mutants;
 pub(super) mod namespace_chaos;
@@ -22,6 +24,8 @@ pub(super) static SUBJECT: Subject = Subject {
         members_chaos::SCENARIO,
         erasure_chaos::SCENARIO,
         cluster_chaos::LONG,
+        lease_races::SCENARIO,
+        lock_turns::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],
