@@ -180,6 +180,8 @@ pub struct Opens {
     since: Mono,
     /// This mount's pin on the file.
     pin: Pin,
+    /// Whether a notice has told of another mount's change since the file was opened or locked here.
+    changed_elsewhere: bool,
 }
 
 impl Opens {
@@ -208,10 +210,20 @@ impl Opens {
         self.pin
     }
 
+    /// Whether a notice has told of another mount's change since the file was opened or locked here.
+    pub fn is_changed_elsewhere(&self) -> bool {
+        self.changed_elsewhere
+    }
+
+    /// Sets [`Opens::is_changed_elsewhere`].
+    pub fn set_changed_elsewhere(&mut self, changed: bool) {
+        self.changed_elsewhere = changed;
+    }
+
     /// Counts an open file description that was opened at this time.
     pub fn open(&mut self, at: Mono, reads_pages: bool) {
         if self.count == 0 {
-            self.since = at;
+            (self.since, self.changed_elsewhere) = (at, false);
         }
         self.count += 1;
         self.page_readers += u32::from(reads_pages);

@@ -232,7 +232,13 @@ impl Cache {
         let id = InodeId(notice.inode);
         self.shares.changed(LogIndex(notice.index), id);
         if let Some(inode) = self.table.peek(id) {
-            inode.lock().noticed(seam::now());
+            let mut state = inode.lock();
+            state.noticed(seam::now());
+            if let Some(file) =
+                state.file.as_mut().filter(|_| notice.name.is_empty() && !notice.held)
+            {
+                file.opens.set_changed_elsewhere(true);
+            }
         }
     }
 }

@@ -125,6 +125,9 @@ impl Frontend {
 
     /// Must be called once before each [`Frontend::write_buffered`] or [`Frontend::write`].
     pub fn begin_write(&self, call: Call, handle: Handle, request: WriteRequest) -> Writing {
+        if request.from_cache {
+            self.check_mapped_write(call.ino);
+        }
         // Pages that the kernel writes back from its cache go to their own offset, so the flags of their handle do not
         // count.
         let has = |flag: i32| !request.from_cache && request.flags & flag != 0;

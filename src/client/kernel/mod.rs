@@ -10,6 +10,7 @@ mod content;
 mod directories;
 mod entries;
 mod export;
+mod hazards;
 mod listing;
 mod locks;
 mod opening;
@@ -77,6 +78,7 @@ pub struct Frontend {
     revoker: Arc<Revoker>,
     callers: Callers,
     directories: Directories,
+    warned: hazards::Warned,
     cache: Arc<dyn KernelCache>,
     /// How many requests of each kind the kernel has sent.
     pub counters: Counters,
@@ -96,6 +98,7 @@ impl Frontend {
             revoker,
             callers: Callers::default(),
             directories: Directories::default(),
+            warned: hazards::Warned::default(),
             cache,
             counters: Counters::default(),
         }

@@ -1,11 +1,13 @@
 //! Real programs on real mounts. Each test has two scripts: the first works in a directory of one mount, and the second
 //! looks at the result through another mount. Both must print what they print in a local directory.
+//! In `two_hosts` the programs work on both mounts at once.
 //!
 //! A test whose program is not installed says that it was skipped. `.ci/run` installs all of them.
 
 mod archives;
 mod databases;
 mod git;
+mod two_hosts;
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::{need_fuse, noise, text, turn};
@@ -25,9 +27,7 @@ struct Use {
 impl Use {
     /// Compares the mounts with a local directory. Returns what the scripts have printed, unless the test is skipped.
     fn compare(&self) -> Option<String> {
-        if !Command::new("bash").args(["-c", self.probe]).output().unwrap().status.success() {
-            // The test harness hides what `eprintln!` prints in a test that passes.
-            let _ = writeln!(std::io::stderr(), "SKIPPED: {} is not installed", self.name);
+        if !is_installed(self.name, self.probe) {
             return None;
         }
         let _turn = turn();
@@ -44,6 +44,16 @@ impl Use {
         assert_eq!(run(&here.path("work"), &there.path("work")), expected);
         Some(expected)
     }
+}
+
+/// Whether the command `probe` succeeds. If not, the test is skipped, and this function says so.
+fn is_installed(name: &str, probe: &str) -> bool {
+    let succeeds = Command::new("bash").args(["-c", probe]).output().unwrap().status.success();
+    if !succeeds {
+        // The test harness hides what `eprintln!` prints in a test that passes.
+        let _ = writeln!(std::io::stderr(), "SKIPPED: {name} is not installed");
+    }
+    succeeds
 }
 
 /// Runs a script that must succeed, and returns its standard output.
