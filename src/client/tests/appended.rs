@@ -20,7 +20,7 @@ impl KernelCache for Kernel {
         Box::pin(std::future::ready(()))
     }
 
-    fn drop_names(&self, _: InodeId, _: Vec<(Bytes, NameChange)>) -> Dropping {
+    fn drop_names(&self, _: InodeId, _: Vec<(bytes::Bytes, NameChange)>) -> Dropping {
         Box::pin(std::future::ready(()))
     }
 }
