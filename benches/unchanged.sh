@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # What a mount pays for files that another mount wrote and that do not change: `git status` of $1 files (8,000), and an
-# import of large parts of Python's library. Each runs again after $2 seconds (61). Needs root, git, iproute2 and python3.
+# import of large parts of Python's library. Each is measured right after its first run, and again $2 seconds (61) later.
+# Needs root, git, iproute2 and python3.
 . "$(dirname "$0")/common.sh"
 files=${1:-8000} pause=${2:-61}
 local_cluster 2
@@ -40,7 +41,7 @@ rows() {
 
 # A mount caches less of what has just changed. The first status writes the index anew, because the inodes differ.
 sleep 6
-for dir in mount local; do git_status $dir; done
-rows first
+for dir in mount local; do git_status $dir && import $dir; done
+rows "at once"
 sleep "$pause"
 rows "$pause s later"
