@@ -134,8 +134,13 @@ async fn of_mount(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -> Answ
         }
         calls::Settled::METHOD => {
             let request = incoming.decode::<calls::Settled>()?;
-            pass(request.session).await?;
-            settle::settled(shared, request).await
+            let pass = pass(request.session).await?;
+            match request.refused.filter(|lock| pass.sees(shared, lock.inode) == Ok(true)) {
+                Some(lock) => {
+                    settle::closed(shared, crate::ids::SessionId(request.session), lock).await
+                }
+                None => settle::settled(shared, request).await,
+            }
         }
         calls::CloseSession::METHOD => {
             let request = incoming.decode::<calls::CloseSession>()?;

@@ -9,8 +9,8 @@ use super::tables::{Inodes, Sessions};
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{InodeId, SessionId};
-use crate::pb::{self, OpResult};
-use crate::posix::RULES_LEASES;
+use crate::pb::{self, FileKind, OpResult};
+use crate::posix::{RULES_LEASES, RULES_LOCAL_LOCKS};
 use crate::tables::{Read, TableError};
 
 /// Most inodes that one operation gives back.
@@ -93,7 +93,10 @@ impl State<'_> {
         if inode.attr.nlink == 0 {
             return Err(Errno::ESTALE.into());
         }
-        if !self.begin_lease(&mut inode, false) {
+        // The holder of a file decides alone about its locks (rule F6).
+        let keeps_locks = self.rules >= RULES_LOCAL_LOCKS && inode.attr.kind() == FileKind::Regular;
+        let is_used = keeps_locks && self.is_used_by_others(inode.id())?;
+        if is_used || !self.begin_lease(&mut inode, false) {
             return Err(Errno::EBUSY.into());
         }
         let attr = Some(self.save(inode)?);
@@ -125,15 +128,20 @@ impl State<'_> {
 
     /// Whether the client has answered this operation early, and the operation has failed (rule G4). ESTALE from a
     /// change of a file does not count: another mount has removed the file and the masters have freed it, so no program
-    /// can notice the loss.
+    /// can notice the loss. SetLocks always counts as answered early (rule F6).
     pub fn is_broken_promise(&self, op: &pb::Op, result: &OpResult) -> bool {
         use pb::op::Op;
-        let on_file = matches!(
-            op.op,
-            Some(Op::Setattr(_) | Op::Commit(_) | Op::Setxattr(_) | Op::Removexattr(_))
-        );
+        let has_granted = self.rules >= RULES_LOCAL_LOCKS && matches!(op.op, Some(Op::SetLocks(_)));
+        let on_file = has_granted
+            || matches!(
+                op.op,
+                Some(Op::Setattr(_) | Op::Commit(_) | Op::Setxattr(_) | Op::Removexattr(_))
+            );
         let file_is_gone = on_file && result.errno == Errno::ESTALE.get();
-        op.early && self.rules >= RULES_LEASES && result.errno != 0 && !file_is_gone
+        (op.early || has_granted)
+            && self.rules >= RULES_LEASES
+            && result.errno != 0
+            && !file_is_gone
     }
 
     /// Whether the operation has failed and the rest of its batch depends on it. For example, a rename must not be

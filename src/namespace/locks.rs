@@ -1,20 +1,23 @@
-//! Locks on ranges of files for the programs of all mounts (rules F1 to F5). The kernel's locks by flock(2), fcntl(2)
-//! and open file descriptions all come here.
+//! Locks on ranges of files for the programs of all mounts (rules F1 to F6). The kernel's locks by flock(2), fcntl(2)
+//! and open file descriptions all come here, unless the mount holds the file.
 
 mod circles;
 pub mod claims;
 
 use super::state::{Outcome, State, inode};
-use super::tables::{LockWaits, Locks, SessionLocks, Sessions};
+use super::tables::{LockWaits, Locks, Pins, SessionLocks, Sessions};
 use crate::errno::Errno;
 use crate::ids::{InodeId, SessionId};
 use crate::pb::{self, FileKind, Lock, LockFamily, LockGrant, LockKind, OpResult};
-use crate::posix::{RULES_LOCK_FAMILIES, RULES_LOCKS};
+use crate::posix::{RULES_LOCAL_LOCKS, RULES_LOCK_FAMILIES, RULES_LOCKS};
 use crate::tables::{Read, TableError};
 use claims::{Claim, FileLocks};
+use std::collections::BTreeSet;
 
 /// Most locks and requests of one file.
 pub const LOCKS_MAX: usize = 4096;
+/// Most locks that one operation sets.
+const SET_MAX: usize = 128;
 /// Most files in which [`has_wanted_lock`] looks for locks of one session.
 const FILES_VETTED_MAX: usize = 1000;
 
@@ -50,6 +53,21 @@ pub(super) fn conflicting(read: &impl Read, q: &pb::LockQuery) -> Outcome<Lock> 
     let file = file_locks(read, InodeId(wanted.lock.inode))?;
     let locks = file.in_the_way(&wanted).map(|held| held.lock);
     Ok(locks.min_by_key(|lock| lock.start).unwrap_or_default())
+}
+
+/// The other sessions whose locks conflict with this one.
+pub fn sessions_in_the_way(
+    read: &impl Read,
+    session: SessionId,
+    lock: Lock,
+) -> Result<BTreeSet<SessionId>, TableError> {
+    let wanted = Claim { number: 0, session, request: 0, waits: false, lock };
+    let file = file_locks(read, InodeId(lock.inode))?;
+    Ok(file
+        .in_the_way(&wanted)
+        .map(|held| held.session)
+        .filter(|other| *other != session)
+        .collect())
 }
 
 /// Fails with EINPROGRESS while the request in the query waits for its lock, and with ESTALE if its session has ended
@@ -99,6 +117,9 @@ impl State<'_> {
     pub fn lock(&mut self, session: SessionId, op: &pb::LockOp) -> Outcome<OpResult> {
         self.vet_lock_rules()?;
         self.write_dir()?;
+        if crate::guard!(HELD_FILE_LOCKED_BY_OTHERS, self.rules >= RULES_LOCAL_LOCKS) {
+            self.unheld(op.lock.ok_or(Errno::EINVAL)?.inode)?;
+        }
         let mut wanted = Claim { request: op.request, ..new_claim(self.db, session, op.lock)? };
         if self.rules < RULES_LOCK_FAMILIES {
             // Older masters drop the field, and all masters must write the same row.
@@ -153,6 +174,42 @@ impl State<'_> {
         vet_count(before, &file)?;
         self.settle_locks(id, file)?;
         Ok(OpResult::default())
+    }
+
+    /// Replaces the session's locks on a file (rule F6).
+    pub fn set_locks(&mut self, session: SessionId, op: &pb::SetLocksOp) -> Outcome<OpResult> {
+        if self.rules < RULES_LOCAL_LOCKS {
+            return Err(Errno::EOPNOTSUPP.into());
+        }
+        if op.locks.len() > SET_MAX {
+            return Err(Errno::E2BIG.into());
+        }
+        self.write_dir()?;
+        let id = self.unheld(op.inode)?.id();
+        let mut file = file_locks(self.db, id)?;
+        let before = file.count();
+        file.remove(|claim| claim.session == session && !claim.waits);
+        for lock in &op.locks {
+            let claim = new_claim(self.db, session, Some(Lock { inode: op.inode, ..*lock }))?;
+            if file.in_the_way(&claim).next().is_some() {
+                return Err(Errno::EAGAIN.into());
+            }
+            file.take(claim);
+        }
+        vet_count(before, &file)?;
+        self.settle_locks(id, file)?;
+        Ok(OpResult::default())
+    }
+
+    /// Whether another session has locked the file, waits for a lock on it, or has pinned it because it is open there.
+    pub fn is_used_by_others(&self, id: InodeId) -> Outcome<bool> {
+        for pin in self.db.range::<Pins>(&(id, SessionId(0)), Some(&(id, SessionId(u64::MAX)))) {
+            if pin?.0.1 != self.session {
+                return Ok(true);
+            }
+        }
+        let is_locked = file_locks(self.db, id)?.all().any(|claim| claim.session != self.session);
+        Ok(crate::guard!(LOCKED_FILE_HELD_BY_ANOTHER, is_locked))
     }
 
     /// Cancels a waiting request. EALREADY if the request does not wait any more: then it was granted, even if its

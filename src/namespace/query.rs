@@ -15,6 +15,7 @@ use crate::pb::{
     NamesResult, QueryResult, ReaddirResult, ServerAddr, ServerState, StatfsResult, extent::Source,
     query, query_result,
 };
+use crate::posix::RULES_LOCAL_LOCKS;
 use crate::tables::{Read, TableError};
 use std::collections::BTreeMap;
 
@@ -138,8 +139,17 @@ fn answer(
         Query::Statfs(_) => Answer::Statfs(statfs(read)?),
         Query::Chunks(q) => Answer::Chunks(chunks(read, q)?),
         Query::Classes(_) => Answer::Classes(classes(read)?),
-        Query::Lock(q) => Answer::Lock(conflicting(read, q)?),
+        Query::Lock(q) => Answer::Lock(lock(asker, read, q)?),
     })
+}
+
+/// The holder of a file may have locks that the tables do not show (rule F6).
+fn lock(asker: Asker, read: &impl Read, q: &pb::LockQuery) -> Outcome<pb::Lock> {
+    let rules = read.get::<Counters>(&0)?.map_or(0, |row| row.rules);
+    if let Some(lock) = q.lock.filter(|_| q.request == 0 && rules >= RULES_LOCAL_LOCKS) {
+        asker.inode(read, InodeId(lock.inode))?;
+    }
+    conflicting(read, q)
 }
 
 fn lookup(

@@ -100,7 +100,7 @@ impl State<'_> {
     ///
     /// `moves` tells whether the inode gets another name. Then the holder of a file must first commit what was written
     /// to it, because a new name must not lead to old content (rule B5). A client answers a rename early only if it has
-    /// looked the file up, so that no other session holds it. There a refusal would end the session for nothing.
+    /// looked the file up, so that its maker has given it back. There a refusal would end the session for nothing.
     fn side(&self, dir: &Inode, name: &[u8], moves: bool) -> Outcome<Option<Side>> {
         let Some(entry) = self.dentry(dir, name)? else { return Ok(None) };
         let is_dir = entry.kind() == FileKind::Directory;

@@ -300,6 +300,7 @@ impl State<'_> {
             op::Op::SealOwn(op) => self.seal_own(id, op),
             op::Op::Lock(op) => self.lock(id, op),
             op::Op::Unlock(op) => self.unlock(id, op),
+            op::Op::SetLocks(op) => self.set_locks(id, op),
             op::Op::Hold(op) => self.hold(op),
             op::Op::Release(op) => self.release(op),
             op::Op::MakeVolume(op) => self.make_volume(op),

@@ -1,7 +1,7 @@
 //! The one description of each operation: which inodes it touches, and what it needs. The match has no `_` arm, so a new
 //! operation does not compile until it is described in every respect.
 
-use super::{RULES_LEASES, RULES_LOCKS};
+use super::{RULES_LEASES, RULES_LOCAL_LOCKS, RULES_LOCKS};
 use crate::ids::InodeId;
 use crate::pb::op::Op;
 use crate::pb::{CreateOp, FileKind, RmdirOp, SetattrOp, UnlinkOp};
@@ -126,6 +126,7 @@ pub fn describe(op: &Op) -> Description<'_> {
             (touches, Keeps, free, Some(RULES_LOCKS))
         }
         Op::Unlock(op) => (one(op.inode, Touch::Uses), Keeps, free, Some(RULES_LOCKS)),
+        Op::SetLocks(op) => (one(op.inode, Touch::Uses), Keeps, free, Some(RULES_LOCAL_LOCKS)),
         Op::Hold(op) => (one(op.inode, Touch::Uses), Grows, free, Some(RULES_LEASES)),
         Op::Release(_) => (none, Keeps, free, Some(RULES_LEASES)),
         Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_) => (none, Keeps, free, ALWAYS),

@@ -56,6 +56,7 @@ pub fn caused(op: &Op, result: &OpResult, index: LogIndex) -> impl Iterator<Item
         | Op::Refused(_)
         | Op::Lock(_)
         | Op::Unlock(_)
+        | Op::SetLocks(_)
         | Op::Release(_) => Default::default(),
     };
     notices.into_iter().flatten()

@@ -30,3 +30,5 @@ pub(crate) const RULES_LOCK_FAMILIES: u32 = 4;
 pub const RULES_GUARDS: u32 = 4;
 /// From these rules on, the leader grants shares. They change no row, but each later leader must respect them.
 pub const RULES_SHARES: u32 = 5;
+/// From these rules on, only the holder of a file locks it, and may keep the locks itself.
+pub const RULES_LOCAL_LOCKS: u32 = 5;

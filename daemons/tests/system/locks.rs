@@ -4,6 +4,7 @@ use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::forked::{Forked, is_apart};
 use crate::common::{knob, need_fuse, ok, pause, turn, until, xattr};
 use rustix::process::Signal;
+use serde_json::Value;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -142,7 +143,7 @@ fn locks_exclude_each_other(call: Call, a: &Path, b: &Path) {
     assert!(try_lock(&two, call, NONE) && try_lock(&one, call, EXCLUSIVE));
     assert!(!try_lock(&two, call, SHARED));
     drop(one);
-    // close(2) may return before the masters have released the lock.
+    // close(2) may return before the mount hears of it.
     until("the lock ends with the close", 5, || try_lock(&two, call, EXCLUSIVE).then_some(()));
 }
 
@@ -335,6 +336,56 @@ fn without_the_masters_locks_are_local(cluster: &Cluster, a: &Path) {
     let three = open(&local.dir, "local").unwrap();
     assert!(try_lock(&one, Call::Flock, EXCLUSIVE) && try_lock(&two, Call::Flock, EXCLUSIVE));
     assert!(!try_lock(&three, Call::Flock, SHARED));
+}
+
+/// Operations and queries that the mount has sent to the masters.
+fn asked(mount: &Mount) -> u64 {
+    let stats: Value = serde_json::from_slice(&xattr(&mount.dir, mooseng_fuse::STATS)).unwrap();
+    ["operations", "queries"].iter().map(|name| stats["client"][name].as_u64().unwrap()).sum()
+}
+
+/// Whether 600 calls on the file's locks need next to nothing from the masters.
+fn locks_are_free_of_cost(mount: &Mount, file: &File) -> bool {
+    let before = asked(mount);
+    for call in CALLS.into_iter().cycle().take(200) {
+        assert!(try_range(file, call, EXCLUSIVE, (0, 10)));
+        fcntl(file, libc::F_GETLK, SHARED, WHOLE).unwrap();
+        assert!(try_range(file, call, NONE, (0, 10)));
+    }
+    asked(mount) - before < 30
+}
+
+#[test]
+fn locks_cost_nothing_while_one_mount_uses_the_file() {
+    if !is_apart("locks::locks_cost_nothing_while_one_mount_uses_the_file") {
+        return;
+    }
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("local-locks", Options::new(1, 2));
+    let (a, b) = (mount(&cluster, "a"), mount(&cluster, "b"));
+    let one = open(&a.dir, "new").unwrap();
+    assert!(try_range(&one, Call::Description, SHARED, (100, 50)));
+    assert!(locks_are_free_of_cost(&a, &one), "a new file");
+    let two = open(&b.dir, "new").unwrap();
+    assert_eq!(fcntl(&two, libc::F_GETLK, EXCLUSIVE, WHOLE).unwrap(), (SHARED, 100, 50));
+    assert!(try_range(&two, Call::Process, EXCLUSIVE, (0, 10)), "a lock that has ended is left");
+    assert!(!try_range(&one, Call::Process, SHARED, (0, 10)));
+    drop((one, two));
+
+    // The other mount has made this file, and an open recalls it.
+    fs::write(b.path("old"), "old").unwrap();
+    let one = open(&a.dir, "old").unwrap();
+    assert!(try_range(&one, Call::Description, SHARED, (100, 50)));
+    until("an existing file", 20, || locks_are_free_of_cost(&a, &one).then_some(()));
+    assert!(try_range(&one, Call::Description, EXCLUSIVE, (120, 10)));
+    one.write_all_at(b"new", 0).unwrap();
+    let two = open(&b.dir, "old").unwrap();
+    assert_eq!(fcntl(&two, libc::F_GETLK, SHARED, WHOLE).unwrap(), (EXCLUSIVE, 120, 10));
+    assert_eq!(fcntl(&two, libc::F_GETLK, EXCLUSIVE, WHOLE).unwrap(), (SHARED, 100, 20));
+    assert_eq!(fs::read(b.path("old")).unwrap(), b"new");
+    drop(two);
+    until("the lease comes back", 30, || locks_are_free_of_cost(&a, &one).then_some(()));
 }
 
 /// Programs on each mount.

@@ -36,8 +36,14 @@ impl Machine {
         let inodes = self.keys::<tables::Inodes, _>(|id| id.get());
         let Some(&inode) = draw.pick(&inodes) else { return };
         let held = self.submit(client, Op::Hold(pb::HoldOp { inode }));
-        // ESTALE: the inode has no name left. EOPNOTSUPP: the rules in use have no leases yet.
-        let refused = |errno| matches!(errno, Errno::ESTALE | Errno::EOPNOTSUPP);
+        // ESTALE: the inode has no name left. EOPNOTSUPP: the rules in use have no leases yet. EBUSY: another
+        // client has the file open.
+        let session = self.clients[client].session;
+        let pins = self.keys::<tables::Pins, _>(|(id, by)| (id.get(), by.get()));
+        let is_open = pins.iter().any(|(id, by)| *id == inode && *by != session);
+        let refused = |errno| {
+            matches!(errno, Errno::ESTALE | Errno::EOPNOTSUPP) || (errno == Errno::EBUSY && is_open)
+        };
         assert!(held.is_ok() || held.is_err_and(refused), "{held:?}");
         if held.is_ok() {
             self.release_late(client, inode);

@@ -1,10 +1,11 @@
-//! The locks on files that the masters have given to this mount.
+//! The locks on files that this mount has: those that the masters have given, and local ones (rule F6).
 //!
 //! This list lets the client close files without locks with no call to the masters, and tells through which open file
 //! descriptions a program has locks. It may contain a lock that has just ended, but never omits a lock that is held.
 
 use crate::client::types::Handle;
-use crate::ids::InodeId;
+use crate::ids::{InodeId, NthSession};
+use crate::namespace::exclude_each_other;
 use crate::pb::{Lock, LockKind, LockOp, OpResult, UnlockOp, op};
 use crate::seam::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,16 +17,75 @@ struct Held {
     lock: Lock,
     /// The open file description through which the lock was taken is being closed, which releases the lock.
     closing: bool,
+    /// The masters may have less than this lock; see [`HeldLocks::granted`].
+    doubtful: bool,
+}
+
+/// This mount's locks on one file.
+#[derive(Debug, Default)]
+pub struct FileLocks {
+    locks: Vec<Held>,
+    /// The session in which the client keeps these locks; `None` if the masters keep them.
+    pub local: Option<NthSession>,
+    /// Number of calls that ask the masters about the file's locks.
+    pub asking: u32,
+    /// Those of them whose requests wait for a lock.
+    pub waiting: u32,
+}
+
+impl FileLocks {
+    /// The locks.
+    pub fn all(&self) -> impl Iterator<Item = Lock> {
+        self.locks.iter().map(|held| held.lock)
+    }
+
+    /// Number of locks.
+    pub fn count(&self) -> usize {
+        self.locks.len()
+    }
+
+    /// Whether the masters have exactly these locks when they have answered all operations.
+    pub fn is_exact(&self) -> bool {
+        !self.locks.iter().any(|held| held.doubtful)
+    }
+
+    /// The first lock in the file that conflicts with `wanted`.
+    pub fn in_the_way(&self, wanted: &Lock) -> Option<Lock> {
+        self.all().filter(|lock| exclude_each_other(lock, wanted)).min_by_key(|lock| lock.start)
+    }
+
+    /// Adds a lock, which replaces what its owner had in its range.
+    pub fn take(&mut self, lock: Lock) {
+        self.end(&UnlockOp { handle: 0, ..unlock_of(&lock) });
+        add(&mut self.locks, lock, false);
+    }
+
+    /// Removes the parts of locks that `op` ends.
+    pub fn end(&mut self, op: &UnlockOp) {
+        cut(&mut self.locks, op);
+    }
+
+    fn is_closing(&self, lock: &Lock) -> bool {
+        let all = UnlockOp { owner: 0, handle: 0, ..unlock_of(lock) };
+        self.locks.iter().any(|held| {
+            let excluded = is_exclusive(lock) || is_exclusive(&held.lock);
+            held.closing && excluded && is_named(&all, &held.lock)
+        })
+    }
+
+    fn is_unused(&self) -> bool {
+        self.locks.is_empty() && self.asking == 0
+    }
 }
 
 /// The locks by inode.
 #[derive(Debug, Default)]
 pub struct HeldLocks {
-    files: Mutex<BTreeMap<InodeId, Vec<Held>>>,
+    files: Mutex<BTreeMap<InodeId, FileLocks>>,
     /// Number of files in the map. While it is 0, calls do not lock the map.
     count: AtomicUsize,
     /// Notified whenever the list has changed.
-    ended: Notify,
+    changed: Notify,
 }
 
 impl HeldLocks {
@@ -34,50 +94,88 @@ impl HeldLocks {
     pub fn applied(&self, op: &op::Op, result: &OpResult) {
         match op {
             _ if result.errno != 0 => {}
-            op::Op::Lock(LockOp { lock: Some(lock), .. }) => self.change(lock.inode, |locks| {
-                cut(locks, &UnlockOp { handle: 0, ..unlock_of(lock) });
-                add(locks, *lock);
-            }),
+            op::Op::Lock(LockOp { lock: Some(lock), .. }) => {
+                self.change(InodeId(lock.inode), |file| file.take(*lock));
+            }
             op::Op::Unlock(op) if op.request == 0 => self.end(op),
             _ => {}
         }
     }
 
-    /// Records a lock that was granted after a wait. Its owner may have changed the lock since, so nothing is replaced.
+    /// Records a lock that was granted after a wait. Its owner may have changed the lock since, so nothing is replaced,
+    /// and the list may show more in this range than the owner has.
     pub fn granted(&self, lock: Lock) {
-        self.change(lock.inode, |locks| add(locks, lock));
+        let own = UnlockOp { handle: 0, ..unlock_of(&lock) };
+        self.change(InodeId(lock.inode), |file| {
+            let before = file.locks.iter_mut().filter(|held| is_named(&own, &held.lock));
+            before.for_each(|held| held.doubtful = true);
+            add(&mut file.locks, lock, true);
+        });
     }
 
     /// Records that the locks which `op` names have ended.
     pub fn end(&self, op: &UnlockOp) {
-        self.change(op.inode, |locks| cut(locks, op));
+        self.change(InodeId(op.inode), |file| file.end(op));
     }
 
     /// Records that all locks have ended with their session.
     pub fn clear(&self) {
         let mut files = self.files.lock();
-        files.clear();
-        self.count.store(0, Ordering::Release);
+        files.retain(|_, file| {
+            (file.locks, file.local) = (Vec::new(), None);
+            !file.is_unused()
+        });
+        self.count.store(files.len(), Ordering::Release);
         drop(files);
-        self.ended.notify_waiters();
+        self.changed.notify_waiters();
     }
 
-    fn change(&self, inode: u64, change: impl FnOnce(&mut Vec<Held>)) {
+    /// Calls `change` while the list is locked.
+    pub fn change<T>(&self, inode: InodeId, change: impl FnOnce(&mut FileLocks) -> T) -> T {
         let mut files = self.files.lock();
-        let locks = files.entry(InodeId(inode)).or_default();
-        change(locks);
-        if locks.is_empty() {
-            files.remove(&InodeId(inode));
+        let file = files.entry(inode).or_default();
+        let outcome = change(file);
+        if file.is_unused() {
+            files.remove(&inode);
         }
         self.count.store(files.len(), Ordering::Release);
         drop(files);
         // Wake the waiting requests even if a lock was added: it may have replaced the lock that they wait for.
-        self.ended.notify_waiters();
+        self.changed.notify_waiters();
+        outcome
+    }
+
+    /// What `ask` says about a file; `None` if the list does not have the file.
+    fn ask<T>(&self, inode: InodeId, ask: impl FnOnce(&FileLocks) -> T) -> Option<T> {
+        if self.count.load(Ordering::Acquire) == 0 {
+            return None;
+        }
+        self.files.lock().get(&inode).map(ask)
+    }
+
+    /// Waits until `is_ready` is true, or the list does not have the file.
+    pub async fn until(&self, inode: InodeId, is_ready: impl Fn(&FileLocks) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if self.ask(inode, &is_ready) != Some(false) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     fn any(&self, inode: u64, is_meant: impl Fn(&Held) -> bool) -> bool {
-        self.count.load(Ordering::Acquire) > 0
-            && self.files.lock().get(&InodeId(inode)).is_some_and(|all| all.iter().any(is_meant))
+        self.ask(InodeId(inode), |file| file.locks.iter().any(is_meant)) == Some(true)
+    }
+
+    /// Whether the file has locks that only the client knows.
+    pub fn are_local(&self, inode: InodeId) -> bool {
+        self.ask(inode, |file| file.local.is_some()) == Some(true)
+    }
+
+    /// Whether a lock of this mount conflicts with `wanted`.
+    pub fn is_in_the_way(&self, wanted: &Lock) -> bool {
+        self.any(wanted.inode, |held| exclude_each_other(&held.lock, wanted))
     }
 
     /// Whether `op` would end a lock.
@@ -87,14 +185,10 @@ impl HeldLocks {
 
     /// Finds the locks that `op` would end, and returns the open file descriptions through which they were taken.
     pub fn handles(&self, op: &UnlockOp) -> BTreeSet<Handle> {
-        let mut handles = BTreeSet::new();
-        if self.count.load(Ordering::Acquire) > 0
-            && let Some(locks) = self.files.lock().get(&InodeId(op.inode))
-        {
-            let named = locks.iter().filter(|held| is_named(op, &held.lock));
-            handles.extend(named.map(|held| Handle(held.lock.handle)));
-        }
-        handles
+        let handles = |file: &FileLocks| {
+            file.all().filter(|lock| is_named(op, lock)).map(|lock| Handle(lock.handle)).collect()
+        };
+        self.ask(InodeId(op.inode), handles).unwrap_or_default()
     }
 
     /// Whether the owner of `lock` has an exclusive lock in its range.
@@ -106,8 +200,7 @@ impl HeldLocks {
     /// Calls `then` if no lock was taken through this open file description. No lock is added before `then` returns.
     pub fn if_none(&self, inode: InodeId, handle: Handle, then: impl FnOnce()) {
         let files = self.files.lock();
-        let taken = |held: &Held| held.lock.handle == handle.0;
-        if !files.get(&inode).is_some_and(|locks| locks.iter().any(taken)) {
+        if !files.get(&inode).is_some_and(|file| file.all().any(|lock| lock.handle == handle.0)) {
             then();
         }
     }
@@ -118,34 +211,28 @@ impl HeldLocks {
     /// [`HeldLocks::end`] when the lock has ended.
     pub fn closing(&self, inode: InodeId, handle: Handle) {
         if self.count.load(Ordering::Acquire) > 0
-            && let Some(locks) = self.files.lock().get_mut(&inode)
+            && let Some(file) = self.files.lock().get_mut(&inode)
         {
-            let taken = locks.iter_mut().filter(|held| held.lock.handle == handle.0);
+            let taken = file.locks.iter_mut().filter(|held| held.lock.handle == handle.0);
             taken.for_each(|held| held.closing = true);
         }
     }
 
     /// Whether `lock` conflicts with a lock whose open file description is being closed.
     pub fn is_closing(&self, lock: &Lock) -> bool {
-        let all = UnlockOp { owner: 0, handle: 0, ..unlock_of(lock) };
-        self.any(lock.inode, |held| {
-            let excluded = is_exclusive(lock) || is_exclusive(&held.lock);
-            held.closing && excluded && is_named(&all, &held.lock)
-        })
+        self.ask(InodeId(lock.inode), |file| file.is_closing(lock)) == Some(true)
     }
 
     /// Waits until [`HeldLocks::is_closing`] is false.
     pub async fn closed(&self, lock: &Lock) {
-        loop {
-            let ended = self.ended.notified();
-            let mut ended = std::pin::pin!(ended);
-            ended.as_mut().enable();
-            if !self.is_closing(lock) {
-                return;
-            }
-            ended.await;
-        }
+        self.until(InodeId(lock.inode), |file| !file.is_closing(lock)).await;
     }
+}
+
+/// A lock that overlaps all others on the file, and is exclusive.
+pub fn whole(inode: InodeId) -> Lock {
+    let kind = LockKind::Exclusive.into();
+    Lock { inode: inode.get(), kind, last: u64::MAX, ..Lock::default() }
 }
 
 /// The operation that ends this lock.
@@ -166,17 +253,18 @@ fn is_named(op: &UnlockOp, lock: &Lock) -> bool {
 }
 
 /// Adds a lock, and merges it with adjacent or overlapping locks that differ from it only in their ranges.
-fn add(locks: &mut Vec<Held>, mut new: Lock) {
-    locks.retain(|Held { lock: old, .. }| {
+fn add(locks: &mut Vec<Held>, mut new: Lock, mut doubtful: bool) {
+    locks.retain(|Held { lock: old, doubtful: was_doubtful, .. }| {
         let touches =
             old.start <= new.last.saturating_add(1) && new.start <= old.last.saturating_add(1);
         let joins = touches && Lock { start: new.start, last: new.last, ..*old } == new;
         if joins {
             (new.start, new.last) = (new.start.min(old.start), new.last.max(old.last));
+            doubtful |= was_doubtful;
         }
         !joins
     });
-    locks.push(Held { lock: new, closing: false });
+    locks.push(Held { lock: new, closing: false, doubtful });
 }
 
 /// Removes the parts of locks that `op` ends.
@@ -222,9 +310,8 @@ mod tests {
     /// Owner, start and last byte of each lock, in this order.
     fn all(locks: &HeldLocks) -> Vec<(u64, u64, u64)> {
         let files = locks.files.lock();
-        let held = files.get(&FILE).into_iter().flatten();
-        let mut all: Vec<_> =
-            held.map(|held| (held.lock.owner, held.lock.start, held.lock.last)).collect();
+        let held = files.get(&FILE).into_iter().flat_map(FileLocks::all);
+        let mut all: Vec<_> = held.map(|lock| (lock.owner, lock.start, lock.last)).collect();
         all.sort_unstable();
         all
     }
@@ -261,6 +348,20 @@ mod tests {
         let taken_back = UnlockOp { request: 3, ..unlock_of(&mine) };
         locks.applied(&op::Op::Unlock(taken_back), &OpResult::default());
         assert!(locks.has(&unlock_of(&mine)), "this operation ends only a request");
+    }
+
+    /// The grant has replaced the shared lock at the masters, so the close has ended all that the owner had.
+    #[test]
+    fn the_list_is_not_exact_after_a_wait() {
+        let locks = HeldLocks::default();
+        let is_exact = || locks.change(FILE, |file| file.is_exact());
+        take(&locks, lock(1, 5, LockKind::Shared, (0, 9)));
+        assert!(is_exact());
+        locks.granted(lock(1, 6, LockKind::Exclusive, (0, 9)));
+        release(&locks, 0, 6, (0, u64::MAX));
+        assert!(!is_exact());
+        take(&locks, lock(1, 5, LockKind::Shared, (0, 9)));
+        assert!(is_exact());
     }
 
     #[test]

@@ -31,6 +31,7 @@ impl Cache {
             | op::Op::Refused(_)
             | op::Op::Lock(_)
             | op::Op::Unlock(_)
+            | op::Op::SetLocks(_)
             | op::Op::Hold(_)
             | op::Op::Release(_)
             | op::Op::MakeVolume(_) => {}

@@ -408,6 +408,7 @@ impl Cache {
             | op::Op::Refused(_)
             | op::Op::Lock(_)
             | op::Op::Unlock(_)
+            | op::Op::SetLocks(_)
             | op::Op::Hold(_)
             | op::Op::Release(_)
             | op::Op::MakeVolume(_) => {}
@@ -498,6 +499,7 @@ impl Cache {
             | op::Op::Refused(_)
             | op::Op::Lock(_)
             | op::Op::Unlock(_)
+            | op::Op::SetLocks(_)
             | op::Op::Hold(_)
             | op::Op::Release(_)
             | op::Op::MakeVolume(_) => return,

@@ -181,9 +181,13 @@ impl InodeState {
     /// Whether close(2) need not wait for the commit: this mount has held the file since creating it, and the masters
     /// have space.
     pub fn may_close_early(&self) -> bool {
-        let safe =
-            self.validity.hold.as_ref().is_some_and(|hold| hold.born && hold.lease.has_space());
-        safe && self.is_held(seam::now())
+        let has_space = self.validity.hold.as_ref().is_some_and(|hold| hold.lease.has_space());
+        has_space && self.is_held_since_made(seam::now())
+    }
+
+    /// Whether this mount has held the inode since creating it, so that no other mount has ever seen it.
+    pub fn is_held_since_made(&self, now: Mono) -> bool {
+        self.validity.hold.as_ref().is_some_and(|hold| hold.born) && self.is_held(now)
     }
 
     /// When this mount last changed the inode; `None` if it does not hold the inode, or is giving it back.
@@ -295,8 +299,8 @@ impl InodeState {
         self.validity.hold = None;
     }
 
-    /// Records that this mount has changed the held inode.
-    pub(super) fn use_hold(&mut self, now: Mono) {
+    /// Records that this mount has changed or locked the held inode.
+    pub fn use_hold(&mut self, now: Mono) {
         if let Some(hold) = &mut self.validity.hold {
             hold.used = now;
         }
@@ -347,7 +351,14 @@ impl Cache {
             // Drop the cached names if another mount has changed the directory since.
             names.observe(attr.change, self.valid_after_lease(now));
         }
-        state.begin_hold(&lease, matches!(op, op::Op::Create(_)), now);
+        let born = matches!(op, op::Op::Create(_));
+        state.begin_hold(&lease, born, now);
+        if !born && state.ahead.early > 0 {
+            // A file may be renamed early without a lease. Then the cache has not taken these attributes, and may
+            // lack another mount's change.
+            state.outdate();
+            state.file.iter_mut().for_each(|file| file.extents.reset(attr.change));
+        }
 
         let at_home = dir.as_deref().is_some_and(InodeState::is_alone) && state.ahead.unknown == 0;
         if let Some(hold) = &mut state.validity.hold {

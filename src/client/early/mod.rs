@@ -88,8 +88,8 @@ impl Early {
     /// Whether another mount may have cached a name in this directory that leads to `file`. That mount would go on
     /// using the file until the masters apply the removal, so the client must not answer the removal early.
     fn is_known_elsewhere(&self, dir: &InodeState, file: Option<&InodeState>, now: Mono) -> bool {
-        // No other mount has looked up a file that this mount still holds: the lookup would have recalled the lease.
-        let is_unseen = file.is_some_and(|file| file.is_held(now));
+        // No other mount has looked up a file that this mount has held since making it: that would have recalled it.
+        let is_unseen = file.is_some_and(|file| file.is_held_since_made(now));
         !is_unseen && dir.may_be_cached_elsewhere(now)
     }
 

@@ -30,7 +30,7 @@ impl Frontend {
     /// ignores the answer if the mount invalidates them again meanwhile for another program. That read would return
     /// stale pages.
     async fn drop_older_version(&self, ino: InodeId) {
-        let change = self.client.getattr_cached(ino).map(|attr| attr.change);
+        let change = self.client.content_version(ino);
         if let Some(_duty) = self.view.lock(ino, change, self.client.losses()).await {
             let tail = self.view.outdated_tail(ino, u64::MAX);
             self.cache.drop_pages(ino, 0..u64::MAX).await;

@@ -1,4 +1,5 @@
-//! Locks on files. The masters keep them, so that programs on different machines lock a file as on one machine.
+//! Locks on files. The masters keep them, so that programs on different machines lock a file as on one machine. Only
+//! while this mount holds a file does the client keep its locks (`session::local_locks`).
 //!
 //! - The client commits a file's dirty bytes before it releases a lock, and fetches fresh attributes after a lock is
 //!   granted. So the next owner of the lock reads the previous owner's writes.
@@ -8,10 +9,11 @@
 //!   ([`granted`]).
 
 use crate::client::Client;
-use crate::client::cache::held_locks::unlock_of;
+use crate::client::cache::held_locks::{FileLocks, unlock_of};
 use crate::client::cache::inode::Inode;
 use crate::client::handles::OpenFile;
 use crate::client::masters::query::Queries;
+use crate::client::session::local_locks::Asking;
 use crate::client::session::{Lost, Operation, Session};
 use crate::client::types::Handle;
 use crate::errno::Errno;
@@ -19,7 +21,8 @@ use crate::ids::{InodeId, NthSession};
 use crate::pb::op::Op;
 use crate::pb::query::Query;
 use crate::pb::query_result::Result as Found;
-use crate::pb::{self, Lock, LockFamily, LockKind, LockOp, OpResult, UnlockOp};
+use crate::pb::{self, Lock, LockFamily, LockKind, LockOp, UnlockOp};
+use crate::seam;
 use futures_util::future::{FusedFuture, FutureExt};
 use std::collections::BTreeSet;
 use std::pin::{Pin, pin};
@@ -126,7 +129,13 @@ impl Client {
             }
             self.change_lock(LockRequest { kind: None, ..request }, false, signal.as_mut()).await?;
         }
-        self.change_lock(request, waits, signal).await
+        let outcome = self.change_lock(request, waits, signal.as_mut()).await;
+        // Only flock(2) pays for the question: programs that use fcntl(2) unlock, or their close does.
+        let may_be_closed = outcome == Err(Errno::EAGAIN) && request.family != LockFamily::Fcntl;
+        if may_be_closed && self.session.is_free_after_closes(request.lock()).await {
+            return self.change_lock(request, waits, signal).await;
+        }
+        outcome
     }
 
     /// [`Client::set_lock`] that leaves the owner's locks as they are if it fails.
@@ -154,27 +163,31 @@ impl Client {
             if !waits {
                 self.cache.locks.closed(&lock).await;
             }
-            let (session, number) = self.session.grants.draw();
-            open.check_lock(|| session)?;
-            let op = LockOp { lock: Some(lock), request: if waits { number } else { 0 } };
+            open.check_lock(|| self.session.writing())?;
             let replaced = self.cache.locks.handles(&UnlockOp { handle: 0, ..unlock_of(&lock) });
-            match self.take_lock(session, op, signal.as_mut()).await {
+            let local = self.session.locally(&open.inode, |file| decide(file, lock, waits)).await;
+            let (session, outcome) = match local {
+                Some(decided) => decided,
+                None => self.lock_at_masters(&open, lock, waits, signal.as_mut()).await,
+            };
+            match outcome {
                 // The session has just ended, and the new lock with it. The program has no answer yet, so retry.
-                Ok(_) if self.session.writing() != session => {}
+                Ok(()) if self.session.writing() != session => {}
                 Err(Refused::SessionOver) => {}
                 // close(2) does not wait for the answer to RELEASE. So a program that has closed a file may lock it
                 // again while the masters still have its old lock.
                 Err(Refused::With(Errno::EAGAIN)) if self.cache.locks.is_closing(&lock) => {}
                 Err(Refused::With(errno)) => return Err(errno),
-                Err(Refused::Unknown) => {
-                    self.forsake(&open, session, &op);
-                    return Err(Errno::EIO);
-                }
-                Ok(result) => {
+                Err(Refused::Unknown) => return Err(Errno::EIO),
+                Ok(()) => {
                     open.locked(session);
                     self.note_unlocked(&open.inode, replaced);
                     let ino = open.inode.id;
-                    if result.attr.is_none() && self.loader.getattr_fresh(ino).await.is_err() {
+                    if local.is_some() {
+                        return Ok(());
+                    }
+                    self.session.hold_for_locks(session, &open.inode);
+                    if self.loader.getattr_fresh(ino).await.is_err() {
                         // The next read asks the masters again.
                         self.cache.forget(ino);
                     }
@@ -191,16 +204,44 @@ impl Client {
         open.is_ok_and(|open| open.check_lock(|| self.session.writing()).is_err())
     }
 
-    /// Requests a lock once, and waits for it if `op` has a number for the request. Returns the masters' answer, which
-    /// is empty after a wait.
+    /// The change counter of a file, if its cached content is valid.
+    pub(in crate::client) fn content_version(&self, ino: InodeId) -> Option<u64> {
+        let inode = self.cache.table.get(ino)?;
+        let state = inode.lock();
+        state.attr.filter(|_| state.knows_content(seam::now())).map(|attr| attr.change)
+    }
+
+    /// Asks the masters for a lock. Also returns the session in which the client has asked.
+    async fn lock_at_masters(
+        &self,
+        open: &OpenFile,
+        lock: Lock,
+        waits: bool,
+        signal: Signal<'_>,
+    ) -> (NthSession, Result<(), Refused>) {
+        let (session, number) = self.session.grants.draw();
+        if let Err(errno) = open.check_lock(|| session) {
+            return (session, Err(Refused::With(errno)));
+        }
+        let op = LockOp { lock: Some(lock), request: if waits { number } else { 0 } };
+        let mut asking = self.session.ask_masters(open.inode.id);
+        let outcome = self.take_lock(session, op, &mut asking, signal).await;
+        if outcome == Err(Refused::Unknown) {
+            self.forsake(open, session, &op);
+        }
+        (session, outcome)
+    }
+
+    /// Requests a lock once, and waits for it if `op` has a number for the request.
     async fn take_lock(
         &self,
         session: NthSession,
         op: LockOp,
+        asking: &mut Asking<'_>,
         signal: Signal<'_>,
-    ) -> Result<OpResult, Refused> {
+    ) -> Result<(), Refused> {
         match self.operate(session, Op::Lock(op)).await {
-            Err(Refused::With(Errno::EINPROGRESS)) => {}
+            Err(Refused::With(Errno::EINPROGRESS)) => asking.waits(),
             outcome => return outcome,
         }
         let lock = op.lock.unwrap_or_default();
@@ -215,19 +256,18 @@ impl Client {
                 Err(Refused::With(Errno::EALREADY)) => {
                     crate::mark!("lock granted before the request was taken back");
                 }
-                Ok(_) | Err(Refused::SessionOver) => return Err(Refused::With(Errno::EINTR)),
+                Ok(()) | Err(Refused::SessionOver) => return Err(Refused::With(Errno::EINTR)),
                 refused => return refused,
             }
         }
         self.cache.locks.granted(lock);
-        Ok(OpResult::default())
+        Ok(())
     }
 
     /// Executes an operation in this session or not at all.
-    async fn operate(&self, session: NthSession, op: Op) -> Result<OpResult, Refused> {
+    async fn operate(&self, session: NthSession, op: Op) -> Result<(), Refused> {
         let result = self.session.execute(Operation::of(session, op)).await?;
-        Errno::check(result.errno).map_err(Refused::With)?;
-        Ok(result)
+        Errno::check(result.errno).map_err(Refused::With)
     }
 
     /// Cancels a lock request whose outcome is unknown. The masters may have granted the lock, or may still do so. If
@@ -238,12 +278,12 @@ impl Client {
             open.lose_lock();
         }
         if op.request != 0 {
-            self.session.submit_lazy(Operation::of(session, Op::Unlock(take_back(op))));
+            self.session.unlock_later(session, take_back(op));
         }
-        self.session.submit_lazy(Operation::of(session, Op::Unlock(unlock)));
+        self.session.unlock_later(session, unlock);
     }
 
-    /// The first lock that the masters find to conflict with the requested one.
+    /// The first lock that conflicts with the requested one.
     pub(in crate::client) async fn find_lock(
         &self,
         request: LockRequest,
@@ -253,10 +293,10 @@ impl Client {
         }
         let lock = request.lock();
         self.cache.locks.closed(&lock).await;
-        let session = self.session.current().id.get();
-        let query = Query::Lock(pb::LockQuery { lock: Some(lock), session, request: 0 });
-        let Some(Found::Lock(found)) = self.loader.ask(query).await?.result.result else {
-            return Err(Errno::EIO);
+        let inode = self.cache.table.get_or_new(request.inode);
+        let found = match self.session.locally(&inode, |file| Some(file.in_the_way(&lock))).await {
+            Some((_, found)) => found.unwrap_or_default(),
+            None => self.find_at_masters(lock).await?,
         };
         let is_here = self.cache.locks.has(&unlock_of(&found));
         Ok((found.kind() != LockKind::Unspecified).then(|| LockFound {
@@ -265,6 +305,17 @@ impl Client {
             last: found.last,
             pid: if is_here { found.pid } else { 0 },
         }))
+    }
+
+    async fn find_at_masters(&self, lock: Lock) -> Result<Lock, Errno> {
+        let _asking = self.session.ask_masters(InodeId(lock.inode));
+        self.session.locks_are_set().await?;
+        let session = self.session.current().id.get();
+        let query = Query::Lock(pb::LockQuery { lock: Some(lock), session, request: 0 });
+        match self.loader.ask(query).await?.result.result {
+            Some(Found::Lock(found)) => Ok(found),
+            _ => Err(Errno::EIO),
+        }
     }
 
     // ---- the end of locks ----
@@ -313,19 +364,32 @@ impl Client {
     /// Ends the locks that `op` names.
     async fn unlock(&self, inode: &Inode, op: UnlockOp) -> Result<(), Errno> {
         let handles = self.cache.locks.handles(&op);
+        let end = |file: &mut FileLocks| {
+            file.end(&op);
+            Some(())
+        };
+        match self.session.locally(inode, end).await {
+            Some(_) => self.session.settled().await,
+            None => self.unlock_at_masters(op).await?,
+        }
+        self.note_unlocked(inode, handles);
+        Ok(())
+    }
+
+    async fn unlock_at_masters(&self, op: UnlockOp) -> Result<(), Errno> {
+        let _asking = self.session.ask_masters(InodeId(op.inode));
         let session = self.session.writing();
         match self.operate(session, Op::Unlock(op)).await {
-            Ok(_) | Err(Refused::SessionOver) => {}
+            Ok(()) | Err(Refused::SessionOver) => {}
             // The file has been deleted.
             Err(Refused::With(Errno::ESTALE)) => self.cache.locks.end(&op),
             Err(Refused::With(errno)) => return Err(errno),
             Err(Refused::Unknown) => {
                 // The stream drops an operation whose caller has given up. But the locks must end.
-                self.session.submit_lazy(Operation::of(session, Op::Unlock(op)));
+                self.session.unlock_later(session, op);
                 return Err(Errno::EIO);
             }
         }
-        self.note_unlocked(inode, handles);
         Ok(())
     }
 
@@ -383,6 +447,18 @@ pub(in crate::client) async fn granted(
             Ok(())
         }
     }
+}
+
+/// Takes or refuses a local lock. `None` if the request must wait, which it does at the masters.
+fn decide(file: &mut FileLocks, lock: Lock, waits: bool) -> Option<Result<(), Refused>> {
+    if lock.start > lock.last || lock.kind() == LockKind::Unspecified {
+        return Some(Err(Refused::With(Errno::EINVAL)));
+    }
+    if crate::guard!(LOCAL_LOCKS_DO_NOT_EXCLUDE, file.in_the_way(&lock).is_some()) {
+        return (!waits).then_some(Err(Refused::With(Errno::EAGAIN)));
+    }
+    file.take(lock);
+    Some(Ok(()))
 }
 
 fn is_dirty(inode: &Inode) -> bool {

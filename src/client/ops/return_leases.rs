@@ -3,8 +3,10 @@
 //! The operation that gives an inode back follows all operations on that inode in the stream. The client first commits
 //! a file's dirty bytes, so that the next mount reads them. When the client gives back a directory, it also gives back
 //! the closed files that it created there, so that a listing with attributes on another mount needs only one recall.
+//! The locks that the client has kept go to the masters before their file (rule F6).
 
 use crate::client::Client;
+use crate::client::cache::held_locks::whole;
 use crate::client::cache::inode::{Inode, InodeState};
 use crate::client::session::Operation;
 use crate::client::writeback::closed::GIVEN_UP_AFTER;
@@ -72,6 +74,7 @@ impl Client {
                 clean.push(id.get());
                 continue;
             };
+            self.session.leases.yields(id, now);
             if self.leave_if_clean(&inode, now) {
                 clean.push(id.get());
                 dirs.extend(is_dir(&inode).then_some(id));
@@ -79,7 +82,6 @@ impl Client {
                 dirty.push(inode);
             }
         }
-        dirs.iter().for_each(|dir| self.session.leases.yields(*dir, now));
         let mut inner = BTreeSet::new();
         self.leave_homes(&dirs, |inode| {
             if self.leave_if_clean(inode, now) {
@@ -96,10 +98,14 @@ impl Client {
         }
     }
 
-    /// If the inode has no uncommitted bytes, makes it ready to be given back, and returns true.
+    /// If the inode has no uncommitted bytes, and no locks that a close is about to end, makes it ready to be given
+    /// back, and returns true.
     fn leave_if_clean(&self, inode: &Inode, now: Mono) -> bool {
         let mut state = inode.lock();
         if crate::guard!(LEASE_RETURNED_WHILE_DIRTY, state.is_dirty()) {
+            return false;
+        }
+        if self.cache.locks.is_closing(&whole(inode.id)) {
             return false;
         }
         state.leave(now, self.cache.valid_after_lease(now));
@@ -130,6 +136,7 @@ impl Client {
         inode.lock().end_early_closes();
         let mut errno = Errno::EIO;
         let committed = async {
+            self.cache.locks.closed(&whole(inode.id)).await;
             while let Err(failed) = self.writeback.commit_all(&inode).await {
                 errno = failed;
                 tokio::time::sleep(self.limits.retry_pause_max).await;
@@ -149,6 +156,7 @@ impl Client {
 
     /// Queues the operations that give back these inodes. The client must have stopped relying on their leases.
     fn submit_release(&self, inodes: Vec<u64>) {
+        self.session.hand_over(&inodes);
         let session = self.session.writing();
         for inodes in inodes.chunks(INODES_MAX) {
             let release = Op::Release(pb::ReleaseOp { inodes: inodes.to_vec() });

@@ -11,6 +11,7 @@
 
 pub mod batching;
 pub mod doubt;
+pub mod local_locks;
 mod notices;
 pub mod queue;
 pub mod renewal;
@@ -349,6 +350,7 @@ impl Session {
             | op::Op::Refused(_)
             | op::Op::Lock(_)
             | op::Op::Unlock(_)
+            | op::Op::SetLocks(_)
             | op::Op::Hold(_)
             | op::Op::Release(_)
             | op::Op::MakeVolume(_) => return [None; 2],

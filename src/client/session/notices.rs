@@ -2,12 +2,19 @@
 //! they name. The kernel may need a while for that, in which the client goes on watching.
 
 use crate::client::cache::Cache;
+use crate::client::cache::held_locks::whole;
 use crate::client::cache::shares::Revoked;
+use crate::ids::InodeId;
 use crate::pb;
 use crate::seam::{self, Mono};
+use futures_util::future::{BoxFuture, FutureExt, join_all};
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
+
+/// Longest wait for the end of a closed descriptor's locks, because later notices are acknowledged only afterwards.
+const CLOSED_WITHIN: Duration = Duration::from_millis(250);
 
 /// The notices of the current generation.
 #[derive(Default)]
@@ -42,8 +49,8 @@ impl Notices {
     }
 
     /// Takes the answer to a Watch that was sent at `asked`. Returns whether it had news.
-    pub fn take(&mut self, cache: &Cache, news: Option<pb::ShareNews>, asked: Mono) -> bool {
-        let news = news.unwrap_or_default();
+    pub fn take(&mut self, cache: &Arc<Cache>, news: Option<pb::ShareNews>, asked: Mono) -> bool {
+        let mut news = news.unwrap_or_default();
         let is_new = news.generation != self.heard.generation;
         if is_new {
             crate::maybe!(self.heard.generation != 0, "client lost all its shares");
@@ -54,9 +61,13 @@ impl Notices {
             cache.shares.renew(relied_from(&news, asked));
             return false;
         }
+        let files = news.notices.extract_if(.., |notice| notice.closes);
+        let closing = files.filter_map(|notice| closing(cache, InodeId(notice.inode)));
+        let mut rest: Vec<_> = closing.collect();
         news.notices.iter().for_each(|notice| cache.noticed(notice));
         let what = if is_new { Revoked::All } else { Revoked::Changed(&news.notices) };
-        let rest = cache.shares.revoke(what).map(seam::spawn);
+        rest.extend(cache.shares.revoke(what));
+        let rest = (!rest.is_empty()).then(|| seam::spawn(join_all(rest).map(drop)));
         cache.shares.renew(relied_from(&news, asked));
         self.heard.received = news.last;
         match rest.filter(|_| crate::guard!(NOTICE_ACKNOWLEDGED_BEFORE_KERNEL, true)) {
@@ -66,6 +77,15 @@ impl Notices {
         }
         true
     }
+}
+
+/// If a close is about to end locks on the file, returns the wait for that (rule F7).
+fn closing(cache: &Arc<Cache>, inode: InodeId) -> Option<BoxFuture<'static, ()>> {
+    let (cache, all) = (cache.clone(), whole(inode));
+    let is_closing = crate::guard!(CLOSED_FLOCK_REFUSES_OTHERS, cache.locks.is_closing(&all));
+    let closed =
+        async move { _ = tokio::time::timeout(CLOSED_WITHIN, cache.locks.closed(&all)).await };
+    is_closing.then(|| closed.boxed())
 }
 
 /// The leader gives a notice up some time after it has queued it, so the reliance on shares must not begin later.

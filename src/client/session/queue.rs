@@ -117,6 +117,10 @@ pub struct Stream {
     pub early: u64,
     /// Number of operations that were answered early and then lost.
     pub broken: u64,
+    /// Place of the latest SetLocks.
+    pub locks_set: u64,
+    /// Place of the latest unlock that follows an operation whose outcome is unknown.
+    pub locks_forsaken: u64,
 }
 
 impl Stream {
@@ -144,6 +148,8 @@ impl Stream {
             blind: 0,
             early: 0,
             broken: 0,
+            locks_set: 0,
+            locks_forsaken: 0,
         }
     }
 
@@ -363,6 +369,7 @@ pub fn op_len(op: &op::Op) -> usize {
         op::Op::Setxattr(set) => set.encoded_len(),
         op::Op::Create(create) => create.encoded_len(),
         op::Op::Release(release) => release.encoded_len(),
+        op::Op::SetLocks(set) => set.encoded_len(),
         _ => 600,
     }
 }

@@ -38,9 +38,21 @@ impl Session {
             return 0;
         }
         *count += 1;
-        let request = pb::SettledRequest { session, index: reply.index };
+        let request = pb::SettledRequest { session, index: reply.index, refused: None };
         *open = Some(Open { batch: *count, request, until: seam::now() + NOTICE_WAIT_MAX });
         *count
+    }
+
+    /// The masters have refused this lock. Lets the other mounts end the locks of descriptors that their programs have
+    /// closed (rule F7), and returns whether the lock is free then.
+    pub async fn is_free_after_closes(&self, lock: pb::Lock) -> bool {
+        if !self.cache.shares.are_granted() || self.cache.locks.is_in_the_way(&lock) {
+            return false;
+        }
+        let session = self.current().id.get();
+        let request = pb::SettledRequest { session, index: 0, refused: Some(lock) };
+        let call = self.masters.call::<calls::Settled>(&request, seam::now() + NOTICE_WAIT_MAX);
+        call.await.is_ok_and(|reply| reply.settled)
     }
 
     /// Waits until the other mounts know all changes of this one that the masters have applied so far. That takes

@@ -231,3 +231,47 @@ fn a_program_that_lost_its_lock_is_shut_out_and_one_that_waits_goes_on() {
         assert_eq!(contents(&b, "held").await.unwrap(), b"goes on");
     });
 }
+
+/// The list of local locks has a bound, and so has the operation that hands them over.
+#[test]
+fn a_held_file_may_have_many_locks() {
+    let cluster = Cluster::start("locks-many", 1, 2, (1, 1));
+    let (a, b) = mounts(&cluster);
+    cluster.block_on(async {
+        let (ino, ours) = create(&a, "f").await;
+        let byte = |client: &Client, handle, at| LockRequest {
+            start: at,
+            last: at,
+            ..request(client, handle, EXCLUSIVE)
+        };
+        for nth in 0..150 {
+            a.set_lock(byte(&a, ours, 2 * nth), false, pending()).await.unwrap();
+        }
+        assert!(!a.cache.locks.are_local(ino));
+        let (_, theirs) = open(&b, "f", libc::O_RDWR).await;
+        for at in 0..300 {
+            let found = b.find_lock(byte(&b, theirs, at)).await.unwrap();
+            assert_eq!(found.is_some(), at % 2 == 0, "byte {at}");
+        }
+    });
+}
+
+#[test]
+fn a_deadlock_between_local_locks_is_found() {
+    let cluster = Cluster::start("locks-circle", 1, 2, (1, 1));
+    let (a, _) = mounts(&cluster);
+    cluster.block_on(async {
+        let ((f, one), (g, two)) = (create(&a, "f").await, create(&a, "g").await);
+        let by = |owner, handle, kind| LockRequest { owner, ..request(&a, handle, kind) };
+        a.set_lock(by(1, one, EXCLUSIVE), true, pending()).await.unwrap();
+        a.set_lock(by(2, two, EXCLUSIVE), true, pending()).await.unwrap();
+        assert!(a.cache.locks.are_local(f) && a.cache.locks.are_local(g));
+        let first = a.set_lock(by(1, two, EXCLUSIVE), true, pending());
+        let (first, ()) = tokio::join!(biased; first, async {
+            let second = a.set_lock(by(2, one, EXCLUSIVE), true, pending()).await;
+            assert_eq!(second, Err(Errno::EDEADLK));
+            a.set_lock(by(2, two, NONE), true, pending()).await.unwrap();
+        });
+        assert_eq!(first, Ok(()));
+    });
+}

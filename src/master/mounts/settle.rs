@@ -4,7 +4,7 @@ use super::shares::{ONCE, Shares};
 use crate::ids::{LogIndex, SessionId};
 use crate::master::Shared;
 use crate::master::leadership::{Answer, must_lead};
-use crate::namespace::tables::Sessions;
+use crate::namespace::{self, tables::Sessions};
 use crate::pb::{self, Attr, query_result::Result as Found};
 use crate::posix::RULES_SHARES;
 use crate::raft::{Applied, Taken};
@@ -168,13 +168,38 @@ pub(crate) async fn settled(shared: &Shared, request: pb::SettledRequest) -> Ans
     Ok(Outgoing::new::<calls::Settled>(&pb::SettledReply { settled }))
 }
 
+/// Settled for a session that was refused this lock: the kernel reports the last close of a descriptor only after
+/// close(2) has returned, so a conflicting lock may be about to end (rule F7).
+pub(crate) async fn closed(shared: &Shared, session: SessionId, lock: pb::Lock) -> Answer {
+    must_lead(shared)?;
+    let others = || {
+        let others = namespace::sessions_in_the_way(&shared.raft.view(), session, lock);
+        others.map_err(|error| shared.broken(&error))
+    };
+    let before = others()?;
+    let asked = with(shared, |shares, now| shares.ask_for_closes(&before, lock.inode, now))?;
+    let mut asked = asked.unwrap_or_default();
+    let open = |shares: &mut Shares, now| shares.still_open(&mut asked, now);
+    acknowledged(shared, seam::now() + WAIT_MAX, open).await?;
+    Ok(Outgoing::new::<calls::Settled>(&pb::SettledReply { settled: others()?.is_empty() }))
+}
+
 /// Waits for the notices that the session's changes have caused so far. Returns `false` if `until` comes first.
 async fn wait(shared: &Shared, session: SessionId, until: Mono) -> Result<bool, Refusal> {
     let mut awaited = with(shared, |shares, _| shares.awaited(session))?.unwrap_or_default();
+    acknowledged(shared, until, |shares, now| shares.unsettled(session, &mut awaited, now)).await
+}
+
+/// Waits until `open` returns `None`; it otherwise returns when to look again. Returns `false` if `until` comes first.
+async fn acknowledged(
+    shared: &Shared,
+    until: Mono,
+    mut open: impl FnMut(&mut Shares, Mono) -> Option<Mono>,
+) -> Result<bool, Refusal> {
     loop {
         let mut acknowledged = std::pin::pin!(shared.sharing.acknowledged.notified());
         acknowledged.as_mut().enable();
-        let next = with(shared, |shares, now| shares.unsettled(session, &mut awaited, now))?;
+        let next = with(shared, &mut open)?;
         let Some(next) = next.flatten() else { return Ok(true) };
         if seam::now() >= until {
             return Ok(false);

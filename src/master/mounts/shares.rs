@@ -293,13 +293,32 @@ impl Shares {
         crowded.into_iter().for_each(|session| self.restart(session));
     }
 
+    /// Asks these sessions to end the locks of their closed descriptors of a file (rule F7). Leaves out a session with
+    /// many open notices, so that these notices never cost it its shares.
+    pub fn ask_for_closes(
+        &mut self,
+        sessions: &BTreeSet<SessionId>,
+        inode: u64,
+        now: Mono,
+    ) -> Awaited {
+        let notice = Notice { inode, closes: true, ..Notice::default() };
+        let ask = |session: &SessionId| {
+            let sharer = self.sharers.get_mut(session);
+            let sharer =
+                sharer.filter(|sharer| sharer.has_watched && sharer.open.len() < OPEN_MAX / 2)?;
+            sharer.queue(&notice, now);
+            Some((*session, (sharer.generation, sharer.last)))
+        };
+        sessions.iter().filter_map(ask).collect()
+    }
+
     /// The notices that the session's changes so far have caused.
     pub fn awaited(&self, session: SessionId) -> Awaited {
         self.awaited.get(&session).cloned().unwrap_or_default()
     }
 
     /// Removes from `awaited` what needs no more waiting. Returns when the next of the others is given up.
-    fn still_open(&self, awaited: &mut Awaited, now: Mono) -> Option<Mono> {
+    pub fn still_open(&self, awaited: &mut Awaited, now: Mono) -> Option<Mono> {
         let deadline = |session: &SessionId, (generation, number): (u64, u64)| {
             let sharer = self.sharers.get(session)?;
             let is_open = sharer.generation == generation && sharer.acknowledged < number;

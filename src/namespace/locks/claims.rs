@@ -92,6 +92,12 @@ impl Claim {
     }
 }
 
+/// Whether two locks of one mount conflict. A client that keeps locks (rule F6) decides by the masters' own function.
+pub fn exclude_each_other(one: &Lock, two: &Lock) -> bool {
+    let claim = |lock| Claim { number: 0, session: SessionId(0), request: 0, waits: false, lock };
+    claim(*one).conflicts(&claim(*two))
+}
+
 /// All claims to one file, with the changes that are still to be written to the table.
 #[derive(Clone, Debug, Default)]
 pub struct FileLocks {

@@ -538,3 +538,89 @@ fn random_operations_keep_the_invariants() {
     }
     assert!(granted > 20, "only {granted} requests have waited and got their lock");
 }
+
+// ---- held files ----
+
+impl Mounts {
+    fn hold(&mut self, mount: usize) -> Result<(), Errno> {
+        self.op(mount, Op::Hold(pb::HoldOp { inode: self.f })).map(drop)
+    }
+
+    fn release(&mut self, mount: usize) {
+        self.op(mount, Op::Release(pb::ReleaseOp { inodes: vec![self.f] })).unwrap();
+    }
+
+    fn set_locks(&self, locks: Vec<Lock>) -> Op {
+        Op::SetLocks(pb::SetLocksOp { inode: self.f, locks })
+    }
+}
+
+#[test]
+fn a_file_that_others_use_is_not_held() {
+    for (rules, expected) in [(4, Ok(())), (5, Err(Errno::EBUSY))] {
+        let mut m = Mounts::production();
+        m.rig.rules = rules;
+        m.lock(B, Shared, (0, 0)).unwrap();
+        assert_eq!(m.hold(0), expected, "a lock");
+        m.release(0);
+        m.unlock(B, WHOLE);
+        m.lock(A, Exclusive, WHOLE).unwrap();
+        m.wait(B, Shared, WHOLE, 1);
+        assert_eq!(m.hold(0), expected, "a request");
+        m.release(0);
+        m.cancel(B, 1).unwrap();
+        m.op(1, Op::Pin(pb::PinOp { inode: m.f })).unwrap();
+        assert_eq!(m.hold(0), expected, "a pin");
+        m.release(0);
+        m.op(1, Op::Unpin(pb::UnpinOp { inode: m.f })).unwrap();
+        m.op(0, Op::Pin(pb::PinOp { inode: m.f })).unwrap();
+        assert_eq!(m.hold(0), Ok(()), "the session's own lock and pin");
+    }
+}
+
+#[test]
+fn others_neither_lock_nor_test_a_held_file() {
+    for rules in [4, 5] {
+        let mut m = Mounts::production();
+        m.rig.rules = rules;
+        m.hold(0).unwrap();
+        let (lock, session) = (Some(m.claim(B, Shared, WHOLE)), m.sessions[1].0);
+        let test = Some(Query::Lock(pb::LockQuery { lock, session, request: 0 }));
+        let test = pb::Query { query: test, by_root: false };
+        let found = crate::namespace::query_by(SessionId(session), m.rig.ns.db(), &test).unwrap();
+        assert_eq!(found.held == m.f, rules == 5);
+        assert_eq!(m.lock(B, Shared, WHOLE).is_err(), rules == 5);
+        m.lock(A, Shared, WHOLE).unwrap();
+    }
+}
+
+#[test]
+fn a_holder_replaces_its_locks() {
+    let mut m = Mounts::production();
+    m.rig.rules = 4;
+    assert_eq!(m.op(0, m.set_locks(Vec::new())), Err(Errno::EOPNOTSUPP));
+    m.rig.rules = 5;
+    m.lock(A, Exclusive, (0, 9)).unwrap();
+    m.hold(0).unwrap();
+    let locks = vec![m.claim(A, Shared, (20, 29)), m.claim((0, 12), Exclusive, (30, 30))];
+    m.op(0, m.set_locks(locks)).unwrap();
+    m.release(0);
+    assert_eq!(m.test(B, WHOLE), Some((Shared, 20, 29)));
+    assert_eq!(m.test(A, WHOLE), Some((Exclusive, 30, 30)));
+}
+
+/// Programs believe that they have these locks, and learn of the loss by the end of the session.
+#[test]
+fn a_session_ends_if_its_locks_cannot_be_set() {
+    let mut m = Mounts::production();
+    m.rig.rules = 5;
+    let gone = Op::SetLocks(pb::SetLocksOp { inode: 1 << 50, locks: Vec::new() });
+    assert_eq!(m.op(0, gone), Err(Errno::ESTALE), "the locks of a purged file end anyway");
+    m.lock(B, Shared, WHOLE).unwrap();
+    let op = Some(m.set_locks(vec![m.claim(A, Exclusive, WHOLE)]));
+    let ops = vec![pb::Op { op, ..Default::default() }];
+    let batch = pb::Batch { session: m.sessions[0].0, first_seq: 2, acked_seq: 1, ops };
+    let outcome = m.rig.ask(Kind::Batch(batch));
+    let Some(outcome::Kind::Batch(reply)) = &outcome.kind else { panic!("{outcome:?}") };
+    assert_eq!(reply.errno, Errno::ESTALE.get());
+}

@@ -224,7 +224,7 @@ fn calls_of_mounts(trial: &mut Trial, session: u64, inode: u64) {
     );
     trial.only::<calls::Watch>(owner, pb::WatchRequest { session, ..Default::default() });
     trial.only::<calls::Recall>(owner, pb::RecallRequest { session, inodes: vec![inode] });
-    trial.only::<calls::Settled>(owner, pb::SettledRequest { session, index: 0 });
+    trial.only::<calls::Settled>(owner, pb::SettledRequest { session, ..Default::default() });
     let admin = |call| pb::AdminCall { call: Some(call), caller: None };
     let info = |path: &'static str| {
         Command::FileInfo(pb::FileInfoRequest {

@@ -5,17 +5,23 @@
 //! - two owners never have conflicting locks. A lock counts until it is unlocked or its session has ended;
 //! - a request waits only while a conflicting lock is held, and waiting requests are granted in order of arrival;
 //! - a request is cancelled only while it waits;
-//! - a request fails with EDEADLK if and only if it would close a cycle of owners that wait for each other.
+//! - a request fails with EDEADLK if and only if it would close a cycle of owners that wait for each other;
+//! - a file that one session holds has no locks or requests of others, and its holder has handed all locks of its
+//!   programs over, and no others, when it gives the file back ([`local`]).
 //!
 //! Programs must see that
-//! - a call returns only locks that the masters gave ([`Locks::got`]);
+//! - a call returns only locks that the masters gave, or locks on a file that the mount holds ([`Locks::got`]);
+//! - no two of them use conflicting locks at once ([`Locks::uses`]);
 //! - when no fault strikes, a program hears of its lock within 5 s, and locks of ended sessions are gone within 10 s
 //!   ([`Locks::check`]).
 //!
 //! Not checked: locked files that are removed; how many locks a file may have; whether the masters had a reason to end
 //! a session (`frame_chaos`); the content of locked files (scenario `locks`).
 
+mod local;
 mod table;
+
+pub use local::InUse;
 
 use super::Applies;
 use crate::cluster::full::Cluster;
@@ -59,6 +65,7 @@ struct State {
     table: Table,
     sessions: BTreeMap<u64, Session>,
     served: Vec<Served>,
+    local: local::Local,
     /// When the faults ended; `None` while they may still strike.
     calm_since_ns: Option<u64>,
 }
@@ -112,9 +119,11 @@ impl Locks {
             let mut live = state.sessions.iter().filter(|(_, session)| session.ended_ns.is_none());
             live.rfind(|(_, session)| session.host == host).map(|(session, _)| *session)
         };
-        let hold = Hold { session: current?, lock };
-        if self.has(&hold) {
-            stats::count("O15 locks of programs");
+        if let Some(hold) = current.map(|session| Hold { session, lock })
+            && self.has(&hold)
+        {
+            let is_local = !self.state().table.covers(hold.session, &lock);
+            stats::count(if is_local { "O15 local locks" } else { "O15 locks of programs" });
             return Some(hold);
         }
         if self.sessions_ended(host) == ended {
@@ -123,16 +132,20 @@ impl Locks {
         None
     }
 
-    /// Whether the log still has all of this lock.
+    /// Whether the log still has all of this lock, or the mount holds the file and may keep the lock.
     pub fn has(&self, hold: &Hold) -> bool {
         let state = self.state();
-        !state.has_ended(hold.session) && state.table.covers(hold.session, &hold.lock)
+        let is_kept = state.holder(hold.lock.inode) == Some(hold.session);
+        is_kept || (!state.has_ended(hold.session) && state.table.covers(hold.session, &hold.lock))
     }
 
-    /// Whether the log still has any part of this lock.
-    pub fn has_part(&self, hold: &Hold) -> bool {
-        let state = self.state();
-        !state.has_ended(hold.session) && state.table.overlaps(hold.session, &hold.lock)
+    /// A program has unlocked this range. Returns whether the log still has a part of the lock. The locks on a held file
+    /// are judged when the mount gives it back.
+    pub fn has_left_part(&self, hold: &Hold) -> bool {
+        let mut state = self.state();
+        state.local.unlocked(hold);
+        let is_kept = state.holder(hold.lock.inode) == Some(hold.session);
+        !is_kept && !state.has_ended(hold.session) && state.table.overlaps(hold.session, &hold.lock)
     }
 
     /// A program on this mount knows the outcome of its call for this lock.
@@ -235,7 +248,12 @@ impl State {
                 // The masters have refused this operation together with an earlier commit. The client resends it.
                 continue;
             }
+            if let Some(op) = &op.op {
+                self.follow_leases(id, op, result)?;
+            }
             match &op.op {
+                _ if result.held != 0 => continue,
+                Some(Op::SetLocks(op)) => self.table.set(id, op)?,
                 Some(Op::Lock(op)) => self.table.lock(id, op, result.errno)?,
                 Some(Op::Unlock(op)) => self.table.unlock(id, op, result.errno)?,
                 _ => continue,

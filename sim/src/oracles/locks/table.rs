@@ -2,7 +2,7 @@
 //! locks, against which each result of the masters is checked.
 
 use mooseng::errno::Errno;
-use mooseng::pb::{Lock, LockGrant, LockKind, LockOp, UnlockOp};
+use mooseng::pb::{Lock, LockGrant, LockKind, LockOp, SetLocksOp, UnlockOp};
 use std::collections::BTreeSet;
 
 /// A lock, or a request that waits for one.
@@ -107,6 +107,25 @@ impl Table {
             });
         }
         Ok(())
+    }
+
+    /// A session has replaced its locks on a file.
+    pub fn set(&mut self, session: u64, op: &SetLocksOp) -> Result<(), String> {
+        if let Some(row) = self.of_file(op.inode).find(|row| row.waits && self.is_live(row)) {
+            return Err(format!("a client has kept locks while {row:?} waited"));
+        }
+        self.cut((op.inode, 0, u64::MAX), |row| row.session == session);
+        let mut locks = op.locks.iter().map(|lock| LockOp { lock: Some(*lock), request: 0 });
+        locks.try_for_each(|op| self.lock(session, &op, 0))
+    }
+
+    /// A lock or request on the file whose session lives, and is another one than this.
+    pub fn of_others(&self, session: u64, inode: u64) -> Option<&Row> {
+        self.of_file(inode).find(|row| row.session != session && self.is_live(row))
+    }
+
+    fn of_file(&self, inode: u64) -> impl Iterator<Item = &Row> {
+        self.rows.iter().filter(move |row| row.lock.inode == inode)
     }
 
     /// The log has ended a session. From now on its locks do not count, but the masters may still have some of them.

@@ -13,6 +13,7 @@ use mooseng::pb::op::Op;
 use mooseng::pb::query::Query;
 use mooseng::pb::query_result::Result as Found;
 use mooseng::pb::{self, FileKind};
+use mooseng::posix::RULES_LOCAL_LOCKS;
 use mooseng_proptests::ModelFs;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -156,6 +157,10 @@ fn entry(fs: &ModelFs, dir: u64, name: &[u8]) -> Option<u64> {
 /// Giving it a new name does, because its holder must commit its content first.
 pub fn needed(fs: &ModelFs, op: &Op) -> Vec<u64> {
     let all = match op {
+        Op::Lock(op) if fs.rules >= RULES_LOCAL_LOCKS => {
+            [op.lock.map(|lock| lock.inode), None, None, None]
+        }
+        Op::SetLocks(op) => [Some(op.inode), None, None, None],
         Op::Create(op) => [Some(op.parent), entry(fs, op.parent, &op.name), None, None],
         Op::Link(op) => [Some(op.parent), Some(op.inode), None, None],
         Op::Unlink(op) => [Some(op.parent), None, None, None],
@@ -208,6 +213,9 @@ fn needed_by_query(fs: &ModelFs, query: &Query) -> Vec<u64> {
         Query::Extents(q) => vec![q.inode],
         Query::Getxattr(q) => vec![q.inode],
         Query::Listxattr(q) => vec![q.inode],
+        Query::Lock(q) if q.request == 0 && fs.rules >= RULES_LOCAL_LOCKS => {
+            q.lock.iter().map(|lock| lock.inode).collect()
+        }
         Query::Statfs(_) | Query::Chunks(_) | Query::Classes(_) | Query::Lock(_) => vec![],
     }
 }

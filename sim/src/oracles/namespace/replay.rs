@@ -9,8 +9,9 @@ use mooseng::pb::op::Op;
 use mooseng::pb::query::Query;
 use mooseng::pb::query_result::Result as Found;
 use mooseng::pb::{self, FileKind};
+use mooseng::posix::RULES_LOCAL_LOCKS;
 use mooseng_proptests::{FsOp, FsOut, ModelFs, Stat};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// A step of the replay: something that happens to the namespace, or a query.
@@ -65,6 +66,8 @@ pub struct Replay {
     /// Cookies of directory entries; a name that stays keeps its own.
     cookies: BTreeMap<(u64, Vec<u8>), u64>,
     holders: Holders,
+    /// Inodes and the sessions that have ever locked them.
+    locked: BTreeSet<(u64, u64)>,
 }
 
 impl Model for Replay {
@@ -155,7 +158,22 @@ impl Replay {
             _ if seen.iter().any(|result| result.errno == Errno::ECANCELED.get()) => return Ok(()),
             Op::AllocInodes(_) => return self.alloc(session, &seen),
             // Chunks and locks are not part of the namespace.
-            Op::SealOwn(_) | Op::Lock(_) | Op::Unlock(_) => return Ok(()),
+            Op::Lock(op) => {
+                self.locked.extend(op.lock.map(|lock| (lock.inode, session)));
+                return Ok(());
+            }
+            Op::SetLocks(op) => {
+                self.locked.insert((op.inode, session));
+                return Ok(());
+            }
+            Op::SealOwn(_) | Op::Unlock(_) => return Ok(()),
+            // O15 knows whether the other session still has its locks.
+            Op::Hold(op)
+                if seen.iter().any(|result| result.errno == Errno::EBUSY.get())
+                    && self.locked.iter().any(|(ino, by)| *ino == op.inode && *by != session) =>
+            {
+                return Ok(());
+            }
             // O2 and O3 check whether a commit may refer to its bytes.
             Op::Commit(_) if seen.iter().any(|result| refuses_bytes(result.errno)) => return Ok(()),
             op => self.run(session, op),
@@ -242,8 +260,10 @@ impl Replay {
             }
             Op::Hold(op) => {
                 let node = self.fs.nodes().get(&op.inode).filter(|node| node.nlink > 0);
-                node.ok_or(Errno::ESTALE)?;
-                if !self.holders.are_given() {
+                let is_file = node.ok_or(Errno::ESTALE)?.kind == FileKind::Regular;
+                let is_open = self.pins.keys().any(|(ino, by)| *ino == op.inode && *by != session);
+                let is_used = is_file && is_open && self.fs.rules >= RULES_LOCAL_LOCKS;
+                if is_used || !self.holders.are_given() {
                     return Err(Errno::EBUSY);
                 }
                 Ok(self.attrs(Some(op.inode), None))
@@ -251,7 +271,8 @@ impl Replay {
             Op::Release(_) => Ok(Expected::default()),
             Op::Refused(op) => Err(Errno::new(op.errno)),
             Op::MakeVolume(_) => unreachable!("scenarios with volumes are judged by O17"),
-            Op::AllocInodes(_) | Op::SealOwn(_) | Op::Lock(_) | Op::Unlock(_) => Err(Errno::EINVAL),
+            Op::AllocInodes(_) | Op::SealOwn(_) => Err(Errno::EINVAL),
+            Op::Lock(_) | Op::Unlock(_) | Op::SetLocks(_) => Err(Errno::EINVAL),
         }
     }
 

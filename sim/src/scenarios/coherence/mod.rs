@@ -30,6 +30,7 @@ pub(super) static SUBJECT: Subject = Subject {
         programs::GROWING,
         conformance::SCENARIO,
         locks::SCENARIO,
+        locks::closes::SCENARIO,
         leases::SCENARIO,
         holder_cut_off::SCENARIO,
         exact_caches::SCENARIO,

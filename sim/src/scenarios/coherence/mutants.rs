@@ -13,6 +13,24 @@ pub(super) const ALL: &[Planted] = planted! {
         "a program that gets a lock reads what the kernel had cached before";
     UNLOCK_BEFORE_COMMIT in [locks 20]:
         "a lock ends before the data that was written under it is committed";
+    LEASE_RETURNED_WITHOUT_LOCKS in [locks 20]:
+        "a mount gives a file back and does not hand its local locks over";
+    MASTERS_DECIDE_WITHOUT_LOCAL_LOCKS in [locks 20]:
+        "a mount asks the masters for a lock and does not hand its local locks over";
+    MASTERS_KEEP_LOCAL_LOCKS in [locks 20]:
+        "the masters keep a lock that the holder of the file has made local and ended";
+    LOCAL_LOCKS_DO_NOT_EXCLUDE in [locks 20]:
+        "a mount gives two of its programs conflicting local locks";
+    LOCAL_LOCK_PASSES_WAITERS in [locks 20]:
+        "a mount keeps the locks of a file while its requests wait at the masters";
+    LOCAL_LOCK_WITHOUT_LEASE in [locks 20]:
+        "a mount gives local locks although it no longer relies on its lease";
+    HELD_FILE_LOCKED_BY_OTHERS in [locks 20]:
+        "the masters give a lock on a file that another session holds";
+    LOCKED_FILE_HELD_BY_ANOTHER in [locks 20]:
+        "a session gets the lease of a file that another one has locked";
+    CLOSED_FLOCK_REFUSES_OTHERS in [flock_after_close 6]:
+        "a flock still refuses other mounts after close(2) has returned";
     LOCK_GRANT_SENT_ONCE in [locks 20]:
         "a client is told only once that it has got a lock, and the answer may be lost";
     ENDED_SESSION_KEEPS_LEASES in [leases 20, namespace_model 20]:

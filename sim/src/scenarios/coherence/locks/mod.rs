@@ -1,7 +1,8 @@
 //! Programs on two to four mounts lock ranges of a few files: shared and exclusive, for a process or for an open file
 //! description, with and without waiting. They change their locks, fork, end, lock a second file, and get signals. In
 //! two thirds of the runs faults strike meanwhile: the leader is killed or cut off, frames are lost and late, or a
-//! mount is cut off until its session has ended, and then comes back.
+//! mount is cut off until its session has ended, and then comes back. In half of the runs each mount keeps to one file
+//! and only visits the others, so that it holds its file, keeps the locks there, and hands them over to visitors.
 //!
 //! Checked: O15, in the log and by the results of the programs' calls. Each locked range contains counters, called
 //! numbers. A program reads them, and increments them if its lock is exclusive. They are always exact (O3): a program
@@ -9,6 +10,7 @@
 //! file can be locked as a whole (O7). Not checked: locks on directories, which the kernel handles locally; masters
 //! that do not support locks yet.
 
+pub mod closes;
 mod numbers;
 mod program;
 
@@ -17,7 +19,7 @@ use crate::kernel::Kernel;
 use crate::oracles::liveness::within;
 use crate::oracles::locks::Locks;
 use crate::plan::{self, FaultClass};
-use crate::rng::Rng;
+use crate::rng::{Ratio, Rng};
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, Steps, silence_client};
 use crate::scenarios::support::strikes::{disturb, masters_know_rules, strike_leaders};
 use crate::trace;
@@ -38,6 +40,13 @@ pub const SCENARIO: Scenario = Scenario {
     must_count: &[
         "O15 operations checked",
         "O15 waiting requests served",
+        "O15 local locks",
+        "O15 leases of existing inodes",
+        "O15 hand-overs",
+        "O15 locks taken back",
+        "O15 locks that recalled their file",
+        "O15 locks in use when their file was given back",
+        "locks asked for on a mount that was cut off",
         "numbers increased",
         "numbers read under a lock",
         "locks refused",
@@ -68,12 +77,13 @@ pub const SPREAD: Scenario = Scenario {
     ..SCENARIO
 };
 
-/// Steps of the scenario: the files are made; a program on the first mount has a lock; this mount was cut off and is
-/// connected again; the programs may end.
+/// Steps of the scenario: the files are made; a program on the first mount has a lock; this mount is cut off and its
+/// session has ended; the mount is connected again; the programs may end.
 const MADE: u8 = 1;
 const LOCKED: u8 = 2;
-const CONNECTED: u8 = 3;
-const OVER: u8 = 4;
+const EXPIRED: u8 = 3;
+const CONNECTED: u8 = 4;
+const OVER: u8 = 5;
 
 /// The machine that makes the files, and that may be cut off.
 const FIRST: &str = "c1";
@@ -118,6 +128,8 @@ struct Shared {
     locks: Locks,
     numbers: Numbers,
     faults: Faults,
+    /// Whether each mount keeps to one file.
+    are_apart: bool,
 }
 
 /// A mount with its programs.
@@ -151,7 +163,15 @@ async fn run(seed: u64, is_spread: bool) {
         locks.calm();
     }
     tokio::spawn(check_regularly(locks.clone()));
-    let shared = Shared { numbers: Numbers::new(locks.clone()), locks: locks.clone(), faults };
+    let mut habits = rng.fork("habits");
+    let are_apart = habits.chance(1, 2);
+    if habits.chance(2, 3) {
+        // A run is too short for many leases if the mounts back off.
+        let fires = Ratio::one_in(habits.range(1, 5) as u32);
+        plan::choose_point("client: lease wanted for one lock", fires);
+    }
+    let numbers = Numbers::new(locks.clone());
+    let shared = Shared { numbers, locks: locks.clone(), faults, are_apart };
     let programs = (1..=mounts).map(|number| {
         let shared = shared.clone();
         day.program(number, move |machine| use_files(machine, shared.clone()))
@@ -209,6 +229,7 @@ async fn cut_off_first_mount(day: &Day, locks: &Locks, rng: &mut Rng) {
         // Each new leader gives the session its whole time to live.
         let bound = day.world.limits().session_ttl * 5;
         within("ms until a session ended", bound, trace::now_ns(), ended).await;
+        day.steps.reach(EXPIRED);
         tokio::time::sleep(Duration::from_millis(rng.range(200, 3_000))).await;
         day.world.no_holes();
     }
@@ -224,6 +245,12 @@ impl Mount {
         let kernel = Kernel::new(client.clone(), ttl, rng.fork("kernel"));
         let steps = machine.steps.clone();
         (Arc::new(Mount { host, client, kernel, steps, shared, reported: Mutex::default() }), rng)
+    }
+
+    /// The file to which the programs of this mount keep, if they do.
+    fn own_file(&self) -> Option<usize> {
+        let number: usize = self.host[1..].parse().expect("the name of a client has its number");
+        self.shared.are_apart.then_some((number - 1) % numbers::FILES)
     }
 
     /// O11: whether a close or fsync may report bytes that were lost with a session after a close that did not wait.
@@ -267,6 +294,10 @@ async fn outlive_lock(mount: Arc<Mount>, rng: Rng) {
         }
     };
     mount.steps.reach(LOCKED);
+    mount.steps.wait_for(EXPIRED).await;
+    if mount.shared.locks.has_ended(section.hold.session) {
+        program.locks_again(&section).await;
+    }
     mount.steps.wait_for(CONNECTED).await;
     if mount.shared.locks.has_ended(section.hold.session) {
         let noticed = || {
@@ -279,6 +310,7 @@ async fn outlive_lock(mount: Arc<Mount>, rng: Rng) {
         within("ms until a mount noticed its end", NOTICED, trace::now_ns(), noticed).await;
         program.is_shut_out(&section).await;
     }
+    drop(section);
     program.start_anew().await;
     program.run().await;
 }

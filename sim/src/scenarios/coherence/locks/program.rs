@@ -4,7 +4,7 @@ use super::numbers::{DISTANCE, FILES, NUMBERS, path};
 use super::{Mount, OVER, SIGNAL_HEARD};
 use crate::failure::{stuck, violation};
 use crate::kernel::{Fd, FileLock, LockCall, O_RDONLY, O_RDWR, Process};
-use crate::oracles::locks::Hold;
+use crate::oracles::locks::{Hold, InUse};
 use crate::rng::Rng;
 use crate::{stats, trace};
 use mooseng::errno::Errno;
@@ -33,6 +33,8 @@ pub struct Section {
     open: Open,
     lock: FileLock,
     pub hold: Hold,
+    /// `None` from the moment when the program begins to unlock.
+    in_use: Option<InUse>,
     /// The numbers in the locked range.
     numbers: Range<u64>,
     /// The numbers that the program has written in this section.
@@ -87,8 +89,25 @@ impl Program {
     }
 
     async fn round(&mut self) -> Result<(), Lost> {
-        let file = self.rng.index(FILES);
+        let own = self.mount.own_file();
+        let file = own.filter(|_| self.rng.chance(7, 8)).unwrap_or_else(|| self.rng.index(FILES));
         let open = self.open(file).await?;
+        if own.is_some_and(|own| own != file) {
+            // Meanwhile the other mount may get the lease again, because an open file is not pinned at once.
+            self.sleep(250).await;
+        }
+        self.uses(open).await?;
+        // A mount does not get the lease of a file that stays open on another one.
+        for file in (0..FILES).filter(|file| own.is_some_and(|own| own != *file)) {
+            if let Some(open) = self.files[file].take() {
+                let closed = self.process.close(open.fd).await;
+                self.judge("close", closed)?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn uses(&mut self, open: Open) -> Result<(), Lost> {
         let lock = self.draw(open);
         if self.rng.chance(1, 8) {
             self.looks(open, lock).await?;
@@ -209,8 +228,10 @@ impl Program {
         let owner = self.process.lock_owner(open.fd, lock.call);
         let (owner, kind) = (self.judge("lock", owner)?, lock.kind.unwrap_or_default().into());
         let (inode, start, last) = (open.inode, lock.start, lock.last);
-        let wanted = Lock { inode, owner, kind, start, last, ..Lock::default() };
+        let pid = self.process.pid();
+        let wanted = Lock { inode, owner, pid, kind, start, last, ..Lock::default() };
         let mount = self.mount.clone();
+        mount.shared.locks.asks(&mount.host, &wanted);
         let ended = mount.shared.locks.sessions_ended(&mount.host);
         let (outcome, interrupted) = self.waits_for(open.fd, lock, waits).await;
         mount.shared.locks.answered(&mount.host, &wanted);
@@ -267,7 +288,8 @@ impl Program {
         let numbers = lock.start / DISTANCE..(lock.last / DISTANCE + 1).min(NUMBERS);
         let sessions_lost = self.mount.client.stats().sessions_lost;
         let written = BTreeMap::new();
-        Ok(hold.map(|hold| Section { open, lock, hold, numbers, written, sessions_lost }))
+        let in_use = hold.map(|hold| self.mount.shared.locks.uses(hold));
+        Ok(hold.map(|hold| Section { open, lock, hold, in_use, numbers, written, sessions_lost }))
     }
 
     /// Waits for a lock together with a child. Both use one open file description, so they get one lock. O7: the calls
@@ -390,6 +412,18 @@ impl Program {
         self.judge("write", written)
     }
 
+    /// O15: the session that had this lock has ended, and the mount is cut off. Even if it held the file, it must not
+    /// give the lock again.
+    pub async fn locks_again(&mut self, section: &Section) {
+        stats::count("locks asked for on a mount that was cut off");
+        if self.process.lock(section.open.fd, section.lock, false).await.is_ok() {
+            violation(
+                "O15",
+                format!("a program gets {:?} in a session that is over", section.hold),
+            );
+        }
+    }
+
     /// O15: the mount knows that the session which had this lock has ended. So the descriptor can only be closed; every
     /// other call fails.
     pub async fn is_shut_out(&mut self, section: &Section) {
@@ -416,7 +450,9 @@ impl Program {
             (0 | 1, _) if section.open.writes => self.upgrades(section).await,
             (2, LockCall::Process) => self.forks(section).await,
             (2, _) => self.hands_over(section).await,
-            (3, LockCall::Process) => self.locks_another(section).await,
+            (3, LockCall::Process) if self.mount.own_file().is_none() || self.rng.chance(1, 3) => {
+                self.locks_another(section).await
+            }
             (3, LockCall::Flock) if exclusive && section.open.writes => {
                 self.locks_twice(section).await
             }
@@ -434,12 +470,15 @@ impl Program {
         };
         stats::count("locks upgraded");
         (section.lock, section.hold) = (lock, hold);
+        section.in_use = Some(self.mount.shared.locks.uses(hold));
         self.works(section).await
     }
 
     /// Changes an exclusive lock to a shared one. O15: no other lock or request prevents that.
     async fn downgrades(&mut self, section: &mut Section) -> Result<(), Lost> {
         let lock = FileLock { kind: Some(LockKind::Shared), ..section.lock };
+        let shared = Lock { kind: LockKind::Shared.into(), ..section.hold.lock };
+        section.in_use = Some(self.mount.shared.locks.uses(Hold { lock: shared, ..section.hold }));
         match self.lock(section.open, lock, false).await? {
             Some(hold) => (section.lock, section.hold) = (lock, hold),
             None if self.has(section) => {
@@ -483,7 +522,7 @@ impl Program {
         self.sleep(30).await;
         if let Some(mut other) = self.enter(open, lock, true).await? {
             self.works(&mut other).await?;
-            self.unlocks(&other).await?;
+            self.unlocks(&mut other).await?;
         }
         self.has(section);
         Ok(())
@@ -493,7 +532,7 @@ impl Program {
     async fn locks_twice(&mut self, section: &mut Section) -> Result<(), Lost> {
         let lock = FileLock { call: LockCall::Process, ..section.lock };
         match self.enter(section.open, lock, false).await? {
-            Some(second) => self.unlocks(&second).await?,
+            Some(mut second) => self.unlocks(&mut second).await?,
             None if self.has(section) => {
                 let what = format!("{lock:?} is refused to a process that has the file locked");
                 violation("O15", what);
@@ -508,7 +547,8 @@ impl Program {
     // ---- the end of a section ----
 
     /// Unlocks the range, or a part of it first.
-    async fn unlocks(&mut self, section: &Section) -> Result<(), Lost> {
+    async fn unlocks(&mut self, section: &mut Section) -> Result<(), Lost> {
+        section.in_use = None;
         let whole = FileLock { kind: None, ..section.lock };
         if section.lock.call != LockCall::Flock && self.rng.chance(1, 4) {
             let part = FileLock { last: whole.start + DISTANCE - 1, ..whole };
@@ -523,14 +563,15 @@ impl Program {
 
     /// O15: nothing of the lock is left.
     fn has_none(&self, section: &Section, after: &str) {
-        if self.mount.shared.locks.has_part(&section.hold) {
+        if self.mount.shared.locks.has_left_part(&section.hold) {
             let (host, hold) = (&self.mount.host, section.hold);
             violation("O15", format!("{host}: {hold:?} is still there after {after}"));
         }
     }
 
     /// Unlocks, closes the file, or ends the process.
-    async fn leaves(&mut self, section: Section) -> Result<(), Lost> {
+    async fn leaves(&mut self, mut section: Section) -> Result<(), Lost> {
+        section.in_use = None;
         match self.rng.below(6) {
             0 => self.start_anew().await,
             1 | 2 => {
@@ -543,7 +584,7 @@ impl Program {
                     self.has_none(&section, "closing the file");
                 }
             }
-            _ => self.unlocks(&section).await?,
+            _ => self.unlocks(&mut section).await?,
         }
         Ok(())
     }
