@@ -587,7 +587,9 @@ fn others_neither_lock_nor_test_a_held_file() {
         let (lock, session) = (Some(m.claim(B, Shared, WHOLE)), m.sessions[1].0);
         let test = Some(Query::Lock(pb::LockQuery { lock, session, request: 0 }));
         let test = pb::Query { query: test, by_root: false };
-        let found = crate::namespace::query_by(SessionId(session), m.rig.ns.db(), &test).unwrap();
+        let found =
+            crate::namespace::query_by(crate::ids::SessionId(session), m.rig.ns.db(), &test)
+                .unwrap();
         assert_eq!(found.held == m.f, rules == 5);
         assert_eq!(m.lock(B, Shared, WHOLE).is_err(), rules == 5);
         m.lock(A, Shared, WHOLE).unwrap();
