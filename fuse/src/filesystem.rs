@@ -75,8 +75,8 @@ impl Filesystem for MooseFilesystem {
         self.shared.frontend.forget(self.shared.root.inner(ino), lookups);
     }
 
-    fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        let call = self.begin(request, ino, Kind::Getattr);
+    fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        let call = self.begin(request, ino, Kind::Getattr).through(fh.map(|fh| Handle(fh.0)));
         if let Some(outcome) = self.shared.frontend.getattr_cached(call) {
             self.inline();
             return attr(reply, self.shared.root.shown(outcome));

@@ -465,7 +465,7 @@ impl Machine {
         if data.len() <= self.limits.inline_bytes_max && draw.chance(2, 3) {
             let source = Some(Source::Inline(Bytes::copy_from_slice(data)));
             let extent = Extent { file_off: off, len: data.len() as u64, source };
-            let commit = pb::CommitOp { inode, extents: vec![extent], ..Default::default() };
+            let commit = self.commit_of(inode, extent);
             match self.submit(client, Op::Commit(commit)) {
                 Err(Errno::EFBIG | Errno::E2BIG) => {}
                 other => return other.map(|_| FsOut::Unit),
@@ -505,7 +505,7 @@ impl Machine {
         let range = pb::ChunkRange { chunk: chunk.id, off: length, commit_index: 0 };
         let extent = Extent { file_off: off, len, source: Some(Source::Chunk(range)) };
         let epochs = vec![pb::ChunkEpoch { chunk: chunk.id, epoch: chunk.epoch }];
-        let commit = pb::CommitOp { inode, extents: vec![extent], epochs, ..Default::default() };
+        let commit = pb::CommitOp { epochs, ..self.commit_of(inode, extent) };
         let result = self.submit(client, Op::Commit(commit));
         if open.1 < self.limits.chunk_bytes as u64 / 4 {
             self.clients[client].chunk = Some(open);

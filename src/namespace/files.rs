@@ -11,7 +11,7 @@ use crate::pb::{
     self, ChunkEpoch, ChunkRange, ChunkState, CommitOp, Extent, FileKind, OpResult, SetattrOp,
     extent::Source,
 };
-use crate::posix::effects;
+use crate::posix::{RULES_APPENDS, effects};
 use crate::tables::Read;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -197,6 +197,13 @@ impl State<'_> {
     pub fn commit(&mut self, session: SessionId, op: &CommitOp) -> Outcome<OpResult> {
         let mut inode = self.unheld(op.inode)?;
         vet_regular(&inode)?;
+        let anchored;
+        let op = if op.append && self.rules >= RULES_APPENDS {
+            anchored = anchor(&mut inode, op);
+            &anchored
+        } else {
+            op
+        };
         // The client has copied the file's inline content to a chunk (rule A4). If the file has changed since the
         // client read that content, this commit would bring old bytes back.
         if guard!(
@@ -251,6 +258,37 @@ impl State<'_> {
             inode.row.xattrs -= 1;
         }
         Ok(())
+    }
+}
+
+/// The commit with the offsets at which an append puts its extents now (rule K1). Counts the append in the inode.
+///
+/// Appends change no bytes that the file has. So if only appends have followed `op.if_change`, the moved pieces are
+/// still the file's content. Otherwise they stay inline, and the append succeeds without them.
+fn anchor(inode: &mut Inode, op: &CommitOp) -> CommitOp {
+    let (size, change, row) = (inode.attr.size, inode.attr.change, &mut inode.row);
+    if row.appended_to != change {
+        row.appended_from = change;
+    }
+    row.appended_to = change + 1;
+    let is_outdated = guard!(
+        APPEND_MOVES_OUTDATED_PIECES,
+        !op.if_change.is_some_and(|read_at| (row.appended_from..=change).contains(&read_at))
+    );
+    let moved = op.moved.iter().filter(|_| !is_outdated).cloned();
+    let at_end = |extent: &Extent| Extent {
+        file_off: extent.file_off.saturating_add(size),
+        ..extent.clone()
+    };
+    CommitOp {
+        inode: op.inode,
+        extents: moved.chain(op.extents.iter().map(at_end)).collect(),
+        epochs: op.epochs.clone(),
+        size_at_least: op.size_at_least.saturating_add(size),
+        kill_priv: op.kill_priv,
+        mtime_ns: op.mtime_ns,
+        keep_mtime: op.keep_mtime,
+        ..CommitOp::default()
     }
 }
 

@@ -32,3 +32,5 @@ pub const RULES_GUARDS: u32 = 4;
 pub const RULES_SHARES: u32 = 5;
 /// From these rules on, only the holder of a file locks it, and may keep the locks itself.
 pub const RULES_LOCAL_LOCKS: u32 = 5;
+/// From these rules on, a commit can put its extents at the end of the file.
+pub const RULES_APPENDS: u32 = 5;

@@ -1,10 +1,21 @@
-//! Opens chunks as the leader does: chooses their servers, then proposes the command.
+//! Opens chunks as the leader does: chooses their servers, then proposes the command. Makes commits.
 
 use super::{Answer, Machine, Proposal, SERVERS};
 use mooseng::errno::Errno;
 use mooseng::pb;
 
 impl Machine {
+    /// The commit of one extent. If it lies at the end of the file, in half of the cases the masters must find its place.
+    pub(super) fn commit_of(&self, inode: u64, mut extent: pb::Extent) -> pb::CommitOp {
+        let append = self.rules >= mooseng::posix::RULES_APPENDS
+            && extent.len.is_multiple_of(2)
+            && self.getattr(inode).is_ok_and(|attr| attr.size == extent.file_off);
+        if append {
+            extent.file_off = 0;
+        }
+        pb::CommitOp { inode, extents: vec![extent], append, ..Default::default() }
+    }
+
     /// Opens a chunk. The request is sent twice, as after a lost reply.
     pub(super) fn open_chunk(&mut self, client: usize) -> pb::Chunk {
         let state = &mut self.clients[client];

@@ -4,7 +4,7 @@ use super::Kernel;
 use super::inode::{Group, Inode};
 use super::walk::{LastLink, Try};
 use bytes::Bytes;
-use mooseng::client::SetAttr;
+use mooseng::client::{Handle, SetAttr};
 use mooseng::errno::Errno;
 use mooseng::pb::{Attr, FileKind};
 
@@ -24,7 +24,7 @@ impl Kernel {
         if inode.knows(Group::Times) {
             return Ok(inode.state().attr);
         }
-        self.fetch_attributes(inode, thread).await
+        self.fetch_attributes(inode, None, thread).await
     }
 
     /// Asks the client for attributes if this group of them is out of date.
@@ -37,12 +37,18 @@ impl Kernel {
         if inode.knows(group) {
             return Ok(());
         }
-        self.fetch_attributes(inode, thread).await.map(drop)
+        self.fetch_attributes(inode, None, thread).await.map(drop)
     }
 
-    async fn fetch_attributes(&self, inode: &Inode, thread: u32) -> Result<Attr, Errno> {
+    /// Asks the client for attributes. The request of a read names its open file.
+    pub(super) async fn fetch_attributes(
+        &self,
+        inode: &Inode,
+        handle: Option<Handle>,
+        thread: u32,
+    ) -> Result<Attr, Errno> {
         let asked = self.cache.version();
-        let found = self.ask_attributes(thread, inode.ino).await?;
+        let found = self.ask_attributes(thread, (inode.ino, handle)).await?;
         self.cache.learn(inode, &found, asked).await;
         Ok(found.attr)
     }

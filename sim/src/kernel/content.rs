@@ -57,7 +57,9 @@ impl Kernel {
         (off, end): (u64, u64),
     ) -> Result<Vec<u8>, Errno> {
         let inode = &file.inode;
-        self.refresh(inode, Group::Size, thread).await?;
+        if !inode.knows(Group::Size) {
+            self.fetch_attributes(inode, Some(handle), thread).await?;
+        }
         let mut found = Vec::new();
         loop {
             let at = off + found.len() as u64;

@@ -91,9 +91,9 @@ impl Kernel {
     pub(super) async fn ask_attributes(
         &self,
         thread: u32,
-        ino: InodeId,
+        (ino, handle): (InodeId, Option<Handle>),
     ) -> Result<Cacheable, Errno> {
-        let call = self.begin(thread, Request::Getattr, ino);
+        let call = self.begin(thread, Request::Getattr, ino).through(handle);
         if let Some(found) = self.frontend.getattr_cached(call) {
             self.inline();
             return self.shown(found);

@@ -21,6 +21,7 @@
 //! | O16 | no two sessions act as holders of one inode | `namespace` |
 //! | O17 | no result and no byte outside of a grant | `grants` |
 //! | O18 | bytes cross a link about once, and keep a slow one busy | `traffic` |
+//! | O19 | each synced record is in the file once, whole and in order; bytes that were read never move | `appends` |
 //! | O20 | a call sees every change whose call returned before it began | `exact` |
 //!
 //! `log` combines the oracles of the masters' log (O5, O13).
@@ -34,6 +35,7 @@
 //! | | a failed append goes to another chunk, also if a disk is full | `cluster_chaos`, `servers_full_then_freed` |
 //! | | bytes go to another chunk after a refused commit | `lost_reports` |
 //! | | a commit of too many extents is repeated in halves; an inline piece is not moved | `synced_log` |
+//! | | failed appends are stored again, before later ones; a late commit of appends is not | `shared_log` |
 //! | | a batch without an answer is sent again | `namespace_chaos` |
 //! | | a session ends: its dirty bytes and operations are dropped | `error_reporting`, `expired_session_writes` |
 //! | | a truncation is given up, and dirty bytes wait for its outcome | `late_truncate`, `expired_session_truncate` |
@@ -52,6 +54,7 @@
 //! | | a replica turns out to be shorter than its sealed length | `sealed_short` |
 
 pub mod ages;
+pub mod appends;
 pub mod chunks;
 pub mod domains;
 pub mod early;

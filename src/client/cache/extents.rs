@@ -165,6 +165,21 @@ impl ExtentMap {
         }
     }
 
+    /// Records a commit of this mount, after which the file has the attributes `attr`.
+    pub fn committed(&mut self, op: &pb::CommitOp, attr: &pb::Attr) {
+        if !op.append {
+            return self.commit(&op.extents);
+        }
+        // After other changes the masters may have left the inline pieces where they were.
+        if op.if_change.is_some_and(|change| change + 1 == attr.change) {
+            self.commit(&op.moved);
+        }
+        let old_size = attr.size.saturating_sub(op.size_at_least);
+        for extent in &op.extents {
+            self.set(old_size + extent.file_off, extent.len, source_of(extent));
+        }
+    }
+
     /// Records that the file was truncated or extended to `size`. Everything behind that is a hole.
     pub fn truncate(&mut self, size: u64) {
         self.set(size, u64::MAX - size, Source::Hole);

@@ -41,7 +41,8 @@ impl InodeState {
         if let Some(file) = &self.file
             && file.is_dirty()
         {
-            attr.size = attr.size.max(file.uncommitted.dirty_end());
+            let end = file.uncommitted.floating_size();
+            attr.size = attr.size.max(end.unwrap_or_else(|| file.uncommitted.dirty_end()));
             // Programs take a file with too few blocks for a sparse one, and do not read it. Too many do no harm, so
             // bytes that replace committed ones count twice until their commit, up to the size.
             let most = attr.allocated.saturating_add(file.uncommitted.dirty_bytes() as u64);
@@ -108,6 +109,21 @@ impl InodeState {
     /// Size including uncommitted writes.
     pub fn size(&self) -> u64 {
         self.view().map_or(0, |attr| attr.size)
+    }
+
+    /// [`InodeState::size`] without floating bytes, which no read can find yet.
+    pub fn placed_size(&self) -> u64 {
+        if self.floats() { self.attr.map_or(0, |attr| attr.size) } else { self.size() }
+    }
+
+    /// Whether this is a file with floating bytes.
+    pub fn floats(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| file.uncommitted.floats())
+    }
+
+    /// Whether the file has floating bytes that may come to lie before the offset `end`.
+    pub fn floats_before(&self, end: u64) -> bool {
+        self.floats() && end > self.placed_size()
     }
 
     /// Whether the inode must stay in the cache.

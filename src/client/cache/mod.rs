@@ -485,7 +485,7 @@ impl Cache {
             return;
         }
         match op {
-            op::Op::Commit(commit) => file.extents.commit(&commit.extents),
+            op::Op::Commit(commit) => file.extents.committed(commit, attr),
             op::Op::Setattr(_) | op::Op::Link(_) | op::Op::Setxattr(_) | op::Op::Removexattr(_) => {
             }
             op::Op::Create(_)

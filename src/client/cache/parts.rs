@@ -38,18 +38,19 @@ pub fn plan(state: &mut InodeState, off: u64, len: u64) -> Vec<Part> {
 
 /// [`plan`] with the file offset of each part.
 pub fn plan_at(state: &mut InodeState, off: u64, len: u64) -> Vec<(u64, Part)> {
-    let end = off.saturating_add(len).min(state.size());
+    let end = off.saturating_add(len).min(state.placed_size());
     if off >= end {
         return Vec::new();
     }
     let file = state.file();
     let mut parts: Vec<(u64, Part)> = Vec::new();
     let mut gaps = vec![(off, end)];
-    if !file.uncommitted.dirty().is_empty() {
+    let has_offsets = !file.uncommitted.floats();
+    if has_offsets && !file.uncommitted.dirty().is_empty() {
         gaps =
             fill_gaps(&mut parts, gaps, |from, to| file.uncommitted.dirty_within(from, to - from));
     }
-    for flight in file.uncommitted.flights().iter().rev() {
+    for flight in file.uncommitted.flights().iter().rev().filter(|_| has_offsets) {
         gaps = fill_gaps(&mut parts, gaps, |from, to| {
             let first = flight.pieces.range(..=from).next_back().map_or(from, |(at, _)| *at);
             let held = flight.pieces.range(first..to);

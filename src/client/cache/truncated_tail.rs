@@ -80,7 +80,7 @@ impl InodeState {
     /// Must be called before the cached size falls to `size`. Keeps the bytes behind that offset for page reads: until
     /// `until` if another mount has cut the file, or until [`InodeState::forget_cut`] if this mount has.
     pub fn keep_cut(&mut self, size: u64, until: Mono) {
-        let old = self.size();
+        let old = self.placed_size();
         let Some(file) = &self.file else { return };
         let own = file.resizing > 0;
         // Several answers may tell of the same cut. The first one has already kept all of the old bytes.
@@ -161,7 +161,7 @@ impl InodeState {
     /// if it needs no old bytes.
     pub fn plan_old(&mut self, read: PageRead) -> Option<(Vec<Part>, bool)> {
         self.file.as_ref()?.cut.as_ref()?;
-        let size = self.size();
+        let size = self.placed_size();
         let slot = &mut self.file().cut;
         let cut = slot.as_ref()?;
         if cut.is_applied_for(read) || cut.until <= seam::now() {

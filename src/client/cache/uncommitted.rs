@@ -1,5 +1,9 @@
 //! The written bytes of one file that are not committed yet: its dirty map, its flights, and the numbers of its writes.
 
+mod floating;
+
+pub use floating::Placing;
+
 use super::dirty_map::PieceMap;
 use super::pending::WaitingRename;
 use crate::erasure::Layout;
@@ -18,7 +22,7 @@ pub const WRITES_APART_NS: i64 = 1_000;
 pub struct Flight {
     /// Numbers the flights of an inode in their order.
     pub number: u64,
-    /// The bytes, by file offset.
+    /// The bytes, by file offset. The offsets of floating bytes only give their order.
     pub pieces: Arc<BTreeMap<u64, Bytes>>,
     /// Length of all pieces together.
     pub bytes: usize,
@@ -31,6 +35,8 @@ pub struct Flight {
     pub mtime_ns: i64,
     /// A program has set mtime since the flight's bytes were written.
     pub keep_mtime: bool,
+    /// The masters choose where the bytes go: to the end of the file.
+    pub floats: bool,
 }
 
 impl Flight {
@@ -106,6 +112,10 @@ pub struct Uncommitted {
     written_at: i64,
     /// A program has set mtime since the last write, and the commit must not change that.
     keep_mtime: bool,
+    /// What appends need beside the dirty map.
+    appends: Option<Box<floating::Appends>>,
+    /// For each [`Placing`], the number of calls that make such writes wait.
+    barred: [u32; 2],
 }
 
 impl Uncommitted {
@@ -120,8 +130,12 @@ impl Uncommitted {
         sound.map(|flight| flight.upto).max().unwrap_or(0).max(self.committed)
     }
 
-    /// End of the uncommitted bytes.
+    /// End of the uncommitted bytes that have offsets in the file.
     pub fn dirty_end(&self) -> u64 {
+        if self.floats() { 0 } else { self.pieces_end() }
+    }
+
+    fn pieces_end(&self) -> u64 {
         let flights = self.flights.iter().map(Flight::end).max().unwrap_or(0);
         self.dirty.end().max(flights)
     }
@@ -280,9 +294,10 @@ impl Uncommitted {
         self.renamed = None;
     }
 
-    /// Drops the dirty bytes from offset `size` on. Returns their number.
+    /// Drops the dirty bytes from offset `size` on. Returns their number. Floating bytes all lie behind a truncation,
+    /// because the client has committed them otherwise.
     pub fn truncate(&mut self, size: u64) -> usize {
-        self.dirty.truncate(size)
+        self.dirty.truncate(if self.floats() { 0 } else { size })
     }
 
     // ---- flights ----
@@ -300,8 +315,12 @@ impl Uncommitted {
     /// Takes the dirty bytes into a new flight; `None` if there are none. With `stripes_of` it takes only whole stripes
     /// of that layout, unless the layout stores copies.
     pub fn begin_flight(&mut self, stripes_of: Option<Layout>) -> Option<Flight> {
+        let floats = self.floats();
         let pieces = match stripes_of {
-            Some(layout) if !layout.is_copies() => self.dirty.take_units(layout.stripe_bytes()),
+            Some(layout) if !layout.is_copies() => {
+                let unit = self.unit_of_flight(layout.stripe_bytes());
+                self.dirty.take_units(unit)
+            }
             _ => self.dirty.take(),
         };
         if pieces.is_empty() {
@@ -318,7 +337,7 @@ impl Uncommitted {
         let before = if self.dirty.is_empty() { 0 } else { WRITES_APART_NS / 2 };
         let mtime_ns = self.written_at.saturating_sub(before);
         let (pieces, keep_mtime) = (Arc::new(pieces), self.keep_mtime);
-        let flight = Flight { number, pieces, bytes, upto, session, mtime_ns, keep_mtime };
+        let flight = Flight { number, pieces, bytes, upto, session, mtime_ns, keep_mtime, floats };
         self.flights.push_back(flight.clone());
         Some(flight)
     }
@@ -366,6 +385,9 @@ impl Uncommitted {
 
     /// Puts the bytes of a failed flight back into the dirty map, except where newer ones are.
     pub fn put_flight_back(&mut self, flight: &Flight, now: Mono) {
+        if crate::guard!(APPEND_OVERTAKES_FAILED_ONE, flight.floats) {
+            self.recall_flights_behind(flight);
+        }
         let newer = self.flights.iter().filter(|other| other.number > flight.number);
         let newer: Vec<_> = newer.map(|other| other.pieces.clone()).collect();
         for (off, data) in flight.pieces.iter() {

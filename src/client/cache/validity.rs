@@ -190,6 +190,15 @@ impl InodeState {
         self.validity.hold.as_ref().is_some_and(|hold| hold.born) && self.is_held(now)
     }
 
+    /// Whether no other mount can use the file before bytes are committed that are written now in `session`: that
+    /// session has held the file since creating it, and has not begun to give it back.
+    pub fn keeps_others_out(&self, session: NthSession) -> bool {
+        self.validity.hold.as_ref().is_some_and(|hold| {
+            let is_recalled = crate::guard!(APPEND_PLACED_DURING_RECALL, !hold.born);
+            !is_recalled && !hold.leaving && hold.lease.session == session
+        })
+    }
+
     /// When this mount last changed the inode; `None` if it does not hold the inode, or is giving it back.
     pub fn last_use(&self) -> Option<Mono> {
         self.validity.hold.as_ref().filter(|hold| !hold.leaving).map(|hold| hold.used)
@@ -320,7 +329,7 @@ impl InodeState {
         hold.home.take_if(|home| dirs.contains(home)).is_some() && !hold.leaving
     }
 
-    /// Makes close(2) wait for the commit from now on.
+    /// Makes close(2) wait for the commit from now on, and appends float.
     pub fn end_early_closes(&mut self) {
         if let Some(hold) = &mut self.validity.hold {
             hold.born = false;

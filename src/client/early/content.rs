@@ -31,6 +31,7 @@ impl Early {
         let is_whole = file.uncommitted.dirty().end() == bytes && file.extents.is_complete();
         let is_ready = file.uncommitted.flights().is_empty()
             && !file.uncommitted.is_frozen()
+            && !file.uncommitted.floats()
             && !file.privileges.is_clearing();
         if !is_whole || !is_ready || !(1..=most).contains(&bytes) {
             return None;

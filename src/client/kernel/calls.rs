@@ -34,7 +34,7 @@ pub struct Call {
     pub kind: Kind,
     /// The inode that the request is about; for a lookup, the directory.
     pub ino: InodeId,
-    /// The open file that the call changes attributes through.
+    /// The open file that the call asks for attributes through, or changes them.
     pub(super) handle: Option<Handle>,
     pub(super) attempt: Attempt,
     /// When it began, for [`KernelView::answers_question`].
@@ -44,7 +44,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// The call, which uses this open file to change attributes.
+    /// The call, which uses this open file to ask for attributes or to change them.
     pub fn through(self, handle: Option<Handle>) -> Call {
         Call { handle, ..self }
     }

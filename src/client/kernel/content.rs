@@ -2,6 +2,7 @@
 
 use super::view::Tail;
 use super::{Call, Frontend, KernelCache};
+use crate::client::cache::uncommitted::Placing;
 use crate::client::{Handle, Manner, OldPages, Pages};
 use crate::errno::Errno;
 use crate::ids::InodeId;
@@ -13,6 +14,8 @@ use std::time::Duration;
 /// How long the answer to a write waits for the drop of [`Outdated::Misplaced`] pages. The kernel may keep the last of
 /// them locked until it has the answer, but only if no program can read that page from the cache.
 const MISPLACED_WAIT: Duration = Duration::from_millis(10);
+/// Bytes of the smallest pages that a kernel has.
+const PAGE_BYTES: u64 = 4096;
 
 /// How the kernel requests a write.
 #[derive(Clone, Copy, Debug)]
@@ -57,8 +60,8 @@ enum Outdated {
     /// have fetched their old content again since.
     Bypassed { off: u64, len: u64 },
     /// The kernel has put an append into its pages at an old end of the file, because another mount has changed the
-    /// size. The pages are wrong from this offset on.
-    Misplaced { off: u64 },
+    /// size, or may still do so. The pages of these bytes are wrong.
+    Misplaced { off: u64, end: u64 },
 }
 
 impl Written {
@@ -107,6 +110,7 @@ impl Frontend {
     fn ends_too_early(&self, call: Call, pages: &Pages, (off, len): (u64, usize)) -> bool {
         let found: usize = pages.pieces.iter().map(Bytes::len).sum();
         let end = off + found as u64;
+        self.view.sends_pages(call.ino, off + len as u64);
         if found == len {
             return false;
         }
@@ -139,13 +143,15 @@ impl Frontend {
 
     /// [`Frontend::write`] if it can be done without waiting. Otherwise writes nothing and returns `None`.
     pub fn write_buffered(&self, writing: Writing, off: u64, data: &[u8]) -> Option<Written> {
-        let outcome = self.client.write_buffered(writing.handle, off, data, writing.manner)?;
+        let how = self.how(writing, off, data.len());
+        let outcome = self.client.write_part_buffered(writing.handle, off, data, how)?;
         Some(self.written(writing, off, outcome))
     }
 
     /// Writes, and returns the length of `data`.
     pub async fn write(&self, writing: Writing, off: u64, data: Bytes) -> Result<usize, Errno> {
-        let outcome = self.client.write_with(writing.handle, off, data, writing.manner).await;
+        let how = self.how(writing, off, data.len());
+        let outcome = self.client.write_part(writing.handle, off, data, how).await;
         // A write through the page cache keeps its page locked, which a notice may need (rule S4). The kernel's FSYNC
         // follows such a write, and waits instead.
         let open = self.client.handles.get(writing.handle);
@@ -154,6 +160,23 @@ impl Frontend {
             self.client.session.settled().await;
         }
         self.answer(self.written(writing, off, outcome)).await
+    }
+
+    /// How the client does a write, and whether the rest of a record may follow (rule K5). In the page cache the kernel
+    /// ends a request with the first page, unless that page is cached or written as a whole.
+    fn how(&self, writing: Writing, off: u64, len: usize) -> (Manner, bool) {
+        let fills_page =
+            !off.is_multiple_of(PAGE_BYTES) && (off + len as u64).is_multiple_of(PAGE_BYTES);
+        let is_paged = || {
+            let open = self.client.handles.get(writing.handle);
+            open.is_ok_and(|open| !open.direct.load(Ordering::Relaxed))
+        };
+        let unfinished = crate::guard!(APPEND_SPLIT_AT_PAGE, writing.manner.appends && fills_page)
+            && is_paged()
+            && self.client.masters_append();
+        // The kernel's FSYNC follows a synchronous write through its pages.
+        let synchronous = writing.manner.synchronous && !unfinished;
+        (Manner { synchronous, ..writing.manner }, unfinished)
     }
 
     /// The result of a write for the kernel, when the kernel may get it.
@@ -165,9 +188,9 @@ impl Frontend {
         match written.outdated {
             Outdated::Nothing => {}
             Outdated::Bypassed { off, len } => self.cache.drop_pages(ino, off..off + len).await,
-            Outdated::Misplaced { off } => {
+            Outdated::Misplaced { off, end } => {
                 crate::mark!("append at another end than the kernel's");
-                let dropping = self.client.runtime.spawn(self.cache.drop_pages(ino, off..u64::MAX));
+                let dropping = self.client.runtime.spawn(self.cache.drop_pages(ino, off..end));
                 let _ = tokio::time::timeout(MISPLACED_WAIT, dropping).await;
             }
         }
@@ -182,22 +205,38 @@ impl Frontend {
             return Default::default();
         }
         let Ok(open) = self.client.handles.get(writing.handle) else { return Default::default() };
-        let (size, has_readers) = {
+        let (size, has_readers, floats) = {
             let mut state = open.inode.lock();
-            (state.size(), state.file().opens.any_page_reader())
+            let floats = appends && self.client.placing_of_append(&state) == Placing::Floating;
+            (state.size(), state.file().opens.any_page_reader(), floats)
         };
         let written_to = off.saturating_add(len);
+        let read_to = || self.view.take_pages_behind(ino, off);
         if !writing.from_cache && open.direct.load(Ordering::Relaxed) {
             let tail = self.view.outdated_tail(ino, if appends { u64::MAX } else { written_to });
-            let is_shared = has_readers && !appends && len > 0;
+            // A reader may have got a page that ends in zeros since the kernel last took in a size.
+            if appends && let Some(end) = read_to() {
+                return (tail, Outdated::Bypassed { off, len: end - off });
+            }
+            // Old kernels drop no pages by themselves. There fcntl(2) may have taken O_APPEND from the descriptor.
+            let is_shared = (has_readers || open.appends()) && !appends && len > 0;
             return (
                 tail,
                 if is_shared { Outdated::Bypassed { off, len } } else { Outdated::Nothing },
             );
         }
         self.view.extended(ino, written_to);
-        if appends && size != written_to {
-            return (None, Outdated::Misplaced { off: off.min(size.saturating_sub(len)) });
+        if crate::guard!(FLOATING_BYTES_STAY_IN_PAGES, floats) {
+            // The kernel keeps the pages that it had read, and those that the append has filled. It has locked any
+            // other page of the append, so a drop of that one would only wait.
+            let filled_to = written_to - written_to % PAGE_BYTES;
+            let filled = (filled_to > off.next_multiple_of(PAGE_BYTES)).then_some(filled_to);
+            if let Some(end) = read_to().max(filled) {
+                return (None, Outdated::Misplaced { off, end });
+            }
+        } else if appends && size != written_to {
+            let off = off.min(size.saturating_sub(len));
+            return (None, Outdated::Misplaced { off, end: u64::MAX });
         }
         Default::default()
     }

@@ -3,12 +3,13 @@
 use super::view::ALWAYS;
 use super::{Call, Frontend, Request, export};
 use crate::client::cache::truncated_tail::APPLIED_AFTER;
-use crate::client::{Attempt, NewNode, SetAttr};
+use crate::client::{Attempt, Handle, NewNode, SetAttr};
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::{Attr, FileKind};
 use crate::seam::now;
 use bytes::Bytes;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Attributes of an inode for the kernel.
@@ -54,15 +55,30 @@ impl Frontend {
 
     /// [`Frontend::getattr`] from the client's caches; `None` if the masters must be asked.
     pub fn getattr_cached(&self, call: Call) -> Option<Result<Cacheable, Errno>> {
+        if self.reader_of_appends(call).is_some() {
+            return None;
+        }
         let attr = self.client.getattr_cached(call.ino)?;
         if self.is_too_early(&attr) { None } else { Some(self.attributes(call, Ok(attr))) }
     }
 
     /// The attributes of an inode.
     pub async fn getattr(&self, call: Call) -> Result<Cacheable, Errno> {
+        if let Some(handle) = self.reader_of_appends(call) {
+            self.client.land(handle).await;
+        }
         let found = self.client.getattr(call.ino).await;
         self.wait_for_reads(&found).await;
         self.attributes(call, found)
+    }
+
+    /// The open file for whose read the kernel asks for the size, if the file has floating bytes. The read ends at that
+    /// size, so it must include them wherever they come to lie (rule K3).
+    fn reader_of_appends(&self, call: Call) -> Option<Handle> {
+        let open = self.client.handles.get(call.handle?).ok()?;
+        let reads_pages = open.readable() && !open.direct.load(Ordering::Relaxed);
+        let floats = || crate::guard!(READ_ENDS_BEFORE_OWN_APPEND, open.inode.lock().floats());
+        call.handle.filter(|_| reads_pages && floats())
     }
 
     /// Changes attributes.

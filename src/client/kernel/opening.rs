@@ -75,7 +75,15 @@ impl Frontend {
     fn opened(&self, ino: InodeId, handle: Handle, flags: i32, keep_pages: bool) -> Opened {
         let needs_pages =
             crate::guard!(WRITE_LEAVES_STALE_PAGES, !self.direct_io.load(Ordering::Relaxed));
-        let direct = !needs_pages && wants_direct_io(flags, || self.opens(ino).any_page_reader());
+        let direct = if needs_pages {
+            // The page cache would split records (rule K5). No program can map such a descriptor, and its appends change
+            // no page but the last one, which the mount drops itself.
+            let only_appends = libc::O_WRONLY | libc::O_APPEND;
+            flags & (libc::O_ACCMODE | libc::O_APPEND) == only_appends
+                && self.client.masters_append()
+        } else {
+            wants_direct_io(flags, || self.opens(ino).any_page_reader())
+        };
         if let Ok(open) = self.client.handles.get(handle) {
             open.direct.store(direct, Ordering::Relaxed);
         }

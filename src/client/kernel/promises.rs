@@ -92,6 +92,10 @@ impl Frontend {
         if dir.is_some_and(is_judged) || self.revoker.is_doubtful(ino) {
             return Duration::ZERO;
         }
+        // The size is an estimate, and a read must ask for the real one (rule K3).
+        if self.client.floats(ino) {
+            return Duration::ZERO;
+        }
         // Without expiry, names must run out by themselves. So must those that a squashed root may not look up: the
         // kernel lets root use the names that other users have brought into its cache.
         let is_closed = |dir| {

@@ -56,6 +56,8 @@ struct Known {
     /// Open descriptors, if this is a directory.
     directories: u32,
     tail: Option<Tail>,
+    /// Since an append last made the kernel drop pages, it has read none from this offset on.
+    read_to: u64,
 }
 
 impl Known {
@@ -144,6 +146,22 @@ impl KernelView {
         if let Some(known) = self.shard(ino).records.get_mut(&ino) {
             known.updated = self.next_moment();
         }
+    }
+
+    /// Records that the kernel has asked for the bytes of a file up to `end`, and may keep their pages.
+    pub fn sends_pages(&self, ino: InodeId, end: u64) {
+        if let Some(known) = self.shard(ino).records.get_mut(&ino)
+            && known.shown.has_pages
+        {
+            known.read_to = known.read_to.max(end);
+        }
+    }
+
+    /// Up to where the kernel has read pages, if that is behind the offset `from`. The caller must make it drop these.
+    pub fn take_pages_behind(&self, ino: InodeId, from: u64) -> Option<u64> {
+        let mut shard = self.shard(ino);
+        let known = shard.records.get_mut(&ino).filter(|known| known.read_to > from)?;
+        Some(std::mem::take(&mut known.read_to))
     }
 
     /// Records that a read of a file found its end. That matters only if the kernel may keep the page.

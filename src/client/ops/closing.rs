@@ -46,6 +46,7 @@ impl Client {
         if !open.writable() {
             return Ok(());
         }
+        self.finish_record(&open.inode, Some(handle));
         if self.closes_early(&open.inode) {
             self.begin_write_back(&open.inode);
             return open.failure(&open.inode.lock(), Reporter::Close);

@@ -33,6 +33,7 @@ impl Client {
             return Err(Errno::EBADF);
         }
         open.check_lock(|| self.session.writing())?;
+        let _no_appends = self.land_before(&open.inode, off.saturating_add(len as u64)).await?;
         if open.bypasses_pages() {
             self.refresh(&open.inode).await?;
         }
@@ -48,7 +49,13 @@ impl Client {
         if open.bypasses_pages() && !is_fresh(&open.inode) {
             return None;
         }
-        let parts = plan(&mut open.inode.lock(), off, len as u64);
+        let parts = {
+            let mut state = open.inode.lock();
+            if state.floats_before(off.saturating_add(len as u64)) {
+                return None;
+            }
+            plan(&mut state, off, len as u64)
+        };
         let found = self.cached(parts)?;
         self.read_ahead(&open, off, found.iter().map(Bytes::len).sum());
         Some(found)
@@ -142,12 +149,13 @@ impl Client {
             libc::SEEK_HOLE => false,
             _ => return Err(Errno::EINVAL),
         };
+        let _no_appends = self.land_before(&open.inode, u64::MAX).await?;
         self.refresh(&open.inode).await?;
         let mut at = off;
         for _ in 0..ATTEMPTS_MAX * 1024 {
             let (parts, size) = {
                 let mut state = open.inode.lock();
-                let size = state.size();
+                let size = state.placed_size();
                 (plan(&mut state, at, size.saturating_sub(at)), size)
             };
             if at >= size {

@@ -27,6 +27,7 @@ impl Client {
         if set.mtime.is_some() {
             self.writeback.commit_all(inode).await?;
         }
+        let _no_appends = self.land_for_resize(inode, size).await?;
         self.writeback.freeze(inode).await?;
         let resizing = Resizing::begin(self, inode, thread);
         // The change belongs to the current session: in a later one it could cut off bytes that other mounts have
@@ -122,7 +123,7 @@ impl Client {
             TRUNCATED_BYTES_COMMITTED,
             inode.lock().file().uncommitted.dirty().end() > size
         );
-        if !reaches_behind {
+        if !reaches_behind || inode.lock().floats() {
             return;
         }
         let Some(held) = self.writeback.hold_flight(inode) else { return };

@@ -4,6 +4,7 @@
 use super::read::is_fresh;
 use crate::client::Client;
 use crate::client::cache::inode::Inode;
+use crate::client::cache::uncommitted::Placing;
 use crate::client::handles::OpenFile;
 use crate::client::handles::reported_errors::Reporter;
 use crate::client::types::{Handle, Manner};
@@ -30,6 +31,13 @@ impl Data<'_> {
     }
 }
 
+/// What the dirty map has done with a write.
+enum Buffered {
+    Taken,
+    /// A write that finds its place in this way must wait; see [`Client::make_way`].
+    Refused(Placing),
+}
+
 impl Client {
     /// Writes into the dirty map, after waiting for room there. `O_APPEND` handles ignore `off`. Returns the length of
     /// `data`.
@@ -46,6 +54,17 @@ impl Client {
         data: Bytes,
         manner: Manner,
     ) -> Result<usize, Errno> {
+        self.write_part(handle, off, data, (manner, false)).await
+    }
+
+    /// [`Client::write_with`] for an append that may be `unfinished`: the next write may have the rest of its record.
+    pub(in crate::client) async fn write_part(
+        &self,
+        handle: Handle,
+        off: u64,
+        data: Bytes,
+        (manner, unfinished): (Manner, bool),
+    ) -> Result<usize, Errno> {
         let open = self.handles.get(handle)?;
         if self.waits_for_session(&open.inode) {
             self.session.for_writing().await?;
@@ -54,12 +73,19 @@ impl Client {
             self.refresh_size(&open.inode).await?;
         }
         self.wait_for_room(&open, data.len()).await?;
-        let len = self.buffer(&open, off, Data::Owned(data), manner)?;
+        let (how, mut bar) = ((manner, unfinished.then_some(handle)), None);
+        while let Buffered::Refused(placing) =
+            self.buffer(&open, off, Data::Owned(data.clone()), how)?
+        {
+            drop(bar);
+            bar = self.make_way(&open, placing).await?;
+        }
+        drop(bar);
         if manner.synchronous {
             // This also marks a write-back error as reported, so that a later fsync does not repeat it.
             self.store(&open, Reporter::SyncOrWrite).await?;
         }
-        Ok(len)
+        Ok(data.len())
     }
 
     /// The former name of [`Client::write_with`].
@@ -82,6 +108,17 @@ impl Client {
         data: &[u8],
         manner: Manner,
     ) -> Option<Result<usize, Errno>> {
+        self.write_part_buffered(handle, off, data, (manner, false))
+    }
+
+    /// [`Client::write_part`] if it can be done without waiting. Otherwise writes nothing and returns `None`.
+    pub(in crate::client) fn write_part_buffered(
+        &self,
+        handle: Handle,
+        off: u64,
+        data: &[u8],
+        (manner, unfinished): (Manner, bool),
+    ) -> Option<Result<usize, Errno>> {
         let open = match self.handles.get(handle) {
             Ok(open) => open,
             Err(errno) => return Some(Err(errno)),
@@ -90,7 +127,15 @@ impl Client {
             || self.waits_for_session(&open.inode)
             || !self.has_room(data.len())
             || (manner.appends && !knows_size(&open.inode));
-        if must_wait { None } else { Some(self.buffer(&open, off, Data::Borrowed(data), manner)) }
+        if must_wait {
+            return None;
+        }
+        match self.buffer(&open, off, Data::Borrowed(data), (manner, unfinished.then_some(handle)))
+        {
+            Ok(Buffered::Taken) => Some(Ok(data.len())),
+            Ok(Buffered::Refused(_)) => None,
+            Err(errno) => Some(Err(errno)),
+        }
     }
 
     /// Whether a write must first learn if the session lives. A file with uncommitted bytes is bound to its session
@@ -99,8 +144,8 @@ impl Client {
         self.session.is_in_doubt() && !inode.lock().is_dirty()
     }
 
-    /// Asks the masters for the file's size unless the cached one is still valid. An append needs the size, because it
-    /// goes to the end of the file.
+    /// Asks the masters for the file's size unless the cached one is still valid. An append needs the size for its
+    /// offset, or if it floats, for the size that stat shows.
     pub(super) async fn refresh_size(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         if crate::guard!(APPEND_USES_CACHED_SIZE, !knows_size(inode)) {
             self.loader.getattr_fresh(inode.id).await?;
@@ -118,7 +163,8 @@ impl Client {
     /// Waits until `len` bytes more may be dirty. If a write-back of the file fails, this fails with the same error,
     /// once for each open file description: the bytes stay dirty after the failure, so waiting may not help.
     async fn wait_for_room(&self, open: &OpenFile, len: usize) -> Result<(), Errno> {
-        if self.has_room(len) {
+        // The first part of a record waits for this one, and holds the file's dirty bytes back.
+        if self.has_room(len) || open.inode.lock().file().uncommitted.is_unfinished() {
             return Ok(());
         }
         crate::mark!("writer waited for room");
@@ -144,24 +190,34 @@ impl Client {
         self.masters.pool.clock().timeout(deadline, waiting).await.unwrap_or(Err(Errno::EIO))
     }
 
-    /// Puts data into the inode's dirty map, and starts a flight if there are enough dirty bytes.
+    /// Puts data into the inode's dirty map, and starts a flight if there are enough dirty bytes. `unfinished` is the
+    /// open file if the rest of a record may follow.
     fn buffer(
         &self,
         open: &OpenFile,
         off: u64,
         data: Data,
-        manner: Manner,
-    ) -> Result<usize, Errno> {
+        (manner, unfinished): (Manner, Option<Handle>),
+    ) -> Result<Buffered, Errno> {
         if !open.writable() {
             return Err(Errno::EBADF);
         }
         let len = data.len();
         if len == 0 {
-            return Ok(0);
+            return Ok(Buffered::Taken);
         }
         let enough = {
             let mut state = open.inode.lock();
-            let off = if manner.appends { state.size() } else { off };
+            let uncommitted = &state.file().uncommitted;
+            let continued = uncommitted.placing().filter(|_| uncommitted.is_unfinished());
+            let (off, placing) = if manner.appends {
+                (state.size(), continued.unwrap_or_else(|| self.placing_of_append(&state)))
+            } else {
+                (off, Placing::Fixed)
+            };
+            if !state.file().uncommitted.takes(placing) {
+                return Ok(Buffered::Refused(placing));
+            }
             if off.saturating_add(len as u64) > FILE_BYTES_MAX {
                 return Err(Errno::EFBIG);
             }
@@ -174,6 +230,7 @@ impl Client {
                 file.uncommitted.begin_in(self.session.writing());
             }
             open.check_lock(|| file.uncommitted.session())?;
+            let off = file.uncommitted.make_place(placing, (off, len as u64), unfinished);
             match data {
                 Data::Borrowed(data) => file.uncommitted.write(off, data, now),
                 Data::Owned(data) => file.uncommitted.insert(off, data, now),
@@ -184,12 +241,12 @@ impl Client {
                 drop(state);
                 self.cache.dirty.add(&open.inode);
             }
-            after >= self.limits.flush_bytes
+            after >= self.limits.flush_bytes || continued.is_some()
         };
         if enough || self.cache.dirty.bytes() > self.writers.dirty_bytes_max() / 2 {
             self.writeback.advance(&open.inode);
         }
-        Ok(len)
+        Ok(Buffered::Taken)
     }
 
     /// Makes the next commit of the inode clear setuid and setgid. Must be called before a process without CAP_FSETID
@@ -209,6 +266,7 @@ impl Client {
     pub async fn fsync(&self, handle: Handle, _datasync: bool) -> Result<(), Errno> {
         let open = self.handles.get(handle)?;
         open.check_lock(|| self.session.writing())?;
+        self.finish_record(&open.inode, None);
         let stored = self.store(&open, Reporter::SyncOrWrite).await;
         self.session.settled().await;
         stored
@@ -245,7 +303,8 @@ impl Client {
 }
 
 /// Whether the cached size is valid: it has not expired, or this mount has dirty bytes in the file. In the second case
-/// another mount may have made the file longer, but appends of two mounts are not coordinated anyway.
+/// another mount may have made the file longer, but then appends float, or under older rules are not coordinated
+/// anyway.
 fn knows_size(inode: &Inode) -> bool {
     let dirty = inode.lock().file.as_ref().is_some_and(|file| file.is_dirty());
     dirty || is_fresh(inode)

@@ -26,7 +26,7 @@ const COMMIT_EXTENTS_MAX: usize = 512;
 /// If a flight has more runs than this, the inline pieces before it stay in the metadata. With them it must fit into
 /// one commit, although a run may become several extents: the first commit of several would change the file, and the
 /// others would fail (rule A4).
-const RUNS_WITH_INLINE_MAX: usize = COMMIT_EXTENTS_MAX / 4;
+pub(super) const RUNS_WITH_INLINE_MAX: usize = COMMIT_EXTENTS_MAX / 4;
 /// How far before the end of a growing file the client looks for inline pieces, as a multiple of the inline bytes that
 /// a file may have. It is more than 1, because holes and chunk extents may lie between the pieces.
 const INLINE_WINDOW: u64 = 4;
@@ -41,6 +41,9 @@ impl WriteBack {
         urgent: bool,
     ) -> Result<(), Errno> {
         let until = self.masters.pool.clock().now() + self.limits.operation_deadline;
+        if flight.floats {
+            return self.store_appends(inode, flight, (urgent, until)).await;
+        }
         if self.fits_inline(inode, flight).await {
             self.wait_for_turn(inode, flight).await?;
             let commit = commit_op(inode, inline_extents(&flight.pieces));
@@ -104,7 +107,7 @@ impl WriteBack {
 
     /// Places runs in chunks and syncs the chunks, until all bytes are durable. If a chunk is lost meanwhile, its bytes
     /// are placed in another one.
-    async fn place_durably(
+    pub(super) async fn place_durably(
         &self,
         inode: &Arc<Inode>,
         flight: &Flight,
@@ -131,7 +134,7 @@ impl WriteBack {
 
     /// Waits until all earlier flights of the inode have ended, because flights commit in their order. Fails with EIO
     /// if this flight was given up meanwhile.
-    async fn wait_for_turn(&self, inode: &Inode, flight: &Flight) -> Result<(), Errno> {
+    pub(super) async fn wait_for_turn(&self, inode: &Inode, flight: &Flight) -> Result<(), Errno> {
         if crate::fault!("client: write-back fails") {
             return Err(Errno::EIO);
         }
@@ -180,6 +183,11 @@ impl WriteBack {
         before.iter().map(|(_, data)| data.len() as u64).sum::<u64>() + bytes <= total
     }
 
+    /// How many bytes before the end of a file the client looks for inline pieces.
+    pub(super) fn inline_window(&self) -> u64 {
+        self.limits.inline_total_bytes_max as u64 * INLINE_WINDOW
+    }
+
     /// The inline pieces shortly before a flight, and the value that the file's change counter had when it had these
     /// pieces. `None` if they are not known, or if the flight does not begin at the end of the file.
     async fn inline_pieces_before(
@@ -191,8 +199,7 @@ impl WriteBack {
         if inode.lock().attr.is_none_or(|attr| attr.size != to) {
             return None;
         }
-        let window = self.limits.inline_total_bytes_max as u64 * INLINE_WINDOW;
-        let from = to.saturating_sub(window);
+        let from = to.saturating_sub(self.inline_window());
         let known = |state: &mut InodeState| {
             let extents = &state.file().extents;
             extents.inline_within(from, to).map(|before| (before, extents.change))
@@ -302,13 +309,7 @@ impl WriteBack {
         }
         let (last, is_all) = (batches.len() as i64 - 1, batches.len() == 1);
         let commits = (0..).zip(&batches).map(|(number, batch)| {
-            let mut epochs: Vec<ChunkEpoch> = Vec::new();
-            for part in batch {
-                let chunk = part.chunk.id.get();
-                if !epochs.iter().any(|known| known.chunk == chunk) {
-                    epochs.push(ChunkEpoch { chunk, epoch: part.chunk.epoch });
-                }
-            }
+            let epochs = epochs_of(batch);
             let commit = commit_op(inode, batch.iter().map(chunk_extent).collect());
             // Each commit has a time of its own, and the last one that of the write.
             let mtime_ns = Some(flight.mtime_ns.saturating_add(number - last));
@@ -375,7 +376,7 @@ impl WriteBack {
 
     /// Sends one commit, and waits for its result. `is_all` tells whether it has everything of the flight that is not
     /// committed yet.
-    async fn commit(
+    pub(super) async fn commit(
         &self,
         inode: &Inode,
         flight: &Flight,
@@ -396,7 +397,12 @@ impl WriteBack {
             )
         };
         let commit = Operation::of(flight.session, op::Op::Commit(commit));
-        let outcome = self.session.run(Operation { rename, patient, ..commit }).await;
+        let commit = Operation { rename, patient, ..commit };
+        let outcome = if crate::guard!(APPEND_REPEATED_AFTER_TIMEOUT, flight.floats) {
+            self.await_append(inode, flight, commit).await
+        } else {
+            self.session.run(commit).await
+        };
         let mut state = inode.lock();
         state.ahead.unknown -= 1;
         if kills {
@@ -461,7 +467,19 @@ fn slices(pieces: &BTreeMap<u64, Bytes>, off: u64, len: u64) -> Vec<Bytes> {
     parts.collect()
 }
 
-fn chunk_extent(placed: &Placed) -> Extent {
+/// The epochs of the chunks that hold these placements.
+pub(super) fn epochs_of(placed: &[Placed]) -> Vec<ChunkEpoch> {
+    let mut epochs: Vec<ChunkEpoch> = Vec::new();
+    for part in placed {
+        let chunk = part.chunk.id.get();
+        if !epochs.iter().any(|known| known.chunk == chunk) {
+            epochs.push(ChunkEpoch { chunk, epoch: part.chunk.epoch });
+        }
+    }
+    epochs
+}
+
+pub(super) fn chunk_extent(placed: &Placed) -> Extent {
     let range = ChunkRange { chunk: placed.chunk.id.get(), off: placed.at, commit_index: 0 };
     Extent { file_off: placed.off, len: placed.len, source: Some(Source::Chunk(range)) }
 }

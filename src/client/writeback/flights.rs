@@ -76,7 +76,7 @@ impl WriteBack {
     /// Why a flight of the file is due now; `None` if none is. `pressure` says that all inodes together have more than
     /// half as many dirty bytes as they may have.
     fn due(&self, file: &FileData, pressure: bool) -> Option<Due> {
-        if file.uncommitted.dirty().is_empty() {
+        if file.uncommitted.dirty().is_empty() || file.uncommitted.is_unfinished() {
             return None;
         }
         if file.uncommitted.is_due_for_caller() {
@@ -159,9 +159,13 @@ impl WriteBack {
             // once: `Cache::session_lost` then finds nothing dirty in this inode.
             self.cache.give_up(state, errno);
         } else {
+            let size = state.placed_size();
             let file = state.file();
             let before = file.uncommitted.dirty_bytes();
             file.uncommitted.remove_flight(at);
+            if flight.floats && outcome.is_ok() {
+                file.uncommitted.landed(flight, size);
+            }
             match outcome {
                 Ok(()) => file.uncommitted.flight_committed(flight),
                 Err(errno) => self.flight_failed(inode, state, flight, errno),

@@ -1,5 +1,6 @@
 //! Write-back: stores the dirty bytes of files, and commits them.
 
+mod appends;
 pub mod closed;
 pub mod commit;
 pub mod flights;

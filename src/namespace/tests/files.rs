@@ -124,6 +124,37 @@ fn a_commit_for_an_older_version_of_the_file_is_refused() {
 }
 
 #[test]
+fn an_append_goes_to_the_end_and_moves_only_unchanged_pieces() {
+    let mut rig = Rig { rules: crate::posix::RULES_APPENDS, ..Rig::tiny() };
+    let f = rig.file(ROOT, "f");
+    let append = |rig: &mut Rig, text: &[u8], if_change: Option<u64>| {
+        // A client moves the bytes that the file has. Other ones show here whether the masters have taken them.
+        let (extents, moved) = (vec![inline(0, text)], vec![inline(0, &text[..1])]);
+        let op = pb::CommitOp { inode: f, append: true, extents, moved, ..Default::default() };
+        rig.op(Op::Commit(pb::CommitOp { if_change, ..op })).unwrap().attr.unwrap().change
+    };
+    let first = append(&mut rig, b"ab", None);
+    append(&mut rig, b"cd", None);
+    let third = append(&mut rig, b"ef", Some(first));
+    assert_eq!(rig.content(f), b"ebcdef");
+    rig.op(commit(f, vec![inline(0, b"!")])).unwrap();
+    append(&mut rig, b"gh", None);
+    append(&mut rig, b"ij", Some(third));
+    assert_eq!(rig.content(f), b"!bcdefghij");
+}
+
+#[test]
+fn under_older_rules_an_append_is_a_commit_like_any_other() {
+    let mut rig = Rig { rules: crate::posix::RULES_APPENDS - 1, ..Rig::tiny() };
+    let f = rig.file(ROOT, "f");
+    rig.op(commit(f, vec![inline(0, b"ab")])).unwrap();
+    let extents = vec![inline(0, b"c")];
+    rig.op(Op::Commit(pb::CommitOp { inode: f, append: true, extents, ..Default::default() }))
+        .unwrap();
+    assert_eq!(rig.content(f), b"cb");
+}
+
+#[test]
 fn a_long_tail_is_cut_at_once_and_freed_in_steps() {
     let mut rig = Rig::tiny();
     let f = rig.file(ROOT, "f");

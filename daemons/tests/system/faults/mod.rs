@@ -8,3 +8,4 @@ mod main_job;
 mod moving_disks;
 mod no_masters;
 mod rot;
+mod shared_log;

@@ -195,9 +195,11 @@ impl Replay {
         Ok(())
     }
 
-    /// A commit that names a change counter (rule A4) must fail if the file has changed since.
+    /// A commit that names a change counter (rule A4) must fail if the file has changed since. An append succeeds
+    /// in any case (rule K1).
     fn check_change(&self, op: &Op, seen: &[pb::OpResult]) -> Result<(), String> {
-        let Op::Commit(pb::CommitOp { inode, if_change: Some(named), .. }) = op else {
+        let Op::Commit(pb::CommitOp { inode, if_change: Some(named), append: false, .. }) = op
+        else {
             return Ok(());
         };
         let known = self.counters.get(inode).map_or(0, |(change, _)| *change);
@@ -372,7 +374,8 @@ impl Replay {
     fn commit(&mut self, op: &pb::CommitOp) -> Result<Expected, Errno> {
         let node = self.fs.nodes().get(&op.inode).ok_or(Errno::ESTALE)?;
         stats::count("O1 commits checked");
-        let size = end_of(&op.extents).max(op.size_at_least).max(node.data.len() as u64);
+        let (old, end) = (node.data.len() as u64, end_of(&op.extents).max(op.size_at_least));
+        let size = if op.append { old + end } else { old.max(end) };
         if let Some(written) = op.mtime_ns.filter(|_| self.fs.rules > 0) {
             self.fs.now = self.not_too_late(written);
         }

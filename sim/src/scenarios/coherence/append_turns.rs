@@ -1,9 +1,10 @@
 //! Several mounts append records to one file in turns. A mount's turn begins when the record before is committed. The
 //! mount then waits until the attributes that it has cached expire, and appends. Meanwhile masters and chunkservers
-//! die, disks are slow and the network splits. Each mount keeps its descriptor open all the time.
+//! die, disks are slow and the network splits. Each mount keeps its descriptor open all the time. In half of the runs
+//! the masters follow rules under which the mounts choose the offsets.
 //!
 //! Checked: O2 and O3 for O_APPEND: every mount reads each acknowledged record completely and only once, in the order
-//! of the turns. Not checked: appends at the same time, which may overwrite each other; mounts that die or lose their
+//! of the turns. Not checked: appends at the same time (`shared_log`); mounts that die or lose their
 //! session: after the first append that fails no more turns begin.
 
 use crate::cluster::full::{Cluster, connect, mount};
@@ -17,6 +18,7 @@ use crate::world::{FaultKind, NodeContext, Options, Role, World};
 use mooseng::client::{Client, Handle, NewFile};
 use mooseng::errno::Errno;
 use mooseng::ids::{InodeId, ROOT};
+use mooseng::posix::RULES_APPENDS;
 use mooseng::seam::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,6 +90,10 @@ async fn run(seed: u64) {
     options.faults.kinds.retain(|k| !matches!(k, FaultKind::Blackout | FaultKind::ClockStep));
     let world = World::new(options);
     let (cluster, turns) = (Cluster::default(), Turns::default());
+    if !seed.is_multiple_of(2) {
+        let masters = 1..=world.options.masters;
+        masters.for_each(|number| cluster.install(&format!("m{number}"), RULES_APPENDS - 1));
+    }
     cluster.add(&world);
     cluster.form(&world).await;
     for number in 0..clients {

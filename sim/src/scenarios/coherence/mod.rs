@@ -1,6 +1,7 @@
 //! What programs see of each other's changes, through caches, leases and locks.
 
 mod append_turns;
+mod appends;
 mod attribute_age;
 pub mod conformance;
 mod exact_caches;
@@ -20,6 +21,8 @@ use super::Subject;
 pub(super) static SUBJECT: Subject = Subject {
     scenarios: &[
         append_turns::SCENARIO,
+        appends::SCENARIO,
+        appends::MEETING,
         removed_elsewhere::SCENARIO,
         replaced_under_open::SCENARIO,
         attribute_age::SCENARIO,

@@ -7,6 +7,26 @@ pub(super) const ALL: &[Planted] = planted! {
         "a removed file is purged before another mount can pin it";
     APPEND_USES_CACHED_SIZE in [append_turns 20]:
         "O_APPEND writes go to an end that was cached";
+    APPEND_PLACED_BY_MOUNT in [appends_meet 2, shared_log 4]:
+        "a mount chooses the offset of an append to a file that it does not hold";
+    APPEND_PLACED_DURING_RECALL in [appends_meet 10]:
+        "a mount chooses the offset of an append while it gives the file back";
+    APPEND_REPEATED_AFTER_TIMEOUT in [shared_log 40]:
+        "appended bytes are stored again although their first commit may still be applied";
+    APPEND_OVERTAKES_FAILED_ONE in [shared_log 40]:
+        "later appends are committed before those of a failed write-back";
+    APPEND_CUT_AT_STRIPE in [shared_log 40]:
+        "a flight of whole stripes ends in the middle of a record";
+    APPEND_SPLIT_AT_PAGE in [appends_meet 20]:
+        "the two parts into which the kernel has split a record are committed apart";
+    FLOATING_BYTES_STAY_IN_PAGES in [appends_meet 20]:
+        "the kernel keeps an append in its pages, where the masters may not put it";
+    READ_ENDS_BEFORE_OWN_APPEND in [appends_meet 4]:
+        "a read ends at an estimated size, before an append of its own mount";
+    WRITE_JOINS_FLOATING_BYTES in [appends_meet 2]:
+        "a write at an offset does not wait for the commit of earlier appends";
+    TRUNCATE_OVERTAKES_APPEND in [appends_meet 2]:
+        "a truncation does not wait for the commit of earlier appends";
     WRITE_AFTER_LOCK_LOST in [locks 20]:
         "a program whose lock ended with its session goes on writing to the file";
     LOCK_KEEPS_STALE_CACHE in [locks 20]:

@@ -23,6 +23,7 @@ pub(super) static SUBJECT: Subject = Subject {
         truncate_during_sync::SCENARIO,
         late_truncate::SCENARIO,
         synced_log::SCENARIO,
+        synced_log::APPENDED,
         rewrite_failed_bytes::SCENARIO,
         sealed_short::SCENARIO,
     ],

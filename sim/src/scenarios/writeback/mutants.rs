@@ -19,6 +19,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "bytes that a truncation removed are committed after it";
     INLINE_MOVED_OVER_NEWER_DATA in [synced_log 20]:
         "an inline piece is moved to a chunk over newer content";
+    APPEND_MOVES_OUTDATED_PIECES in [appended_log 20]:
+        "an append moves inline pieces to a chunk over newer content";
     FAILED_BYTES_REPLACE_NEWER in [rewrite_failed_bytes 4]:
         "bytes of a failed write-back replace newer ones";
     SHORT_REPLICA_NOT_REPLACED in [sealed_short 4]:

@@ -1,14 +1,17 @@
 //! A mount appends lines to a file, and now and then a long record, and syncs each. Meanwhile another mount marks lines
-//! by overwriting their first byte. Later the first mount overwrites the whole file.
+//! by overwriting their first byte. Later the first mount overwrites the whole file. In `appended_log` the masters
+//! choose the offsets of the lines.
 //!
 //! Checked: no mark and no line is lost (O3). Many lines share an extent, because the number of a file's extents is
 //! limited (rule A9). A single write may replace many small extents (O7). Not checked: faults.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
+use crate::kernel::O_APPEND;
 use crate::oracles::liveness::CONVERGED;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{READ_ONLY, READ_WRITE, calm, create, open};
+use crate::scenarios::support::strikes::masters_know_rules;
 use crate::stats;
 use mooseng::client::Client;
 use mooseng::ids::InodeId;
@@ -24,7 +27,15 @@ pub const SCENARIO: Scenario = Scenario {
     seeds: 8,
     limit: Duration::from_secs(600),
     must_count: &["lines synced", "lines marked"],
-    run: |seed| Box::pin(run(seed)),
+    run: |seed| Box::pin(run(seed, false)),
+};
+
+pub const APPENDED: Scenario = Scenario {
+    name: "appended_log",
+    about: "lines are appended with O_APPEND and synced, while another mount changes them",
+    seeds: 4,
+    run: |seed| Box::pin(run(seed, true)),
+    ..SCENARIO
 };
 
 const NAME: &str = "log";
@@ -56,14 +67,15 @@ fn crosses(seed: u64) -> bool {
     !seed.is_multiple_of(2)
 }
 
-async fn run(seed: u64) {
+async fn run(seed: u64, at_end: bool) {
     let day = CalmDay::new(seed).clients(2).begin().await;
+    masters_know_rules(&day).await;
     let Day { world, cluster, steps } = &day;
     // How many lines are synced.
     let synced = Arc::new(AtomicU64::new(0));
     let lines = synced.clone();
     let marker = day.program(2, move |machine| marks(machine, lines.clone()));
-    let writer = day.program(1, move |machine| appends(machine, synced.clone()));
+    let writer = day.program(1, move |machine| appends(machine, synced.clone(), at_end));
     steps.wait_for(MARKED).await;
     let view = cluster.calm_view(world);
     let rows = view.range::<Inodes>(&InodeId(0), None).flatten();
@@ -77,12 +89,13 @@ async fn run(seed: u64) {
     cluster.converge(world).await;
 }
 
-/// Appends the lines. Overwrites the whole file when its extents have been counted.
-async fn appends(machine: Machine, synced: Arc<AtomicU64>) -> Arc<Client> {
+/// Appends the lines, with O_APPEND if `at_end` is set. Overwrites the whole file when its extents have been counted.
+async fn appends(machine: Machine, synced: Arc<AtomicU64>, at_end: bool) -> Arc<Client> {
     let client = machine.mount().await;
     let (_, handle) = create(&client, NAME).await;
+    let lines = if at_end { open(&client, NAME, READ_WRITE | O_APPEND).await } else { handle };
     for number in 0..LINES {
-        calm(client.write(handle, start(number) as u64, line(number).into()).await);
+        calm(client.write(lines, start(number) as u64, line(number).into()).await);
         calm(client.fsync(handle, false).await);
         stats::count("lines synced");
         synced.store(number + 1, Ordering::Relaxed);
