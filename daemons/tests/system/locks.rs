@@ -388,6 +388,29 @@ fn locks_cost_nothing_while_one_mount_uses_the_file() {
     until("the lease comes back", 30, || locks_are_free_of_cost(&a, &one).then_some(()));
 }
 
+/// Programs that use HDF5 lock with flock(2) without waiting, and never unlock.
+#[test]
+fn a_closed_flock_is_free_on_another_mount() {
+    if !is_apart("locks::a_closed_flock_is_free_on_another_mount") {
+        return;
+    }
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("closed-flocks", Options::new(1, 2));
+    let mounts = [mount(&cluster, "a"), mount(&cluster, "b")];
+    for name in (0..10).map(|number| format!("file{number}")) {
+        let mut next = None;
+        for turn in 0..10 {
+            let file = next.take().unwrap_or_else(|| open(&mounts[turn % 2].dir, &name).unwrap());
+            assert!(try_lock(&file, Call::Flock, EXCLUSIVE), "{name}, turn {turn}");
+            assert_eq!(file.metadata().unwrap().len(), turn as u64);
+            file.write_all_at(b"x", turn as u64).unwrap();
+            // Later turns find the file open, and so lock it directly after the close.
+            next = (turn >= 3).then(|| open(&mounts[(turn + 1) % 2].dir, &name).unwrap());
+        }
+    }
+}
+
 /// Programs on each mount.
 const PROGRAMS: u64 = 4;
 
