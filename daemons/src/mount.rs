@@ -35,7 +35,7 @@ pub(crate) struct Cli {
     #[arg(value_name = "[FILE|MASTERS] DIR", num_args = 1..=2, required = true)]
     places: Vec<String>,
     /// Mount options as for mount(8), separated by commas: ro, noexec, suid, dev, noatime, allow_other, noallow_other,
-    /// nolock, sync_close, open_age=SECONDS, remount, ...; also config=FILE, threads=N, credential=FILE, and export=NAME for an open
+    /// nolock, sync_close, exact, open_age=SECONDS, remount, ...; also config=FILE, threads=N, credential=FILE, and export=NAME for an open
     /// export
     #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,

@@ -202,7 +202,8 @@ impl Client {
         let locating = seam::spawn(masters::nearest::run(self.masters.clone()));
         let cache = self.cache.clone();
         let guarding = seam::spawn(async move { cache.shares.guard().await });
-        *self.tasks.lock() = vec![watching, giving_back, housekeeping, locating, guarding];
+        let sharing = seam::spawn(ops::far_shares::run(self.me.clone()));
+        *self.tasks.lock() = vec![watching, giving_back, housekeeping, locating, guarding, sharing];
     }
 
     /// Writes everything back, closes the session and stops. Returns the first error of a write-back, or EIO if the

@@ -6,6 +6,7 @@
 //! After any other change all entries are dropped.
 
 use super::cookies::{Next, Order};
+use super::lasting_names::LastingNames;
 use super::prefetch::Misses;
 use super::shares::Valid;
 use crate::ids::InodeId;
@@ -83,6 +84,8 @@ pub struct Dir {
     /// The parent directory, if it is known.
     parent: Option<InodeId>,
     misses: Misses,
+    /// Names that are valid even if the entries are not.
+    pub lasting: LastingNames,
 }
 
 impl Dir {
@@ -115,7 +118,7 @@ impl Dir {
 
     /// Cached names, including absent ones.
     pub fn len(&self) -> usize {
-        self.entries.len()
+        self.entries.len() + self.lasting.len()
     }
 
     /// Whether this mount has listed the directory lately.
@@ -227,6 +230,7 @@ impl Dir {
         valid: impl Into<Valid>,
     ) {
         let valid = valid.into();
+        names.iter().for_each(|(name, _)| self.lasting.end(Some(name)));
         self.own_until = self.own_until.max(valid.horizon());
         if change <= self.change {
             return;

@@ -24,6 +24,10 @@ const CHANGES_WITHIN: Duration = Duration::from_secs(1);
 /// doubles with each further conflict, up to [`YIELDED_MAX`].
 const YIELDED_MIN: Duration = Duration::from_secs(2);
 const YIELDED_MAX: Duration = Duration::from_secs(60);
+/// Under shares the client sees from the notices whether other mounts change an inode. After a recall by a mere reader
+/// it requests the lease again after this time. The time doubles while leases are recalled sooner than that, up to
+/// [`YIELDED_MIN`], and halves otherwise.
+const LENT_MIN: Duration = Duration::from_millis(10);
 /// The client prunes old entries of [`LeaseBackoff`] only if there are more than this many.
 const BACKOFF_PRUNED_ABOVE: usize = 1024;
 
@@ -102,6 +106,10 @@ struct DirHistory {
     not_before: Mono,
     /// Length of the latest backoff after another mount wanted the directory.
     yielded: Duration,
+    /// When the client last requested the lease.
+    asked: Mono,
+    /// Length of the latest pause after a recall under shares.
+    lent: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -234,7 +242,12 @@ impl Leases {
         *held = all;
     }
 
-    // ---- directories to ask for ----
+    // ---- inodes to ask for ----
+
+    /// Whether another mount has changed an inode too lately for this one to request its lease.
+    pub fn is_contended(noticed: Option<Mono>, now: Mono) -> bool {
+        noticed.is_some_and(|at| now.since(at) < YIELDED_MIN)
+    }
 
     /// Records that this mount changes a name in a directory that it does not hold. Returns whether to request the
     /// lease. A program that has just listed the directory (`listed`) will most likely change more, as `rm -r` does.
@@ -246,7 +259,7 @@ impl Leases {
         let asks = (again || listed) && now >= history.not_before;
         if asks {
             // Do not repeat the request while its answer is on the way.
-            history.not_before = now + CHANGES_WITHIN;
+            (history.asked, history.not_before) = (now, now + CHANGES_WITHIN);
         }
         asks
     }
@@ -260,6 +273,16 @@ impl Leases {
         }
         history.yielded = (history.yielded * 2).clamp(YIELDED_MIN, YIELDED_MAX);
         history.not_before = now + history.yielded;
+    }
+
+    /// [`Leases::yields`] for a recall under shares, which most likely comes from a reader.
+    pub fn lends(&self, inode: InodeId, now: Mono) {
+        let mut backoff = self.backoff.lock();
+        let history = backoff.of(inode, now);
+        let was_short = now.since(history.asked) < history.lent;
+        let lent = if was_short { history.lent * 2 } else { history.lent / 2 };
+        history.lent = lent.clamp(LENT_MIN, YIELDED_MIN);
+        history.not_before = now + history.lent;
     }
 
     // ---- recalls ----

@@ -12,6 +12,7 @@ pub mod follower_answers;
 pub mod held_locks;
 pub mod inode;
 pub mod invalidate;
+pub mod lasting_names;
 pub mod leases;
 pub mod parts;
 pub mod pending;
@@ -162,6 +163,10 @@ impl Cache {
             let names = state.dir.as_ref()?;
             let is_held = state.is_held(now);
             let known = if is_held { names.find(name) } else { names.get(name, now) };
+            let known = match known {
+                CachedName::Unknown => names.lasting.get(name, now).map_or(known, CachedName::Is),
+                _ => known,
+            };
             let exact_until = names.exact_until.max(names.valid().shared_until());
             let is_sure = || is_held || now < exact_until || self.aged.trusts_absence(now);
             if crate::guard!(
@@ -204,7 +209,9 @@ impl Cache {
         if let Some(attr) = found {
             self.learn(attr, basis);
         }
-        dir.inspect(|dir| self.name_found(parent, name, dir, found, basis));
+        let Some(dir) = dir else { return };
+        self.name_found(parent, name, dir, found, basis);
+        self.add_lasting(parent, found.map(|attr| (name, InodeId(attr.inode))).into_iter(), basis);
     }
 
     /// [`Cache::looked_up`] that records only the directory and its name.
@@ -265,7 +272,15 @@ impl Cache {
             let added = known.len().saturating_sub(before);
             drop(state);
             self.bound_names(ino, added);
+        } else {
+            drop(state);
         }
+        let described = page.entries.iter().filter(|entry| entry.attr.is_some());
+        self.add_lasting(
+            ino,
+            described.map(|entry| (&entry.name[..], InodeId(entry.inode))),
+            basis,
+        );
     }
 
     /// Must be called after names were added to a directory, while no inode is locked. If too many names are cached in
@@ -297,6 +312,7 @@ impl Cache {
                 && let Some(dir) = &mut inode.lock().dir
             {
                 dir.forget_names();
+                dir.lasting.end(None);
             }
             held -= names;
         }

@@ -16,6 +16,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
+/// Stands among the recent changes for any inode that another mount has begun to hold. No inode has this number.
+pub(super) const ANY_HOLD: InodeId = InodeId(0);
+
 /// What all shares of one generation have in common.
 #[derive(Debug, Default)]
 struct Generation {
@@ -195,13 +198,21 @@ impl Cache {
     pub fn valid(&self, basis: Basis, inode: InodeId) -> Valid {
         let horizon = self.until(basis.asked);
         if basis.shares == 0 || !self.wants_shares() {
+            if self.shares.are_granted() {
+                self.aged.add_unshared(inode);
+            }
             return self.timed(horizon);
         }
+        Valid { horizon, ..self.shared(basis, inode) }
+    }
+
+    /// The share that an answer has granted of the inode, if it is still good.
+    pub(super) fn shared(&self, basis: Basis, inode: InodeId) -> Valid {
         let state = self.shares.state.lock();
         let is_late = crate::guard!(NOTICE_OVERTAKES_ANSWER, state.recent.has(basis.index, inode));
         crate::maybe!(is_late, "answer came after a later change");
         let share = state.generation.clone().filter(|all| all.number == basis.shares && !is_late);
-        Valid { horizon, timed: Mono(0), share }
+        Valid { share, ..Valid::default() }
     }
 
     fn timed(&self, horizon: Mono) -> Valid {
@@ -231,6 +242,9 @@ impl Cache {
     pub fn noticed(&self, notice: &Notice) {
         let id = InodeId(notice.inode);
         self.shares.changed(LogIndex(notice.index), id);
+        if notice.held {
+            self.shares.changed(LogIndex(notice.index), ANY_HOLD);
+        }
         if let Some(inode) = self.table.peek(id) {
             let mut state = inode.lock();
             state.noticed(seam::now());
@@ -239,6 +253,12 @@ impl Cache {
             {
                 file.opens.set_changed_elsewhere(true);
             }
+        }
+        let dir = if notice.held { id } else { InodeId(notice.parent) };
+        if let Some(inode) = self.table.peek(dir)
+            && let Some(names) = &mut inode.lock().dir
+        {
+            names.lasting.end(Some(&notice.name[..]).filter(|_| !notice.held));
         }
     }
 }

@@ -20,6 +20,8 @@ pub struct Validity {
     attr: Valid,
     /// When a notice last said that another mount had changed the inode.
     noticed: Option<Mono>,
+    /// This mount has created the inode.
+    made_here: bool,
     /// This mount's lease of the inode.
     hold: Option<Hold>,
 }
@@ -31,6 +33,8 @@ struct Hold {
     lease: Arc<Lease>,
     /// Whether this mount created the inode and has held it ever since.
     born: bool,
+    /// Whether close(2) need not wait for the commit.
+    closes_early: bool,
     /// Other mounts may share the inode until this batch is settled; see [`Lease::is_settled`].
     taken_in: u64,
     /// Until when other mounts may have cached names of this directory for a time to live.
@@ -97,6 +101,11 @@ impl InodeState {
     /// When the time to live of the cached attributes ends, if they have one.
     pub fn timed_until(&self) -> Mono {
         self.validity.attr.timed_until()
+    }
+
+    /// Whether this mount has created the inode, and no notice has told of another mount's change.
+    pub fn is_own(&self) -> bool {
+        self.validity.made_here && self.validity.noticed.is_none()
     }
 
     /// When another mount last changed the inode, as far as notices have told.
@@ -178,11 +187,11 @@ impl InodeState {
         self.validity.hold.as_ref().is_none_or(|hold| now < hold.seen_until)
     }
 
-    /// Whether close(2) need not wait for the commit: this mount has held the file since creating it, and the masters
-    /// have space.
+    /// Whether close(2) need not wait for the commit: other mounts must recall the file before they use it, and the
+    /// masters have space.
     pub fn may_close_early(&self) -> bool {
-        let has_space = self.validity.hold.as_ref().is_some_and(|hold| hold.lease.has_space());
-        has_space && self.is_held_since_made(seam::now())
+        let may = |hold: &Hold| hold.closes_early && hold.is_known() && hold.lease.has_space();
+        self.validity.hold.as_ref().is_some_and(may) && self.is_held(seam::now())
     }
 
     /// Whether this mount has held the inode since creating it, so that no other mount has ever seen it.
@@ -257,9 +266,19 @@ impl InodeState {
     /// Records that the masters have granted this mount the inode's lease. The cached attributes must be current.
     pub fn begin_hold(&mut self, lease: &Arc<Lease>, born: bool, now: Mono) {
         let lease = lease.clone();
+        self.validity.made_here |= born;
         let (home, exact, leaving, seen_until) = (None, true, false, Mono(0));
-        self.validity.hold =
-            Some(Hold { lease, born, taken_in: 0, seen_until, home, exact, leaving, used: now });
+        self.validity.hold = Some(Hold {
+            lease,
+            born,
+            closes_early: born,
+            taken_in: 0,
+            seen_until,
+            home,
+            exact,
+            leaving,
+            used: now,
+        });
     }
 
     /// The client is about to give the inode back. The cached attributes and names stay valid as if the client had just
@@ -332,7 +351,7 @@ impl InodeState {
     /// Makes close(2) wait for the commit from now on, and appends float.
     pub fn end_early_closes(&mut self) {
         if let Some(hold) = &mut self.validity.hold {
-            hold.born = false;
+            (hold.born, hold.closes_early) = (false, false);
         }
     }
 }
@@ -369,9 +388,11 @@ impl Cache {
             state.file.iter_mut().for_each(|file| file.extents.reset(attr.change));
         }
 
+        let is_own = state.is_own();
         let at_home = dir.as_deref().is_some_and(InodeState::is_alone) && state.ahead.unknown == 0;
         if let Some(hold) = &mut state.validity.hold {
             hold.home = parent.as_ref().filter(|_| at_home).map(|parent| parent.id);
+            hold.closes_early |= is_own && self.shares.are_granted();
             hold.taken_in = if hold.born { 0 } else { batch };
             if seen {
                 hold.seen_until = now + self.limits.name_use_max();

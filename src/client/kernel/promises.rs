@@ -136,8 +136,14 @@ impl Frontend {
             let Some(dir) = table.peek(dir) else { return Standing::Fleeting };
             let state = dir.lock();
             let Some(names) = &state.dir else { return Standing::Fleeting };
-            until = until.min(names.valid().shared_until());
-            if now < until && (is_busy(state.last_notice()) || names.hint(name) != Some(ino)) {
+            let is_lasting = names.lasting.get(name, now) == Some(ino);
+            until = until.min(if is_lasting {
+                names.lasting.until()
+            } else {
+                names.valid().shared_until()
+            });
+            let is_right = is_lasting || names.hint(name) == Some(ino);
+            if now < until && (is_busy(state.last_notice()) || !is_right) {
                 return Standing::Fleeting;
             }
         }

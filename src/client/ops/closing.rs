@@ -1,4 +1,4 @@
-//! Closing files. If this mount has held a file since creating it, close(2) starts the write-back and does not wait.
+//! Closing files. If this mount has created a file and holds it, close(2) starts the write-back and does not wait.
 //! Another mount that opens the file recalls the lease first, and so reads the written data.
 
 use crate::client::Client;
@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 
 impl Client {
     /// Sets whether close(2) waits until the data of the file is durable, as fsync(2) does. By default close(2) waits
-    /// only for files that this mount has not held since their creation, or that another mount has recalled.
+    /// only for files that this mount has not created or does not hold, or that another mount has recalled.
     pub fn set_sync_close(&self, waits: bool) {
         self.sync_close.store(waits, Ordering::Relaxed);
     }
@@ -40,7 +40,7 @@ impl Client {
     }
 
     /// close(2): on success, all bytes written to the inode through any descriptor are committed. If this mount has
-    /// held the file since creating it, the write-back may still be under way.
+    /// created the file and holds it, the write-back may still be under way.
     pub async fn flush(&self, handle: Handle) -> Result<(), Errno> {
         let open = self.handles.get(handle)?;
         if !open.writable() {
@@ -54,6 +54,9 @@ impl Client {
         let committed = if self.sync_close.load(Ordering::Relaxed) {
             self.store(&open, Reporter::Close).await
         } else {
+            if open.inode.lock().is_dirty() {
+                self.session.hold_for_closes(&open.inode);
+            }
             self.commit_through(&open, Reporter::Close).await
         };
         self.session.settled().await;

@@ -5,6 +5,7 @@ pub mod attributes;
 pub mod closing;
 pub mod commands;
 pub mod creating;
+pub(super) mod far_shares;
 pub mod listing;
 pub mod locks;
 pub mod names;

@@ -74,7 +74,11 @@ impl Client {
                 clean.push(id.get());
                 continue;
             };
-            self.session.leases.yields(id, now);
+            if self.cache.shares.are_granted() && !self.cache.locks.are_local(id) {
+                self.session.leases.lends(id, now);
+            } else {
+                self.session.leases.yields(id, now);
+            }
             if self.leave_if_clean(&inode, now) {
                 clean.push(id.get());
                 dirs.extend(is_dir(&inode).then_some(id));

@@ -19,6 +19,7 @@ mod settling;
 pub mod waiting_renames;
 pub mod watch;
 
+use crate::client::cache::inode::Inode;
 use crate::client::cache::leases::{Lease, Leases};
 use crate::client::cache::pending::{Changes, WaitingRename};
 use crate::client::cache::shares::Revoked;
@@ -363,14 +364,30 @@ impl Session {
         }
         let now = seam::now();
         let is_wanted = |dir: &InodeId| {
-            let (is_held, listed) = self.cache.table.get(*dir).map_or((false, false), |inode| {
+            let (is_taken, listed) = self.cache.table.get(*dir).map_or((false, false), |inode| {
                 let state = inode.lock();
                 let listed = state.dir.as_ref().is_some_and(|names| names.is_listed(now));
-                (state.has_hold(), listed)
+                (state.has_hold() || Leases::is_contended(state.last_notice(), now), listed)
             });
-            !is_held && self.leases.wants(*dir, listed, now)
+            !is_taken && self.leases.wants(*dir, listed, now)
         };
         dirs.map(|dir| Some(InodeId(dir)).filter(|dir| dir.get() > 0 && is_wanted(dir)))
+    }
+
+    /// A close waits for the commit of the file. Requests its lease again if a reader has recalled a file that this
+    /// mount has created and keeps writing, so that the next closes need not wait. That takes shares: only they
+    /// tell other mounts that the file is held.
+    pub fn hold_for_closes(self: &Arc<Session>, inode: &Inode) {
+        let now = seam::now();
+        let is_free = {
+            let state = inode.lock();
+            !state.has_hold() && state.is_own()
+        };
+        let may = is_free && self.cache.shares.are_granted() && self.leases.may_grow();
+        if may && self.leases.wants(inode.id, false, now) {
+            let hold = op::Op::Hold(pb::HoldOp { inode: inode.id.get() });
+            self.submit_lazy(Operation::of(self.writing(), hold));
+        }
     }
 
     /// Queues an operation that no caller waits for. It is sent with the next one that a caller waits for, or at the

@@ -288,6 +288,9 @@ impl Watcher {
 
     /// Passes on the recalls, grants and notices of an answer. Returns whether there were any.
     fn take(&mut self, reply: pb::WatchReply, asked: seam::Mono) -> bool {
+        // A follower must not answer from the state before a change that the client knows of.
+        let changed = reply.shares.iter().flat_map(|news| &news.notices).map(|notice| notice.index);
+        changed.max().inspect(|index| self.masters.nearest.heard(0, reply.term, *index));
         let noticed = self.notices.take(&self.session.cache, reply.shares, asked);
         self.session.leases.recall(&reply.recalled);
         self.session.grants.heard(&reply.granted);

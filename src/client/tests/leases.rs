@@ -54,6 +54,53 @@ fn a_mount_need_not_ask_about_what_it_holds() {
     });
 }
 
+#[test]
+fn a_holder_gets_back_what_another_mount_has_only_read() {
+    let cluster = start("lent");
+    let (a, b) = mounts(&cluster);
+    cluster.block_on(async {
+        let dir = mkdir(&a, "d").await;
+        let (log, handle) = create(&a, "log").await;
+        close(&a, handle).await.unwrap();
+        wait_for_room(&a).await;
+        for (round, written) in [(0, 0), (1, 2)] {
+            assert_eq!(b.readdir(dir, 0, 100).await.unwrap().0.len(), written);
+            assert_eq!(contents(&b, "log").await.unwrap().len(), written);
+            assert!(!is_held(&a, dir) && !is_held(&a, log));
+            // Longer than the pause after a reader, and shorter than that after a writer.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            for n in 0..2 {
+                a.mknod(dir, format!("{round}-{n}").as_bytes(), FILE).await.unwrap();
+                let handle = a.open(log, libc::O_WRONLY | libc::O_APPEND).await.unwrap();
+                write(&a, handle, 0, b"x").await.unwrap();
+                close(&a, handle).await.unwrap();
+            }
+            a.fsync_dir(dir).await.unwrap();
+            assert!(is_held(&a, dir) && is_held(&a, log));
+        }
+    });
+}
+
+#[test]
+fn names_stay_cached_while_another_mount_fills_their_directory() {
+    let cluster = start("lasting");
+    let (a, b) = mounts(&cluster);
+    cluster.block_on(async {
+        let dir = mkdir(&a, "d").await;
+        let old = a.mknod(dir, b"old", FILE).await.unwrap().inode;
+        // Changes by turns keep both mounts from holding the directory.
+        b.mknod(dir, b"b", FILE).await.unwrap();
+        a.mknod(dir, b"a", FILE).await.unwrap();
+        b.readdir(dir, 0, 100).await.unwrap();
+        a.mknod(dir, b"new", FILE).await.unwrap();
+        assert_eq!(b.lookup_cached(dir, b"old").map(|found| found.unwrap().inode), Some(old));
+        assert_eq!(b.lookup_cached(dir, b"new"), None);
+        a.rename(dir, b"old", dir, b"moved", 0).await.unwrap();
+        b.getattr(InodeId(old)).await.unwrap();
+        assert_eq!(b.lookup(dir, b"old").await, Err(Errno::ENOENT));
+    });
+}
+
 /// Each mount repeatedly needs inodes that the other holds.
 #[test]
 fn two_mounts_work_in_one_directory() {

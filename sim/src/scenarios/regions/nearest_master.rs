@@ -127,6 +127,9 @@ async fn run(seed: u64) {
         misses_removed_file(&holder, &reader, dirs[2]).await;
         stats::count(ROUNDS);
     }
+    if day.world.limits().share_blocks_max > 0 {
+        shares_quiet_file(&writer, &reader, file).await;
+    }
     lag(&day, 0);
     opens_nearby(&reader, file).await;
     deposed(&day, &reader, file).await;
@@ -161,6 +164,23 @@ async fn sees_changes(writer: &Mount<'_>, reader: &Mount<'_>, file: InodeId, uid
     sleep(Duration::from_millis(850)).await;
     if reader.owner(file).await != uid + 1 {
         violation("O2", "a mount does not see a change that another one has made a second ago");
+    }
+}
+
+/// The observer answers about a file that has not changed for long, and the reader then gets its share (rule S8).
+async fn shares_quiet_file(writer: &Mount<'_>, reader: &Mount<'_>, file: InodeId) {
+    sleep(Duration::from_secs(11)).await;
+    reader.run(async |client| client.drop_caches()).await;
+    let uid = reader.owner(file).await;
+    sleep(Duration::from_secs(3)).await;
+    let asked = reader.client.stats().queries;
+    reader.owner(file).await;
+    if reader.client.stats().queries != asked {
+        violation("O7", "a far mount asks again about a file that does not change");
+    }
+    writer.chown(file, uid + 1).await;
+    if reader.owner(file).await != uid + 1 {
+        violation("O20", "a far mount does not see the change of a file that it shares");
     }
 }
 

@@ -1,0 +1,81 @@
+//! Names that stay valid while other mounts change their directory.
+//!
+//! Any change of a directory ends the validity of its cached names, because these also prove which names are absent. But
+//! the leader sends a notice for each name that a shared inode loses. So such a name is valid until that notice, or until
+//! another mount holds the directory. Otherwise `ls -l` would ask for each file of a directory that a program is filling.
+
+use super::Cache;
+use super::shares::{ANY_HOLD, Valid};
+use crate::client::masters::query::Basis;
+use crate::ids::InodeId;
+use crate::seam::{self, Mono};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// The lasting names of one directory.
+#[derive(Debug, Default)]
+pub struct LastingNames {
+    names: BTreeMap<Bytes, InodeId>,
+    valid: Valid,
+}
+
+impl LastingNames {
+    /// The inode that the name leads to, if that is known.
+    pub fn get(&self, name: &[u8], now: Mono) -> Option<InodeId> {
+        self.names.get(name).copied().filter(|_| now < self.until())
+    }
+
+    /// Until when the names are valid, unless a notice comes or the leader renews the shares.
+    pub fn until(&self) -> Mono {
+        self.valid.shared_until()
+    }
+
+    /// Number of names.
+    pub fn len(&self) -> usize {
+        self.names.len()
+    }
+
+    /// Forgets this name; with `None`, all.
+    pub fn end(&mut self, name: Option<&[u8]>) {
+        match name {
+            Some(name) => _ = self.names.remove(name),
+            None => self.names.clear(),
+        }
+    }
+}
+
+impl Cache {
+    /// Records names that an answer has brought together with the attributes of their inodes. Only a directory that
+    /// another mount has changed needs that. The cached names of a held one are valid anyway, and may be newer.
+    pub(super) fn add_lasting<'a>(
+        &self,
+        id: InodeId,
+        names: impl Iterator<Item = (&'a [u8], InodeId)>,
+        basis: Basis,
+    ) {
+        let Some(inode) = self.table.peek(id) else { return };
+        let mut dir = inode.lock();
+        if dir.last_notice().is_none() || dir.has_hold() || dir.ahead.early > 0 {
+            return;
+        }
+        let (valid, now) = (self.shared(basis, ANY_HOLD), seam::now());
+        let lasting = &mut dir.dir().lasting;
+        if valid.shared_until() <= now {
+            return;
+        }
+        // Names of an earlier generation must not become valid again.
+        if lasting.until() <= now {
+            lasting.names.clear();
+        }
+        lasting.valid = valid;
+        let before = lasting.len();
+        for (name, inode) in
+            names.filter(|(_, inode)| now < self.shared(basis, *inode).shared_until())
+        {
+            lasting.names.insert(Bytes::copy_from_slice(name), inode);
+        }
+        let added = lasting.len() - before;
+        drop(dir);
+        self.bound_names(id, added);
+    }
+}
