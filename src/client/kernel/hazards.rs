@@ -1,14 +1,20 @@
 //! Warns of uses of a file that lose data on two mounts, and that no filesystem over a network can make right. Both rest
 //! on shared memory, whose reads and writes the kernel does not report.
 
-use super::Frontend;
+use super::{Frontend, LockFound, LockRequest};
 use crate::ids::InodeId;
+use crate::pb::LockKind;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Each process that has an SQLite database open in WAL mode keeps a shared lock on this byte of the file `NAME-shm`. A
+/// new process tests that lock to learn whether it is the first.
+const SQLITE_WAL_BYTE: u64 = 128;
 
 /// The warnings that the mount has logged. Each comes once, because the programs repeat what they do.
 #[derive(Default)]
 pub(super) struct Warned {
     mappings: AtomicBool,
+    sqlite_wal: AtomicBool,
 }
 
 fn is_first(warned: &AtomicBool) -> bool {
@@ -24,6 +30,34 @@ impl Frontend {
                 %inode,
                 "a program writes through a mapping to a file that another mount changes too; \
                  if both write to one page, one change is lost"
+            );
+        }
+    }
+
+    /// A program has got a lock. Programs that take turns by locks may write one page through mappings.
+    pub(super) fn note_lock(&self, inode: InodeId) {
+        if let Some(inode) = self.client.cache.table.peek(inode)
+            && let Some(file) = &mut inode.lock().file
+        {
+            file.opens.set_changed_elsewhere(false);
+        }
+    }
+
+    /// A program has tested a lock, and learned of this one.
+    pub(super) fn check_tested_lock(&self, request: LockRequest, found: LockFound) {
+        let is_wal = [request.start, request.last, found.last] == [SQLITE_WAL_BYTE; 3];
+        // The process of another mount has no pid here. Neither has one outside of the mount's PID namespace, but then
+        // the asking process mostly has none either.
+        let is_elsewhere = found.pid == 0 && request.pid != 0;
+        if is_wal
+            && is_elsewhere
+            && found.kind == LockKind::Shared
+            && is_first(&self.warned.sqlite_wal)
+        {
+            tracing::warn!(
+                inode = %request.inode,
+                "an SQLite database in WAL mode seems to be open on another mount too, which can corrupt it; \
+                 use journal_mode=DELETE"
             );
         }
     }

@@ -18,6 +18,7 @@ impl Frontend {
     ) -> Result<(), Errno> {
         let outcome = self.client.set_lock(request, waits, signal).await;
         if outcome.is_ok() && request.kind.is_some() {
+            self.note_lock(request.inode);
             self.drop_older_version(request.inode).await;
         }
         self.settle(call, outcome)
@@ -59,7 +60,11 @@ impl Frontend {
         // Masters that know no families need the pid, and the kernel sends none here. In a single-threaded program
         // it equals the thread id.
         let pid = if request.pid == 0 { call.caller.thread } else { request.pid };
-        let found = self.client.find_lock(LockRequest { pid, ..request }).await;
+        let request = LockRequest { pid, ..request };
+        let found = self.client.find_lock(request).await;
+        if let Ok(Some(found)) = found {
+            self.check_tested_lock(request, found);
+        }
         self.settle(call, found)
     }
 

@@ -50,12 +50,12 @@ impl Hosts {
 fn no_look_is_stale_and_no_update_is_lost() {
     let hosts = Hosts::start("exchanges");
     let [here, there] = [&hosts.here, &hosts.there].map(|mount| mount.dir.to_str().unwrap());
-    let flags = "--json --rounds 1 --only exchanges,increments --exchanges 40 --accesses 40 --seconds 60";
+    let flags = "--json --rounds 1 --only exchanges,appends,increments --exchanges 40 --accesses 40 --seconds 60";
     let args = ["bench", here, "--second", there].into_iter().chain(flags.split(' '));
     let report = json("mooseng", &args.collect::<Vec<_>>());
     let rows = report["results"].as_array().unwrap().iter();
     let counts: Vec<&Value> = rows.filter(|row| row["unit"] != "1/s").collect();
-    assert_eq!(counts.len(), 8, "{report:#}");
+    assert_eq!(counts.len(), 9, "{report:#}");
     let is_right = |row: &Value| row["places"][0]["count"] == 0 && row["places"][0]["of"] == 40;
     let wrong = counts.iter().filter(|row| !is_right(row)).map(|row| format!("{row}\n"));
     assert_eq!(wrong.collect::<String>(), "");
@@ -226,18 +226,38 @@ fn a_mount_warns_once_of_mappings_that_two_hosts_write() {
         return;
     }
     let hosts = Hosts::start("mappings");
-    let write = |dirs: &str| {
+    let write = |arguments: &str| {
         let program = "
-import mmap, os, sys
-maps = [mmap.mmap(os.open(dir + '/file', os.O_RDWR), 0) for dir in sys.argv[1:]]
+import fcntl, mmap, os, sys
+flock = fcntl.flock if sys.argv[1] == 'locked' else lambda *_: None
+files = [os.open(dir + '/file', os.O_RDWR) for dir in sys.argv[2:]]
+maps = [mmap.mmap(file, 0) for file in files]
 for byte in range(3):
     for at, one in enumerate(maps):
+        flock(files[at], fcntl.LOCK_EX)
         one[at] = byte
-        one.flush()";
-        hosts.run(&format!("/usr/bin/python3 -c \"{program}\" {dirs}"));
+        one.flush()
+        flock(files[at], fcntl.LOCK_UN)";
+        hosts.run(&format!("/usr/bin/python3 -c \"{program}\" {arguments}"));
         logged(&hosts, "writes through a mapping")
     };
     hosts.run("head -c 4096 /dev/zero > here/file");
-    assert_eq!(write("here here"), [0, 0]);
-    assert_eq!(write("here there")[1], 1);
+    assert_eq!(write("unlocked here here"), [0, 0]);
+    assert_eq!(write("locked here there"), [0, 0]);
+    assert_eq!(write("unlocked here there")[1], 1);
+}
+
+#[test]
+fn a_mount_warns_once_of_sqlite_in_wal_mode_on_two_hosts() {
+    if !is_installed("sqlite3", "sqlite3 -version") {
+        return;
+    }
+    let hosts = Hosts::start("sqlite-wal");
+    hosts.run("sqlite3 here/db 'pragma journal_mode = wal; create table t (n)'");
+    let read_beside = |dir: &str| {
+        hosts.run(&format!("sqlite3 here/db 'select * from t' '.shell sqlite3 {dir}/db .tables'"));
+        logged(&hosts, "database in WAL mode")
+    };
+    assert_eq!(read_beside("here"), [0, 0]);
+    assert_eq!([read_beside("there"), read_beside("there")], [[0, 1]; 2]);
 }
