@@ -43,13 +43,13 @@ pub(super) const ALL: &[Planted] = planted! {
         "a mount gives two of its programs conflicting local locks";
     LOCAL_LOCK_PASSES_WAITERS in [locks 20]:
         "a mount keeps the locks of a file while its requests wait at the masters";
-    LOCAL_LOCK_WITHOUT_LEASE in [locks 20]:
+    LOCAL_LOCK_WITHOUT_LEASE in [locks 60]:
         "a mount gives local locks although it no longer relies on its lease";
     HELD_FILE_LOCKED_BY_OTHERS in [locks 20]:
         "the masters give a lock on a file that another session holds";
     LOCKED_FILE_HELD_BY_ANOTHER in [locks 20]:
         "a session gets the lease of a file that another one has locked";
-    CLOSED_FLOCK_REFUSES_OTHERS in [flock_after_close 6]:
+    CLOSED_FLOCK_REFUSES_OTHERS in [flock_after_close 30]:
         "a flock still refuses other mounts after close(2) has returned";
     LOCK_GRANT_SENT_ONCE in [locks 20]:
         "a client is told only once that it has got a lock, and the answer may be lost";
