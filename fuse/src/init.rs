@@ -13,7 +13,11 @@ const MAX_BACKGROUND: u16 = 64;
 ///   changes of other mounts.
 /// - With FUSE_ASYNC_DIO, the kernel splits a large append into requests that it sends all at once. The mount's threads
 ///   would append these parts in any order.
-const WANTED: [InitFlags; 7] = [
+///
+/// FUSE_AUTO_INVAL_DATA costs a file its pages after each write of this mount. But without it a read inside the size
+/// that the kernel knows asks for no attributes, and no notification lowers that size. After another mount's truncation
+/// only a short answer to a read could do so, which the kernel ignores in a race: it then returns zeros.
+const WANTED: [InitFlags; 8] = [
     InitFlags::FUSE_EXPORT_SUPPORT,
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     InitFlags::FUSE_PARALLEL_DIROPS,
@@ -21,6 +25,7 @@ const WANTED: [InitFlags; 7] = [
     InitFlags::FUSE_READDIRPLUS_AUTO,
     InitFlags::FUSE_AUTO_INVAL_DATA,
     InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
+    InitFlags::FUSE_CACHE_SYMLINKS,
 ];
 
 /// FUSE_HAS_SYNCFS, for which fuser has no name: the kernel passes sync(2) and syncfs(2) on. It offers this only to a

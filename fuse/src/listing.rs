@@ -5,7 +5,7 @@ use crate::convert::{errno, file_attr, file_type};
 use crate::filesystem::MooseFilesystem;
 use crate::shared::Shared;
 use fuser::*;
-use mooseng::client::kernel::Call;
+use mooseng::client::kernel::{Call, OpenedDir};
 use mooseng::client::{ListedEntry, OpenDir};
 use mooseng::errno::Errno as Failure;
 use mooseng::pb::Attr;
@@ -55,21 +55,29 @@ impl ListReply for ReplyDirectoryPlus {
 
 impl Outcome for Vec<ListedEntry> {}
 
-/// The handle of an open directory.
-impl Outcome for FileHandle {
+impl Outcome for OpenedDir {
     fn opened(&self, _: Call) -> Option<Opened> {
-        Some(Opened::Directory(self.0))
+        Some(Opened::Directory(self.handle))
     }
 }
 
 impl MooseFilesystem {
     pub(crate) fn open_directory(&self, call: Call, reply: ReplyOpen) {
-        let send = |reply: ReplyOpen, opened| match opened {
-            Ok(handle) => reply.opened(handle, FopenFlags::empty()),
+        let send = |reply: ReplyOpen, opened: Result<OpenedDir, Failure>| match opened {
+            Ok(dir) => {
+                let mut flags = FopenFlags::empty();
+                flags.set(FopenFlags::FOPEN_CACHE_DIR, dir.caches);
+                flags.set(FopenFlags::FOPEN_KEEP_CACHE, dir.keep_pages);
+                reply.opened(FileHandle(dir.handle), flags);
+            }
             Err(error) => reply.error(errno(error)),
         };
+        if let Some(opened) = self.shared.frontend.open_directory_cached(call) {
+            self.inline();
+            return send(reply, opened);
+        }
         self.spawn_for(call, (reply, send), move |shared| async move {
-            shared.frontend.open_directory(call).await.map(FileHandle)
+            shared.frontend.open_directory(call).await
         });
     }
 

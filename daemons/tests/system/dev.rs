@@ -149,6 +149,7 @@ fn the_kernel_grants_all_options_and_sends_few_requests() {
         "FUSE_DO_READDIRPLUS",
         "FUSE_READDIRPLUS_AUTO",
         "FUSE_AUTO_INVAL_DATA",
+        "FUSE_CACHE_SYMLINKS",
         "FUSE_MAX_PAGES",
     ] {
         assert!(flags.contains(&flag), "{flag} was not granted: {init}");

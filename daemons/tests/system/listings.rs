@@ -2,7 +2,7 @@
 //! masters shows whether it uses its cache.
 
 use crate::common::cluster::{Cluster, Mount, Options};
-use crate::common::{need_fuse, pause, turn, xattr};
+use crate::common::{need_fuse, pause, turn, until, xattr};
 use rustix::fs::{RawDir, SeekFrom};
 use rustix::io::Errno;
 use serde_json::Value;
@@ -47,6 +47,40 @@ fn known_names_are_not_asked_for_one_by_one() {
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 4_001)
     });
     asks_at_most(&mount, "positions of a listing", 100, || seek_to_all_positions(&dir, 4_001));
+}
+
+#[test]
+fn the_kernel_caches_listings_and_targets_until_they_change() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("kernel-listings", Options::new(1, 2));
+    let (mount, other) = (cluster.mount("mount"), cluster.mount("other"));
+    let (dir, changed) = (mount.path("dir"), other.path("dir"));
+    make(&changed, 300);
+    std::os::unix::fs::symlink("old", changed.join("link")).unwrap();
+    let look = || (fs::read_dir(&dir).unwrap().count(), fs::read_link(dir.join("link")).unwrap());
+    let stats =
+        || serde_json::from_slice::<Value>(&xattr(&mount.dir, mooseng_fuse::STATS)).unwrap();
+    // Before Linux 6.2, which has the protocol 7.38, the mount lets the kernel cache no listings.
+    let caches_listings = stats()["init"]["protocol"].as_str().unwrap() >= "7.38";
+    let kinds = &["readlink", "readdir", "readdirplus"][..if caches_listings { 3 } else { 1 }];
+    let requests = || {
+        let stats = stats();
+        kinds.iter().map(|kind| stats["requests"][kind].as_u64().unwrap_or(0)).sum::<u64>()
+    };
+    until("a look needs no request", 10, || {
+        let before = requests();
+        assert_eq!(look(), (301, "old".into()));
+        (requests() == before).then_some(())
+    });
+
+    // The kernel compares only the directory's mtime, which rsync and tar set back.
+    let mtime = fs::metadata(&changed).unwrap().modified().unwrap();
+    fs::remove_file(changed.join("link")).unwrap();
+    std::os::unix::fs::symlink("new", changed.join("link")).unwrap();
+    File::create(changed.join("one more")).unwrap();
+    File::open(&changed).unwrap().set_modified(mtime).unwrap();
+    assert_eq!(look(), (302, "new".into()));
 }
 
 /// Fails if the mount sends the masters more than `most` queries during `work`.

@@ -2,11 +2,12 @@
 //! that: `.ci/old-kernel pages::` runs these tests on an old one.
 
 use crate::common::cluster::{Cluster, Mount, Options};
-use crate::common::{need_fuse, pause, turn};
+use crate::common::{need_fuse, pause, turn, until};
 use memmap2::{Mmap, MmapMut};
 use std::fs::{self, File, FileTimes, OpenOptions};
-use std::io::Write;
+use std::io::{Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 #[test]
@@ -21,6 +22,20 @@ fn mappings_and_descriptors_agree() {
     every_readable_descriptor_can_be_mapped(&make(&here, "flags"));
     a_write_shows_although_its_time_is_set_back(&make(&here, "time"));
     a_file_that_is_renamed_over_a_cached_name_is_read_anew(&here, &there);
+    unchecked_pages_show_synced_writes_of_another_mount(&here, &there);
+}
+
+#[test]
+fn a_mapping_shows_writes_of_another_mount_without_shares() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("timed-pages", Options::new(1, 2).limit("share_blocks_max", 0));
+    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    // SAFETY: no reference into the mapping lives across a write.
+    let map = unsafe { Mmap::map(&File::open(make(&here, "file")).unwrap()) }.unwrap();
+    assert_eq!(map[100], b'a');
+    writer(&there.path("file")).write_all_at(b"B", 100).unwrap();
+    until("the mapping shows the write", 10, || (map[100] == b'B').then_some(()));
 }
 
 fn make(mount: &Mount, name: &str) -> PathBuf {
@@ -56,6 +71,25 @@ fn a_store_takes_no_synced_write_back(here: &Mount, there: &Mount, writer_first:
     map.flush().unwrap();
     let stored = fs::read(there.path(&name)).unwrap();
     assert_eq!((stored[0], stored[1], stored[100]), (b'M', b'D', b'B'), "on another mount");
+}
+
+/// Neither a mapping nor sendfile(2), which splices, makes the kernel check the file's attributes.
+fn unchecked_pages_show_synced_writes_of_another_mount(here: &Mount, there: &Mount) {
+    let [mapped, sent] = ["mapped", "sent"].map(|name| File::open(make(here, name)).unwrap());
+    let writers = ["mapped", "sent"].map(|name| writer(&there.path(name)));
+    // SAFETY: no reference into the mapping lives across a write.
+    let map = unsafe { Mmap::map(&mapped) }.unwrap();
+    let (socket, mut peer) = UnixStream::pair().unwrap();
+    for round in b'a'..=b'z' {
+        let mut found = [0];
+        assert_eq!(rustix::fs::sendfile(&socket, &sent, Some(&mut 5_000), 1), Ok(1));
+        peer.read_exact(&mut found).unwrap();
+        assert_eq!((map[5_000], found[0]), (round, round), "in the mapping, and by sendfile");
+        for writer in &writers {
+            writer.write_all_at(&[round + 1], 5_000).unwrap();
+            writer.sync_all().unwrap();
+        }
+    }
 }
 
 fn every_readable_descriptor_can_be_mapped(path: &Path) {

@@ -174,6 +174,7 @@ impl Cache {
     /// Records that a call of this kernel has changed the names of a directory.
     pub fn names_changed(&self, dir: &Inode) {
         dir.outdate(Group::Rights);
+        dir.state().listing.changes += 1;
     }
 
     /// Records that a call of this kernel has removed a name of an inode.

@@ -3,6 +3,7 @@
 //! A page is locked while it is read or written. Pages are dropped when an answer of the client shows another size or
 //! modification time (FUSE_AUTO_INVAL_DATA), which waits for locked pages.
 
+use super::listing::CachedListing;
 use bytes::Bytes;
 use mooseng::client::kernel::Cacheable;
 use mooseng::ids::InodeId;
@@ -63,6 +64,9 @@ pub struct State {
     /// A name in the directory was used since its last part was listed. Then the next part is requested with attributes
     /// (FUSE_READDIRPLUS_AUTO).
     pub names_used: bool,
+    /// The target of a symbolic link (FUSE_CACHE_SYMLINKS).
+    pub target: Option<Bytes>,
+    pub listing: CachedListing,
     pages: BTreeMap<u64, Page>,
 }
 
@@ -88,6 +92,8 @@ impl Inode {
             removed: false,
             no_capabilities: false,
             names_used: false,
+            target: None,
+            listing: CachedListing::default(),
             pages: BTreeMap::new(),
         };
         Inode {
@@ -174,13 +180,15 @@ impl Inode {
         self.unlocked.notify_waiters();
     }
 
-    /// Drops the pages from `first` to `last`. Waits for those that are locked.
+    /// Drops the pages from `first` to `last` in their order. Waits for each that is locked.
     pub async fn drop_pages(&self, first: u64, last: u64) {
         let mut left: Vec<u64> =
             self.state().pages.range(first..=last).map(|(at, _)| *at).collect();
+        self.state().listing.drop_page();
         self.wait_until(|state| {
+            let mut locked = false;
             left.retain(|page| {
-                let locked = matches!(state.pages.get(page), Some(Page::Locked));
+                locked |= matches!(state.pages.get(page), Some(Page::Locked));
                 if !locked {
                     state.pages.remove(page);
                 }

@@ -158,7 +158,7 @@ impl Kernel {
     }
 
     /// Number of queries that the client has sent to the masters, without those for targets of symbolic links: the
-    /// kernel does not cache a target, so it asks for it whenever it follows the link.
+    /// client does not cache a target, so the kernel asks for it again when it has dropped the link.
     pub fn queries(&self) -> u64 {
         let requests = self.frontend.counters.snapshot();
         let targets = requests.into_iter().find(|(name, _)| *name == "readlink");

@@ -5,7 +5,7 @@ use super::inode::Inode;
 use super::walk::{LastLink, Try};
 use super::{Kernel, O_ACCMODE, O_CREAT, O_DIRECTORY, O_EXCL, O_NOFOLLOW, O_RDONLY, O_TRUNC};
 use mooseng::client::SetAttr;
-use mooseng::client::kernel::Opened;
+use mooseng::client::kernel::{Opened, OpenedDir};
 use mooseng::errno::Errno;
 use mooseng::pb::FileKind;
 use std::sync::Arc;
@@ -15,8 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 #[derive(Clone, Copy)]
 pub enum Target {
     File(Opened),
-    /// A directory with this handle.
-    Directory(u64),
+    Directory(OpenedDir),
 }
 
 /// An open file description. Several descriptors of several processes may refer to it.
@@ -67,8 +66,11 @@ impl Kernel {
         may_open(inode.kind(), flags)?;
         self.check_rights(&inode, thread).await?;
         if inode.is_directory() {
-            let handle = self.ask_opendir(thread, inode.ino).await?;
-            return Ok(OpenFile::new(inode, flags, Target::Directory(handle)));
+            let opened = self.ask_opendir(thread, inode.ino).await?;
+            if !opened.keep_pages {
+                inode.drop_pages(0, u64::MAX).await;
+            }
+            return Ok(OpenFile::new(inode, flags, Target::Directory(opened)));
         }
         let opened = self.ask_open(thread, inode.ino, flags).await?;
         if !opened.keep_pages {
@@ -173,7 +175,7 @@ impl Kernel {
                 let me = self.clone();
                 tokio::spawn(async move { me.tell_release(ino, opened.handle).await });
             }
-            Target::Directory(handle) => self.tell_releasedir(ino, handle),
+            Target::Directory(opened) => self.tell_releasedir(ino, opened.handle),
         }
     }
 }

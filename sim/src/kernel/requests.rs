@@ -7,7 +7,7 @@
 use super::locks::process_owner;
 use super::{Kernel, O_CREAT, O_EXCL, O_TRUNC};
 use bytes::Bytes;
-use mooseng::client::kernel::{Cacheable, Call, Caller, Opened, Request, WriteRequest};
+use mooseng::client::kernel::{Cacheable, Call, Caller, Opened, OpenedDir, Request, WriteRequest};
 use mooseng::client::{Handle, ListedEntry, NewFile, NewNode, SetAttr};
 use mooseng::errno::Errno;
 use mooseng::ids::InodeId;
@@ -138,8 +138,14 @@ impl Kernel {
     }
 
     pub(super) async fn ask_target(&self, thread: u32, ino: InodeId) -> Result<Bytes, Errno> {
+        let inode = self.cache.get(ino).expect("a call uses the inode");
+        if let Some(target) = inode.state().target.clone() {
+            return Ok(target);
+        }
         let call = self.begin(thread, Request::Readlink, ino);
-        self.settled(call, self.client.readlink(ino)).await
+        let target = self.settled(call, self.client.readlink(ino)).await?;
+        inode.state().target = Some(target.clone());
+        Ok(target)
     }
 
     // ---- changes of names ----
@@ -307,8 +313,12 @@ impl Kernel {
 
     // ---- open directories ----
 
-    pub(super) async fn ask_opendir(&self, thread: u32, ino: InodeId) -> Result<u64, Errno> {
+    pub(super) async fn ask_opendir(&self, thread: u32, ino: InodeId) -> Result<OpenedDir, Errno> {
         let call = self.begin(thread, Request::Opendir, ino);
+        if let Some(opened) = self.frontend.open_directory_cached(call) {
+            self.inline();
+            return self.waited(async { opened }).await;
+        }
         self.waited(self.frontend.open_directory(call)).await
     }
 

@@ -1,13 +1,14 @@
 //! Reads and writes, and what the kernel must drop from its caches after them.
 
 use super::view::Tail;
-use super::{Call, Frontend, KernelCache};
+use super::{Call, Frontend};
 use crate::client::cache::uncommitted::Placing;
-use crate::client::{Handle, Manner, OldPages, Pages};
+use crate::client::{Handle, Manner, Pages};
 use crate::errno::Errno;
 use crate::ids::InodeId;
+use crate::seam::now;
 use bytes::Bytes;
-use std::sync::Arc;
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -62,6 +63,9 @@ enum Outdated {
     /// The kernel has put an append into its pages at an old end of the file, because another mount has changed the
     /// size, or may still do so. The pages of these bytes are wrong.
     Misplaced { off: u64, end: u64 },
+    /// The write leaves a hole, and ends at `end`. The pages have bytes behind the old end that a truncation has cut
+    /// off, and programs would read them.
+    Uncovered { tail: Tail, end: u64 },
 }
 
 impl Written {
@@ -80,8 +84,9 @@ impl Frontend {
         off: u64,
         len: usize,
     ) -> Option<Vec<Bytes>> {
+        let size = self.begin_read(call)?;
         let pages = self.client.read_pages_cached(handle, off, len, call.caller.thread)?;
-        if self.ends_too_early(call, &pages, (off, len)) {
+        if self.ends_too_early(call, &pages, (off, len), size) {
             return None;
         }
         Some(self.send_pages(call, handle, pages))
@@ -96,21 +101,58 @@ impl Frontend {
         off: u64,
         len: usize,
     ) -> Result<Vec<Bytes>, Errno> {
+        let _waiting = self.pages.waits(call.ino);
+        if self.begin_read(call).is_none() {
+            let (inode, client) = (self.client.cache.table.get_or_new(call.ino), &self.client);
+            let loaded =
+                client.loader.load_extents(&inode, off, client.limits.follower_age()).await;
+            // A file that the masters no longer have does not change any more.
+            if let Some(error) = loaded.err().filter(|error| *error != Errno::ESTALE) {
+                return Err(self.failed(call, error));
+            }
+        }
         loop {
+            let size = self.client.known_attr(call.ino).map_or(0, |attr| attr.size);
             let pages = self.client.read_pages(handle, off, len, call.caller.thread).await;
             let pages = pages.map_err(|error| self.failed(call, error))?;
-            if !self.ends_too_early(call, &pages, (off, len)) {
+            if !self.ends_too_early(call, &pages, (off, len), size) {
                 return Ok(self.send_pages(call, handle, pages));
             }
         }
     }
 
+    /// The size of the file that the kernel reads; `None` if another mount may have changed the file. The kernel does
+    /// not ask for the attributes before it reads for a mapping or for splice(2).
+    fn begin_read(&self, call: Call) -> Option<u64> {
+        self.view.sees_thread(call.ino, call.caller.thread);
+        self.pages.fills(call.ino);
+        let inode = self.client.cache.table.get(call.ino)?;
+        let state = inode.lock();
+        let may_be_old = crate::guard!(PAGE_READ_USES_OLD_EXTENTS, !state.knows_content(now()));
+        (!may_be_old).then(|| state.size())
+    }
+
     /// Records where the file ends, if a read of `len` bytes from `off` on has found that. Returns whether the file has
-    /// grown meanwhile: then the read must be repeated, because the kernel may get the new size before this answer.
-    fn ends_too_early(&self, call: Call, pages: &Pages, (off, len): (u64, usize)) -> bool {
+    /// grown since it had `before` bytes: then the read must be repeated, because the kernel may get the new size before
+    /// this answer.
+    fn ends_too_early(
+        &self,
+        call: Call,
+        pages: &Pages,
+        (off, len): (u64, usize),
+        before: u64,
+    ) -> bool {
         let found: usize = pages.pieces.iter().map(Bytes::len).sum();
         let end = off + found as u64;
         self.view.sends_pages(call.ino, off + len as u64);
+        let size = self.client.known_attr(call.ino).map_or(0, |attr| attr.size);
+        if found > 0 && end > before.min(size) {
+            // The answer may have bytes that a truncation has cut off.
+            if size > before {
+                return true;
+            }
+            self.view.sends_tail(call.ino, size, true);
+        }
         if found == len {
             return false;
         }
@@ -122,7 +164,7 @@ impl Frontend {
     fn send_pages(&self, call: Call, handle: Handle, pages: Pages) -> Vec<Bytes> {
         self.view.sees_handle(call.ino, handle);
         if let Some(old) = pages.old {
-            self.client.runtime.spawn(drop_old_pages(self.cache.clone(), old));
+            self.client.runtime.spawn(self.pages.clone().drop_old(old));
         }
         pages.pieces
     }
@@ -138,6 +180,9 @@ impl Frontend {
         let manner =
             Manner { appends: has(libc::O_APPEND), synchronous: has(libc::O_SYNC | libc::O_DSYNC) };
         let changed = if request.clears_setid { self.client.kill_priv(handle) } else { None };
+        if !request.from_cache && self.view.has_pages(call.ino) {
+            self.pages.fills(call.ino);
+        }
         Writing { call, handle, manner, from_cache: request.from_cache, changed }
     }
 
@@ -150,8 +195,10 @@ impl Frontend {
 
     /// Writes, and returns the length of `data`.
     pub async fn write(&self, writing: Writing, off: u64, data: Bytes) -> Result<usize, Errno> {
+        let waiting = self.pages.waits(writing.call.ino);
         let how = self.how(writing, off, data.len());
         let outcome = self.client.write_part(writing.handle, off, data, how).await;
+        drop(waiting);
         // A write through the page cache keeps its page locked, which a notice may need (rule S4). The kernel's FSYNC
         // follows such a write, and waits instead.
         let open = self.client.handles.get(writing.handle);
@@ -190,11 +237,25 @@ impl Frontend {
             Outdated::Bypassed { off, len } => self.cache.drop_pages(ino, off..off + len).await,
             Outdated::Misplaced { off, end } => {
                 crate::mark!("append at another end than the kernel's");
-                let dropping = self.client.runtime.spawn(self.cache.drop_pages(ino, off..end));
-                let _ = tokio::time::timeout(MISPLACED_WAIT, dropping).await;
+                self.drop_written_pages(ino, off..end).await;
+            }
+            Outdated::Uncovered { tail, end } => {
+                crate::mark!("write uncovers bytes that were cut off");
+                let last_page = (end - 1) / PAGE_BYTES * PAGE_BYTES;
+                if tail.end < last_page {
+                    self.cache.drop_pages(ino, tail.end..last_page).await;
+                }
+                self.drop_written_pages(ino, last_page..u64::MAX).await;
+                self.view.tail_dropped(ino, tail);
             }
         }
         written.outcome
+    }
+
+    /// Drops the pages with these bytes, of which a write that is not answered yet may have locked one.
+    async fn drop_written_pages(&self, ino: InodeId, bytes: Range<u64>) {
+        let dropping = self.client.runtime.spawn(self.cache.drop_pages(ino, bytes));
+        let _ = tokio::time::timeout(MISPLACED_WAIT, dropping).await;
     }
 
     /// What the kernel must drop before it gets the answer to a write of `len` bytes. If the write goes through the
@@ -225,6 +286,10 @@ impl Frontend {
                 if is_shared { Outdated::Bypassed { off, len } } else { Outdated::Nothing },
             );
         }
+        let uncovered = self.old_bytes_below(ino, off).filter(|_| !writing.from_cache && !appends);
+        if let Some(tail) = uncovered {
+            return (None, Outdated::Uncovered { tail, end: written_to });
+        }
         self.view.extended(ino, written_to);
         if crate::guard!(FLOATING_BYTES_STAY_IN_PAGES, floats) {
             // The kernel keeps the pages that it had read, and those that the append has filled. It has locked any
@@ -239,6 +304,19 @@ impl Frontend {
             return (None, Outdated::Misplaced { off, end: u64::MAX });
         }
         Default::default()
+    }
+
+    /// The tail of a file, if programs would read bytes that were cut off once the file has `size` bytes.
+    fn old_bytes_below(&self, ino: InodeId, size: u64) -> Option<Tail> {
+        let tail = self.view.outdated_tail(ino, size);
+        tail.filter(|tail| crate::guard!(CUT_BYTES_REAPPEAR, tail.has_old_bytes))
+    }
+
+    /// Must be called before the kernel learns that this mount has given a file `size` bytes without a write.
+    pub(super) async fn drop_old_bytes(&self, ino: InodeId, size: u64) {
+        if let Some(tail) = self.old_bytes_below(ino, size) {
+            self.drop_page_of(ino, tail).await;
+        }
     }
 
     /// Makes the kernel drop the page where the file ended, if the file has grown to `size` since. Must be called before
@@ -274,6 +352,7 @@ impl Frontend {
         let changed = if clears_setid { self.client.kill_priv(handle) } else { None };
         let outcome = self.client.allocate(handle, off, len, mode != 0).await;
         if outcome.is_ok() && mode == 0 {
+            self.drop_old_bytes(call.ino, off.saturating_add(len)).await;
             self.view.extended(call.ino, off.saturating_add(len));
         }
         self.mode_changed(changed);
@@ -289,11 +368,4 @@ impl Frontend {
             self.cache.drop_attributes(ino);
         }
     }
-}
-
-/// Makes the kernel drop pages that may show bytes which a truncation has cut off. The kernel first waits for reads and
-/// writes of these pages, so this must not run on the threads that answer them.
-async fn drop_old_pages(cache: Arc<dyn KernelCache>, old: OldPages) {
-    tokio::time::sleep(old.after).await;
-    cache.drop_pages(old.inode, old.from..u64::MAX).await;
 }

@@ -64,6 +64,7 @@ impl Frontend {
 
     /// The attributes of an inode.
     pub async fn getattr(&self, call: Call) -> Result<Cacheable, Errno> {
+        let _waiting = self.pages.waits(call.ino);
         if let Some(handle) = self.reader_of_appends(call) {
             self.client.land(handle).await;
         }
@@ -90,6 +91,8 @@ impl Frontend {
         let attr = self.settle(call, changed)?;
         if set.size.is_none() {
             self.wait_for_reads(&Ok(attr)).await;
+        } else {
+            self.drop_old_bytes(call.ino, attr.size).await;
         }
         self.view.sends_attributes(call.ino, attr.change);
         if self.view.answers_change(call.ino, &attr, &set) {
@@ -112,6 +115,7 @@ impl Frontend {
             call.attempt = Attempt::Second;
         }
         let _locked = self.revoker.lock(call.ino, true);
+        self.pages.drop_listing(call.ino).await;
         let made = self.client.mknod(call.ino, name, new).await;
         self.entry(call, (call.ino, name), made)
     }
@@ -119,6 +123,7 @@ impl Frontend {
     /// Creates a directory.
     pub async fn mkdir(&self, call: Call, name: &[u8], new: NewNode) -> Result<Cacheable, Errno> {
         let _locked = self.revoker.lock(call.ino, true);
+        self.pages.drop_listing(call.ino).await;
         let made = self.client.mkdir(call.ino, name, new).await;
         self.entry(call, (call.ino, name), made)
     }
@@ -133,6 +138,7 @@ impl Frontend {
         gid: u32,
     ) -> Result<Cacheable, Errno> {
         let _locked = self.revoker.lock(call.ino, true);
+        self.pages.drop_listing(call.ino).await;
         let made = self.client.symlink(call.ino, name, target, uid, gid).await;
         self.entry(call, (call.ino, name), made)
     }
@@ -140,6 +146,7 @@ impl Frontend {
     /// Gives an inode another name.
     pub async fn link(&self, call: Call, parent: InodeId, name: &[u8]) -> Result<Cacheable, Errno> {
         let _locked = self.revoker.lock(parent, true);
+        self.pages.drop_listing(parent).await;
         let made = self.client.link(call.ino, parent, name).await;
         self.wait_for_reads(&made).await;
         self.entry(call, (parent, name), made)
@@ -148,6 +155,7 @@ impl Frontend {
     /// Removes a name, but not that of a directory.
     pub async fn unlink(&self, call: Call, name: &[u8]) -> Result<(), Errno> {
         let _locked = self.revoker.lock(call.ino, true);
+        self.pages.drop_listing(call.ino).await;
         self.settle(call, self.client.unlink(call.ino, name).await)
     }
 
@@ -156,6 +164,7 @@ impl Frontend {
         let removed =
             self.client.cache.hint(call.ino, name).map(|inode| self.revoker.lock(inode.id, true));
         let _locked = (self.revoker.lock(call.ino, true), removed);
+        self.pages.drop_listing(call.ino).await;
         self.settle(call, self.client.rmdir(call.ino, name).await)
     }
 
@@ -168,6 +177,13 @@ impl Frontend {
         flags: u32,
     ) -> Result<(), Errno> {
         let _locked = [call.ino, new.0].map(|dir| self.revoker.lock(dir, true));
+        // A directory that moves gets another `..`.
+        let moved =
+            [self.client.cache.hint(call.ino, &name), self.client.cache.hint(new.0, &new.1)];
+        for dir in [call.ino, new.0].into_iter().chain(moved.iter().flatten().map(|inode| inode.id))
+        {
+            self.pages.drop_listing(dir).await;
+        }
         let renamed = self.client.rename(call.ino, &name, new.0, &new.1, flags).await;
         if renamed.is_ok() {
             self.carry_promises(&(call.ino, name), &new, flags & libc::RENAME_EXCHANGE != 0);
@@ -191,7 +207,7 @@ impl Frontend {
     }
 
     /// Whether the kernel must not get these attributes yet; see [`Frontend::wait_for_reads`].
-    fn is_too_early(&self, attr: &Attr) -> bool {
+    pub(super) fn is_too_early(&self, attr: &Attr) -> bool {
         let tail = self.view.outdated_tail(InodeId(attr.inode), attr.size);
         tail.is_some_and(|tail| now() < tail.read_at + APPLIED_AFTER)
     }
@@ -202,7 +218,7 @@ impl Frontend {
     ///
     /// The kernel must not be told to drop the page here: it would then ignore the attributes that this request asks
     /// for, and a read would still end at the old size.
-    async fn wait_for_reads(&self, found: &Result<Attr, Errno>) {
+    pub(super) async fn wait_for_reads(&self, found: &Result<Attr, Errno>) {
         let Ok(attr) = found else { return };
         let ino = InodeId(attr.inode);
         if let Some(tail) = self.view.outdated_tail(ino, attr.size) {
@@ -233,6 +249,7 @@ impl Frontend {
         if name.is_some() {
             self.names(ino);
         }
+        self.view.sends_size(ino, &attr, call.caller.thread);
         let hidden = self.view.answers_question(ino, &attr, call.asked);
         if hidden.is_some_and(|known| !self.client.is_own_since(ino, known)) {
             return self.send_other_mtime(attr);

@@ -2,13 +2,26 @@
 
 use super::requests::Request;
 use super::{Call, Frontend};
-use crate::client::{Attempt, ListedEntry, OpenDir};
+use crate::client::{Attempt, Handle, ListedEntry, OpenDir};
 use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::seam::now;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Number of entries that the client is asked for at a time.
 const ENTRIES: usize = 256;
+
+/// An open directory, and how the kernel must treat it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpenedDir {
+    pub handle: u64,
+    /// Listings through this handle use and fill the kernel's cached listing.
+    pub caches: bool,
+    /// The kernel keeps the listing that it has cached.
+    pub keep_pages: bool,
+}
 
 impl Call {
     /// Whether the kernel requests attributes with the names of a listing. It then caches both.
@@ -18,34 +31,78 @@ impl Call {
 }
 
 impl Frontend {
-    /// Opens a directory and returns its handle. If it has been removed, the first attempt fails with ESTALE, because
-    /// the path may lead to another directory by now. This cannot wait until readdir: the kernel repeats only the open.
-    pub async fn open_directory(&self, call: Call) -> Result<u64, Errno> {
+    /// [`Frontend::open_directory`] from the client's caches; `None` if that is not possible.
+    pub fn open_directory_cached(&self, call: Call) -> Option<Result<OpenedDir, Errno>> {
+        if self.is_squashed(call) || self.revoker.is_doubtful(call.ino) {
+            return None;
+        }
+        let dir = self.client.open_dir_cached(call.ino)?;
+        Some(self.opened_directory(call, Ok(dir)))
+    }
+
+    /// Opens a directory. If it has been removed, the first attempt fails with ESTALE, because the path may lead to
+    /// another directory by now. This cannot wait until readdir: the kernel repeats only the open.
+    pub async fn open_directory(&self, call: Call) -> Result<OpenedDir, Errno> {
         self.check_path(call)?;
-        let mut found = self.client.open_dir(call.ino).await;
+        let found = self.client.open_dir(call.ino).await;
+        self.opened_directory(call, found)
+    }
+
+    fn opened_directory(
+        &self,
+        call: Call,
+        mut found: Result<OpenDir, Errno>,
+    ) -> Result<OpenedDir, Errno> {
         let removed = self.client.known_attr(call.ino).is_some_and(|attr| attr.nlink == 0);
         if crate::guard!(REMADE_DIR_LISTED_EMPTY, removed && call.attempt == Attempt::First) {
             found = Err(Errno::ESTALE);
         }
         let dir = self.settle(call, found)?;
         self.view.open_directory(call.ino);
-        Ok(self.directories.open(dir))
+        let handle = self.directories.open(dir);
+        let keeps = self.caches_listing(call.ino, handle);
+        Ok(OpenedDir { handle, caches: keeps.is_some(), keep_pages: keeps != Some(false) })
+    }
+
+    /// Whether the kernel may keep its cached listing for a new handle; `None` if the handle must not use one. A cached
+    /// listing brings no attributes, so it pays only while the kernel keeps the names in it for long.
+    fn caches_listing(&self, ino: InodeId, handle: u64) -> Option<bool> {
+        if !self.revoker.can_expire.load(Ordering::Relaxed) || !self.pages.open_listing(ino, handle)
+        {
+            return None;
+        }
+        let version = self.client.cache.table.peek(ino).and_then(|inode| {
+            let state = inode.lock();
+            state.attr.filter(|_| now() < state.shared_until()).map(|attr| attr.change)
+        });
+        let Some(change) = version else {
+            self.pages.close_listing(ino, handle);
+            return None;
+        };
+        Some(self.view.open_listing(ino, Handle(handle), change, self.client.losses()))
     }
 
     /// The kernel has closed a directory.
     pub fn close_directory(&self, call: Call, handle: u64) {
         self.directories.close(handle);
+        self.pages.close_listing(call.ino, handle);
         self.view.close_directory(call.ino);
     }
 
-    /// The open directory with this handle.
+    /// The open directory with this handle, which the kernel is about to list.
     pub fn directory(&self, call: Call, handle: u64) -> Arc<OpenDir> {
+        if self.pages.lists(call.ino, handle) {
+            self.view.sees_handle(call.ino, Handle(handle));
+        }
         self.directories.get(handle, call.ino)
     }
 
     /// [`Frontend::list`] from the client's caches; `None` if the masters must be asked.
     pub fn list_cached(&self, call: Call, dir: &OpenDir, offset: u64) -> Option<Vec<ListedEntry>> {
-        self.client.list_cached(dir, offset, ENTRIES, call.lists_attrs())
+        let entries = self.client.list_cached(dir, offset, ENTRIES, call.lists_attrs())?;
+        let is_too_early =
+            |entry: &ListedEntry| entry.attr.is_some_and(|attr| self.is_too_early(&attr));
+        (!entries.iter().any(is_too_early)).then_some(entries)
     }
 
     /// The first entries after `offset`, for [`Frontend::fill`].
@@ -57,7 +114,11 @@ impl Frontend {
     ) -> Result<Vec<ListedEntry>, Errno> {
         let _locked = self.revoker.lock(call.ino, false);
         let listed = self.client.list(dir, offset, ENTRIES, call.lists_attrs()).await;
-        listed.map_err(|error| self.failed(call, error))
+        let entries = listed.map_err(|error| self.failed(call, error))?;
+        for attr in entries.iter().filter_map(|entry| entry.attr) {
+            self.wait_for_reads(&Ok(attr)).await;
+        }
+        Ok(entries)
     }
 
     /// Answers with `entries` and, while there is room, with the cached entries after them. If the kernel gets any
@@ -83,6 +144,7 @@ impl Frontend {
             if let Some(attr) = entry.attr.filter(|_| !full) {
                 self.names(entry.inode);
                 if !hides {
+                    self.view.sends_size(entry.inode, &attr, call.caller.thread);
                     self.view.answers_question(entry.inode, &attr, call.asked);
                 }
             }

@@ -13,6 +13,7 @@ mod export;
 mod hazards;
 mod listing;
 mod locks;
+mod open_pages;
 mod opening;
 mod promises;
 mod requests;
@@ -25,6 +26,7 @@ pub use crate::client::{LockFound, LockRequest};
 pub use calls::Call;
 pub use content::{WriteRequest, Writing};
 pub use entries::Cacheable;
+pub use listing::OpenedDir;
 pub use opening::Opened;
 pub use requests::{Counters, Request};
 
@@ -34,6 +36,7 @@ use crate::ids::InodeId;
 use bytes::Bytes;
 use calls::Callers;
 use directories::Directories;
+use open_pages::OpenPages;
 use revoking::Revoker;
 use std::ops::Range;
 use std::pin::Pin;
@@ -47,8 +50,8 @@ pub trait KernelCache: Send + Sync {
     /// Drops the attributes of an inode. This is called before a request about the inode is answered, so it must not
     /// wait for locks that the kernel holds during such a request.
     fn drop_attributes(&self, ino: InodeId);
-    /// Drops the pages of a file that have any of these bytes. This waits for reads and writes of these pages, so it
-    /// must not run on the threads that answer them.
+    /// Drops the attributes of an inode, and its pages that have any of these bytes. Those of a directory hold its
+    /// listing. This waits for reads and writes of these pages, so it must not run on the threads that answer them.
     fn drop_pages(&self, ino: InodeId, bytes: Range<u64>) -> Dropping;
     /// Invalidates names in a directory. This waits for the directory's lock, even if there are no names, so it must not
     /// run on the threads that answer requests.
@@ -76,6 +79,7 @@ pub struct Frontend {
     direct_io: AtomicBool,
     view: Arc<KernelView>,
     revoker: Arc<Revoker>,
+    pages: Arc<OpenPages>,
     callers: Callers,
     directories: Directories,
     warned: hazards::Warned,
@@ -91,6 +95,7 @@ impl Frontend {
         let revoker = Arc::new(Revoker::new(cache.clone(), view.clone()));
         client.cache.shares.add_above(Arc::<Revoker>::downgrade(&revoker));
         Frontend {
+            pages: OpenPages::new(client.clone(), cache.clone(), view.clone()),
             client,
             ttl,
             direct_io: AtomicBool::new(false),

@@ -51,6 +51,11 @@ impl Frontend {
             self.drop_tail(call.ino, attr.size).await;
         }
         let caches = self.view.open(call.ino, handle, known.as_ref(), losses).await;
+        if caches.keep_pages {
+            self.pages.fills(call.ino);
+        } else if self.opens(call.ino).count() == 1 {
+            self.pages.starts_anew(call.ino);
+        }
         if caches.stale_attrs {
             self.cache.drop_attributes(call.ino);
         }
@@ -65,6 +70,7 @@ impl Frontend {
         new: NewFile,
     ) -> Result<(Cacheable, Opened), Errno> {
         let _locked = self.revoker.lock(call.ino, true);
+        self.pages.drop_listing(call.ino).await;
         let created = self.client.create_by_path(call.ino, name, new, call.attempt).await;
         let (attr, handle) = self.settle(call, created)?;
         let found = self.send(call, Some((call.ino, name)), attr);

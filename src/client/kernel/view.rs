@@ -56,6 +56,8 @@ struct Known {
     /// Open descriptors, if this is a directory.
     directories: u32,
     tail: Option<Tail>,
+    /// The thread that has got a new size, and by when the kernel has applied that.
+    resized: (u32, Mono),
     /// Since an append last made the kernel drop pages, it has read none from this offset on.
     read_to: u64,
 }
@@ -87,6 +89,8 @@ pub struct Tail {
     pub end: u64,
     /// When the kernel last got one.
     pub read_at: Mono,
+    /// The kernel has got bytes that a truncation had cut off instead of the zeros, perhaps in further pages too.
+    pub has_old_bytes: bool,
     /// Counts the reads that found the end, to tell whether there was another one while the page was dropped.
     reads: u32,
 }
@@ -166,12 +170,18 @@ impl KernelView {
 
     /// Records that a read of a file found its end. That matters only if the kernel may keep the page.
     pub fn sends_end(&self, ino: InodeId, end: u64) {
+        self.sends_tail(ino, end, false);
+    }
+
+    /// The same for a read that may have got bytes from before a truncation behind that end.
+    pub fn sends_tail(&self, ino: InodeId, end: u64, has_old_bytes: bool) {
         if let Some(known) = self.shard(ino).records.get_mut(&ino)
             && known.shown.has_pages
         {
             let (old, reads) = known.tail.map_or((end, 0), |tail| (tail.end, tail.reads));
             let (end, reads) = (old.min(end), reads.wrapping_add(1));
-            known.tail = Some(Tail { end, read_at: now(), reads });
+            let has_old_bytes = has_old_bytes || known.tail.is_some_and(|tail| tail.has_old_bytes);
+            known.tail = Some(Tail { end, read_at: now(), has_old_bytes, reads });
         }
     }
 
@@ -242,6 +252,19 @@ impl KernelView {
         {
             known.pages = Some(change);
         }
+    }
+
+    /// Records that a directory is opened with a handle that uses the kernel's cached listing. Returns whether that is
+    /// of version `change`. For `losses` see [`KernelView::open`].
+    pub fn open_listing(&self, ino: InodeId, handle: Handle, change: u64, losses: u64) -> bool {
+        let mut shard = self.shard(ino);
+        let known = shard.records.entry(ino).or_default();
+        let lost = std::mem::replace(&mut known.losses, losses) != losses;
+        let is_outdated = crate::guard!(OLD_LISTING_KEPT, known.pages != Some(change));
+        if lost || is_outdated {
+            (known.pages, known.opening) = (None, Some((handle, change)));
+        }
+        !lost && !is_outdated
     }
 
     pub fn open_directory(&self, ino: InodeId) {

@@ -88,10 +88,20 @@ impl Client {
     pub async fn open_dir(&self, ino: InodeId) -> Result<OpenDir, Errno> {
         self.permit(ino, crate::posix::rights::READ).await?;
         let bounds = self.bounds_now(ino).await?;
+        Ok(self.opened_dir(ino, bounds))
+    }
+
+    /// [`Client::open_dir`] from the cache, without a check of permissions; `None` if the masters must be asked.
+    pub(in crate::client) fn open_dir_cached(&self, ino: InodeId) -> Option<OpenDir> {
+        let (parent, last) = self.cache.names_of(ino, Dir::end).flatten()?;
+        self.is_current(ino).then(|| self.opened_dir(ino, Bounds { parent, last }))
+    }
+
+    fn opened_dir(&self, ino: InodeId, bounds: Bounds) -> OpenDir {
         let open = self.handles.dirs.open(self.cache.table.get_or_new(ino), seam::now());
         let dir = OpenDir { _open: Some(open), ..OpenDir::new(ino) };
         dir.set_bounds(bounds);
-        Ok(dir)
+        dir
     }
 
     /// About `count` entries after `offset`. Offset 0 begins the listing or rewinds it; afterwards pass the offset of

@@ -84,6 +84,11 @@ impl Tree {
         }
     }
 
+    /// Whether the file has this block whatever a call may see. A mapping does not show where a file ends.
+    pub fn has_block(&self, node: Node, block: u64, sight: Sight) -> bool {
+        !self.values(Cell::Block(node, block), sight.all_ns).contains(&NONE)
+    }
+
     /// Whether a node may have this inode number and kind.
     fn may_be(&self, node: Node, inode: u64, kind: FileKind) -> bool {
         let is_new = || !self.inodes.values().any(|known| *known == inode);

@@ -11,8 +11,10 @@
 
 use super::KernelView;
 use crate::client::SetAttr;
+use crate::client::cache::truncated_tail::APPLIED_AFTER;
 use crate::ids::InodeId;
 use crate::pb::Attr;
+use crate::seam::now;
 
 /// The attributes of a file that the kernel got last.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,6 +49,36 @@ impl KernelView {
     /// Whether such a descriptor was ever opened.
     pub fn has_pages(&self, ino: InodeId) -> bool {
         self.shard(ino).records.get(&ino).is_some_and(|known| known.shown.has_pages)
+    }
+
+    /// The size that the kernel got last.
+    pub fn size(&self, ino: InodeId) -> Option<u64> {
+        self.shard(ino).records.get(&ino).map(|known| known.shown.size)
+    }
+
+    /// Must be called before [`KernelView::answers_question`], with the thread that has asked.
+    pub fn sends_size(&self, ino: InodeId, attr: &Attr, thread: u32) {
+        if let Some(known) = self.shard(ino).records.get_mut(&ino)
+            && known.shown.change != attr.change
+            && known.shown.size != attr.size
+        {
+            known.resized = (thread, now() + APPLIED_AFTER);
+        }
+    }
+
+    /// A thread reads the file, so it has applied the answers that it got.
+    pub fn sees_thread(&self, ino: InodeId, thread: u32) {
+        if let Some(known) = self.shard(ino).records.get_mut(&ino)
+            && thread != 0
+            && known.resized.0 == thread
+        {
+            known.resized = Default::default();
+        }
+    }
+
+    /// Whether the kernel has got a new size that it may not have applied yet.
+    pub fn is_resizing(&self, ino: InodeId) -> bool {
+        self.shard(ino).records.get(&ino).is_some_and(|known| now() < known.resized.1)
     }
 
     /// [`KernelView::sends_attributes`] for the answer to a kernel request such as LOOKUP or GETATTR, which began at

@@ -52,6 +52,8 @@ pub const SCENARIO: Scenario = Scenario {
         "changes through descriptors that stayed open",
         "names removed beside another removal",
         "bursts of changes",
+        "bytes judged in mappings",
+        "listings from the kernel's cache",
         "trees seen without a query",
         "fault: mount killed",
         "fault: mount stopped",
@@ -89,6 +91,10 @@ struct Faults {
 }
 
 impl Faults {
+    fn any(self) -> bool {
+        self != Faults::default()
+    }
+
     fn draw(rng: &mut Rng) -> Faults {
         if rng.chance(1, 3) {
             return Faults::default();
@@ -106,6 +112,8 @@ struct Work {
     changes_one_in: u32,
     /// How many of these steps are bursts.
     bursts: Ratio,
+    /// How many looks at an open file go through a mapping.
+    loads: Ratio,
     /// Longest pause between two steps.
     pause_ms_max: u64,
     block_bytes: u64,
@@ -119,6 +127,11 @@ impl Work {
             kinds: changes::swarm(rng),
             changes_one_in: *rng.pick(&[2, 3, 6]),
             bursts: *rng.pick(&[Ratio::NEVER, Ratio::one_in(20), Ratio::one_in(4)]),
+            loads: *rng.fork("loads").pick(&[
+                Ratio::NEVER,
+                Ratio::one_in(4),
+                Ratio { hits: 3, out_of: 4 },
+            ]),
             pause_ms_max: *rng.pick(&[100, 300, 1_000]),
             block_bytes: *rng.pick(&[100, 1_500, 4_096]),
             has_leases: rng.chance(2, 3),
@@ -372,8 +385,13 @@ impl Mount {
         }
     }
 
-    /// O7: carries out a system call, and checks how long it takes.
-    async fn timed<T>(&self, name: &str, call: impl Future<Output = T>) -> T {
+    /// O7: carries out a system call, and checks how long it takes. The futures of calls are boxed, because their copies
+    /// would overflow the stack of a build without optimisation.
+    fn timed<T>(&self, name: &str, call: impl Future<Output = T>) -> impl Future<Output = T> {
+        self.within_bound(name, Box::pin(call))
+    }
+
+    async fn within_bound<T>(&self, name: &str, call: impl Future<Output = T>) -> T {
         let (Shared { faults, work, waits, struck, .. }, host) = (&*self.shared, &self.host);
         let began_ns = trace::now_ns();
         let outcome = call.await;
@@ -381,8 +399,7 @@ impl Mount {
         let only_sharer_is_away = *faults == Faults { mounts: 1, ..Faults::default() }
             && !work.has_leases
             && !struck.lock().contains(host);
-        let is_calm = *faults == Faults::default();
-        if (is_calm && took > CALM_CALL)
+        if (!faults.any() && took > CALM_CALL)
             || (only_sharer_is_away && took > CALL_BESIDE_ABSENT_SHARER)
         {
             stuck("O7", format!("{host}: {name} takes {took:?}"));
@@ -392,8 +409,8 @@ impl Mount {
     }
 
     /// The same for a call that may hold the lock of a directory.
-    async fn by_path<T>(&self, name: &str, call: impl Future<Output = T>) -> T {
-        self.timed(name, self.sights.locking(call)).await
+    fn by_path<T>(&self, name: &str, call: impl Future<Output = T>) -> impl Future<Output = T> {
+        self.within_bound(name, self.sights.locking(Box::pin(call)))
     }
 }
 

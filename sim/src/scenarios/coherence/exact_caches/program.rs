@@ -185,6 +185,9 @@ impl Program {
     /// Looks through a descriptor that stays open.
     async fn look_through(&mut self, at: usize) {
         let Kept { fd, node, .. } = self.kept[at];
+        if self.rng.hit(self.mount.shared.work.loads) {
+            return self.load(fd, node).await;
+        }
         let (began_ns, sight) = (trace::now_ns(), self.mount.sights.now());
         let with_attr = self.rng.chance(1, 3);
         let outcome = self.read(fd, with_attr).await;
@@ -198,6 +201,30 @@ impl Program {
         if self.enforce(&what, outcome.err(), verdict).is_none() {
             self.close_kept(at).await;
         }
+    }
+
+    /// Reads a byte through a mapping. After a fault a mapping may be outdated until the mount has reached a master.
+    async fn load(&mut self, fd: Fd, node: Node) {
+        let (mount, block) = (&self.mount, self.rng.below(BLOCKS));
+        let (began_ns, sight) = (trace::now_ns(), mount.sights.now());
+        let off = block * self.round.tree.lock().block_bytes;
+        if !self.round.tree.lock().has_block(node, block, sight) {
+            return;
+        }
+        let outcome = mount.timed("a page fault", self.process.load(fd, off)).await;
+        let what = format!("a load of block {block} of node {node}");
+        trace::operation(&mount.host, began_ns, &format!("{what}: {outcome:?}"));
+        let tree = self.round.tree.lock();
+        let verdict = match outcome {
+            Ok(_) if mount.shared.faults.any() || !tree.has_block(node, block, sight) => Ok(()),
+            Ok(byte) => {
+                stats::count("bytes judged in mappings");
+                let content = Some(Content::Bytes { off, len: 1, found: vec![byte] });
+                tree.judge(node, sight, &Seen { attr: None, content })
+            }
+            Err(errno) => Err(format!("{errno:?}")),
+        };
+        self.enforce(&what, outcome.err(), verdict);
     }
 
     /// Reads blocks of a file, or lists a directory. The attributes come last: asking for them might make the kernel

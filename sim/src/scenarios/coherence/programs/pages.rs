@@ -1,7 +1,7 @@
 //! Programs whose reads depend on which pages the kernel keeps.
 //!
 //! Checked (O3): a mapping shows what a write on the same mount has put there, whichever of the two descriptors was
-//! opened first. A program that keeps a file open reads what another mount has written, also after that mount has
+//! opened first, and later what another mount has written. A program that keeps a file open reads what another mount has written, also after that mount has
 //! renamed the file over a cached name. A reader finds an append at the end of the file, although its kernel knew an
 //! older end. Not checked: stores through a mapping (the tests on real mounts do).
 
@@ -18,6 +18,7 @@ pub async fn program(here: Arc<Kernel>, there: Arc<Kernel>) {
     tokio::time::sleep(SEEN_AFTER).await;
     a_renamed_file_is_read_anew(&mut reader, &mut other).await;
     appends_are_read_at_the_end(&mut reader, &mut other).await;
+    mappings_show_writes_of_another_mount(&mut reader, &mut other).await;
     reader.exit().await;
     other.exit().await;
 }
@@ -57,6 +58,22 @@ async fn mappings_show_writes(process: &mut Process) {
         if found != byte {
             violation("O3", format!("a mapping shows {found} where a write has put {byte}"));
         }
+    }
+}
+
+async fn mappings_show_writes_of_another_mount(reader: &mut Process, other: &mut Process) {
+    let path = "pages/watched";
+    make(reader, path).await;
+    tokio::time::sleep(SEEN_AFTER).await;
+    let mapped = calm(reader.open(path, O_RDONLY).await);
+    calm(reader.load(mapped, 0).await);
+    let fd = calm(other.open(path, O_WRONLY).await);
+    calm(other.pwrite(fd, 0, b"n").await);
+    calm(other.close(fd).await);
+    // Without shares, the mount's periodic check finds the change after the time to live.
+    tokio::time::sleep(SEEN_AFTER * 3 / 2).await;
+    if calm(reader.load(mapped, 0).await) != b'n' {
+        violation("O3", "a mapping does not show what another mount has written");
     }
 }
 
