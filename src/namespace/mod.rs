@@ -40,7 +40,6 @@ mod xattrs;
 pub use check::{Violation, check};
 pub use holes::{dead_ranges, hole_unit};
 pub use leases::holder;
-pub use locks::claims::exclude_each_other;
 pub use locks::{has_wanted_lock, sessions_in_the_way};
 pub use query::{chunk_info, cluster, query, query_by, query_settled, time_ns};
 pub use regions::first_id;

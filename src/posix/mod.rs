@@ -4,6 +4,7 @@
 
 mod describe;
 pub(crate) mod effects;
+pub(crate) mod locks;
 pub(crate) mod notices;
 pub mod rights;
 mod rules;

@@ -5,8 +5,8 @@
 
 use crate::client::types::Handle;
 use crate::ids::{InodeId, NthSession};
-use crate::namespace::exclude_each_other;
 use crate::pb::{Lock, LockKind, LockOp, OpResult, UnlockOp, op};
+use crate::posix::locks::exclude_each_other;
 use crate::seam::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};

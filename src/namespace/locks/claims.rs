@@ -1,8 +1,8 @@
 //! The locks of one file and the requests that wait for them (rules F1 and F2). Nothing here reads a table.
 
-use crate::guard;
 use crate::ids::SessionId;
-use crate::pb::{Lock, LockFamily, LockKind, LockRow};
+use crate::pb::{Lock, LockRow};
+use crate::posix::locks::{compete, same_program};
 
 /// The owner of a lock. The mount's kernel assigns `number` to a process or to an open file description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,34 +52,14 @@ impl Claim {
         request > 0 && self.session == session && self.request == request
     }
 
-    fn overlaps(&self, other: &Claim) -> bool {
-        self.lock.start <= other.lock.last && other.lock.start <= self.lock.last
-    }
-
-    /// Whether both are known to come from flock(2) or from fcntl(2).
-    fn have_families(&self, other: &Claim) -> bool {
-        [self, other].iter().all(|claim| claim.lock.family() != LockFamily::Unspecified)
-    }
-
-    /// Whether both belong to one owner. Without families it suffices that one process made both through one open file
-    /// description: flock(2) and fcntl(2) have different owners, and a program that calls both must not wait for itself.
+    /// Whether both belong to one program.
     pub fn same_program(&self, other: &Claim) -> bool {
-        let (one, two) = (&self.lock, &other.lock);
-        let same_process = one.pid == two.pid && one.pid != 0;
-        let same_description =
-            one.handle == two.handle && same_process && !self.have_families(other);
-        self.session == other.session && (one.owner == two.owner || same_description)
+        self.session == other.session && same_program(&self.lock, &other.lock)
     }
 
-    /// Whether the two claims overlap, belong to different programs but not to different families, and at least one is
-    /// exclusive.
+    /// Whether the two claims exclude each other.
     pub fn conflicts(&self, other: &Claim) -> bool {
-        let exclusive = |claim: &Claim| claim.lock.kind() == LockKind::Exclusive;
-        let (one, two) = (exclusive(self), exclusive(other));
-        self.overlaps(other)
-            && !self.same_program(other)
-            && (self.lock.family == other.lock.family || !self.have_families(other))
-            && ((one && two) || guard!(CONFLICTING_LOCKS_GRANTED, one != two))
+        !self.same_program(other) && compete(&self.lock, &other.lock)
     }
 
     /// Whether the two locks can be merged: they differ only in their ranges, which overlap or are adjacent.
@@ -90,12 +70,6 @@ impl Claim {
             && self.lock.start <= other.lock.last.saturating_add(1)
             && other.lock.start <= self.lock.last.saturating_add(1)
     }
-}
-
-/// Whether two locks of one mount conflict. A client that keeps locks (rule F6) decides by the masters' own function.
-pub fn exclude_each_other(one: &Lock, two: &Lock) -> bool {
-    let claim = |lock| Claim { number: 0, session: SessionId(0), request: 0, waits: false, lock };
-    claim(*one).conflicts(&claim(*two))
 }
 
 /// All claims to one file, with the changes that are still to be written to the table.
