@@ -25,9 +25,11 @@ impl KernelCache for Kernel {
     }
 }
 
-/// A cluster whose clients cache attributes for longer than a test takes.
+/// A cluster whose clients cache attributes for longer than a test takes. It grants no shares, whose notices would
+/// bring the kernel up to date before the tests' own requests do.
 pub fn cluster(name: &str) -> Cluster {
-    let limits = Limits { attr_ttl: Duration::from_secs(60), ..Limits::tiny() };
+    let limits =
+        Limits { attr_ttl: Duration::from_secs(60), share_blocks_max: 0, ..Limits::tiny() };
     Cluster::with(name, 1, 2, (1, 1), limits)
 }
 

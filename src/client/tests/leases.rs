@@ -14,7 +14,7 @@ const DIR: NewNode = NewNode { kind: FileKind::Directory, mode: 0o755, uid: 0, g
 const FILE: NewNode = NewNode { kind: FileKind::Regular, ..DIR };
 
 /// A cluster whose mounts hold inodes.
-fn start(name: &str) -> Cluster {
+pub fn start(name: &str) -> Cluster {
     let limits = Limits {
         inodes_held_max: 1000,
         inodes_cached_max: 1000,

@@ -235,7 +235,7 @@ fn a_program_that_lost_its_lock_is_shut_out_and_one_that_waits_goes_on() {
 /// The list of local locks has a bound, and so has the operation that hands them over.
 #[test]
 fn a_held_file_may_have_many_locks() {
-    let cluster = Cluster::start("locks-many", 1, 2, (1, 1));
+    let cluster = super::leases::start("locks-many");
     let (a, b) = mounts(&cluster);
     cluster.block_on(async {
         let (ino, ours) = create(&a, "f").await;
@@ -258,7 +258,7 @@ fn a_held_file_may_have_many_locks() {
 
 #[test]
 fn a_deadlock_between_local_locks_is_found() {
-    let cluster = Cluster::start("locks-circle", 1, 2, (1, 1));
+    let cluster = super::leases::start("locks-circle");
     let (a, _) = mounts(&cluster);
     cluster.block_on(async {
         let ((f, one), (g, two)) = (create(&a, "f").await, create(&a, "g").await);

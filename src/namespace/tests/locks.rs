@@ -29,6 +29,10 @@ impl Mounts {
     fn new(rig: Rig) -> Mounts {
         let mut rig = Rig { rules: 1, ..rig };
         let (f, g) = (rig.file(ROOT, "f"), rig.file(ROOT, "g"));
+        // The rig's first session is from before leases, and would prevent them.
+        rig.end_session(rig.session);
+        let own = rig.open_session(9);
+        (rig.session, rig.seq, rig.next_inode) = (own.session, 0, own.first_inode);
         let sessions = [2, 3, 4].map(|nonce| (rig.open_session(nonce).session, 0));
         Mounts { rig, sessions, f, g }
     }
