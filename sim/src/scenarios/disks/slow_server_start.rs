@@ -48,7 +48,8 @@ const MADE: u8 = 1;
 const OVER: u8 = 2;
 
 async fn run(seed: u64) {
-    let day = CalmDay::new(seed).begin().await;
+    // The first mounts end without a word, and each would delay the next one until its shares have lapsed.
+    let day = CalmDay::new(seed).shares(false).begin().await;
     let Day { world, cluster, steps } = &day;
     let program = day.program(1, makes_and_reads_on);
     steps.wait_for(MADE).await;

@@ -11,6 +11,9 @@ use crate::kernel::{Fd, Kernel, O_APPEND, O_CREAT, O_RDONLY, O_RDWR, O_WRONLY, P
 use crate::scenarios::support::files::calm;
 use std::sync::Arc;
 
+/// How often a program looks for a change within [`SEEN_AFTER`].
+const POLLS: u32 = 60;
+
 pub async fn program(here: Arc<Kernel>, there: Arc<Kernel>) {
     let (mut reader, mut other) = (here.process(), there.process());
     calm(reader.mkdir("pages").await);
@@ -89,11 +92,18 @@ async fn a_renamed_file_is_read_anew(reader: &mut Process, other: &mut Process) 
     tokio::time::sleep(SEEN_AFTER).await;
     calm(reader.stat(second).await);
     expect(reader, open, b"old", "a rename").await;
+    let old = calm(reader.stat(second).await).change;
     let fd = calm(other.open(second, O_WRONLY).await);
     calm(other.pwrite(fd, 0, b"new").await);
     calm(other.close(fd).await);
     calm(other.utimens(second, Some(1_000)).await);
-    tokio::time::sleep(SEEN_AFTER).await;
+    // The read comes as soon as the change shows, and so before the mount's periodic check of open files.
+    for _ in 0..POLLS {
+        if calm(reader.stat(second).await).change != old {
+            break;
+        }
+        tokio::time::sleep(SEEN_AFTER / POLLS).await;
+    }
     expect(reader, open, b"new", "another mount has written and set the old time").await;
 }
 
