@@ -129,17 +129,17 @@ pub(super) const ALL: &[Planted] = planted! {
         "a new file gets the name of an old one before its data is stored";
     CUT_OFF_MOUNT_TRUSTS_LEASES in [holder_cut_off 4]:
         "a mount that cannot reach the masters relies on what it holds for minutes";
-    CHANGE_RETURNS_BEFORE_NOTICE in [exact_caches 300]:
+    CHANGE_RETURNS_BEFORE_NOTICE in [exact_caches 20]:
         "a changing call returns before the other mounts know the change";
-    SECOND_CHANGE_DOES_NOT_WAIT in [exact_caches 300]:
+    SECOND_CHANGE_DOES_NOT_WAIT in [exact_caches 20]:
         "a change does not wait for an earlier notice that is still open";
-    NOTICE_OVERTAKES_ANSWER in [exact_caches 300]:
+    NOTICE_OVERTAKES_ANSWER in [exact_caches 20]:
         "a mount caches an answer that comes after the notice of a later change";
     SHARE_OF_CHANGED_INODE in [exact_caches 300]:
         "the leader grants a share of an inode that changed while it answered";
     REPEATED_BATCH_GRANTS_SHARES in [exact_caches 300]:
         "a mount caches the old results of a repeated batch";
-    REPLACED_FILE_NOT_NOTICED in [exact_caches 300]:
+    REPLACED_FILE_NOT_NOTICED in [exact_caches 20]:
         "other mounts get no notice of the file that a rename has replaced";
     HOLD_KEEPS_NAMES_INSIDE in [exact_caches 300]:
         "other mounts keep the names in a directory whose lease a mount takes";
@@ -151,7 +151,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "changes do not wait for a mount whose shares the leader has taken back";
     KERNEL_KEEPS_LAPSED_SHARES in [exact_caches 300]:
         "the kernel keeps its caches on a mount that reaches no leader";
-    NOTICE_ACKNOWLEDGED_BEFORE_KERNEL in [exact_caches 300]:
+    NOTICE_ACKNOWLEDGED_BEFORE_KERNEL in [exact_caches 20]:
         "a mount acknowledges a notice before the kernel has dropped names and pages";
     NOTICE_OVERTAKES_LOOKUP in [exact_caches 300]:
         "the kernel applies the answer to a lookup after it was told to drop the inode";
@@ -163,7 +163,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a mount forgets that the kernel has cached a name that it has renamed";
     NOTICE_LEAVES_PAGES in [exact_caches 300]:
         "a mapping keeps its old pages after the notice of another mount's write";
-    PAGE_READ_USES_OLD_EXTENTS in [exact_caches 300]:
+    PAGE_READ_USES_OLD_EXTENTS in [exact_caches 20]:
         "a mapping gets its pages from extents that another mount has replaced";
     DROP_HIDES_NEW_SIZE in [exact_caches 300]:
         "a drop of pages makes the kernel ignore the size that a read has asked for";

@@ -43,7 +43,7 @@ use tokio::time::sleep;
 pub const SCENARIO: Scenario = Scenario {
     name: "exact_caches",
     about: "programs on several mounts see each other's changes at once, and ask nothing otherwise",
-    seeds: 0,
+    seeds: 24,
     limit: Duration::from_secs(900),
     must_count: &[
         "O20 calls judged",
