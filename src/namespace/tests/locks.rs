@@ -29,10 +29,6 @@ impl Mounts {
     fn new(rig: Rig) -> Mounts {
         let mut rig = Rig { rules: 1, ..rig };
         let (f, g) = (rig.file(ROOT, "f"), rig.file(ROOT, "g"));
-        // The rig's first session is from before leases, and would prevent them.
-        rig.end_session(rig.session);
-        let own = rig.open_session(9);
-        (rig.session, rig.seq, rig.next_inode) = (own.session, 0, own.first_inode);
         let sessions = [2, 3, 4].map(|nonce| (rig.open_session(nonce).session, 0));
         Mounts { rig, sessions, f, g }
     }
@@ -546,6 +542,13 @@ fn random_operations_keep_the_invariants() {
 // ---- held files ----
 
 impl Mounts {
+    fn with_leases() -> Mounts {
+        let mut m = Mounts::production();
+        // The rig's own session is from before leases, and would prevent them.
+        m.rig.end_session(m.rig.session);
+        m
+    }
+
     fn hold(&mut self, mount: usize) -> Result<(), Errno> {
         self.op(mount, Op::Hold(pb::HoldOp { inode: self.f })).map(drop)
     }
@@ -562,7 +565,7 @@ impl Mounts {
 #[test]
 fn a_file_that_others_use_is_not_held() {
     for (rules, expected) in [(4, Ok(())), (5, Err(Errno::EBUSY))] {
-        let mut m = Mounts::production();
+        let mut m = Mounts::with_leases();
         m.rig.rules = rules;
         m.lock(B, Shared, (0, 0)).unwrap();
         assert_eq!(m.hold(0), expected, "a lock");
@@ -585,7 +588,7 @@ fn a_file_that_others_use_is_not_held() {
 #[test]
 fn others_neither_lock_nor_test_a_held_file() {
     for rules in [4, 5] {
-        let mut m = Mounts::production();
+        let mut m = Mounts::with_leases();
         m.rig.rules = rules;
         m.hold(0).unwrap();
         let (lock, session) = (Some(m.claim(B, Shared, WHOLE)), m.sessions[1].0);
@@ -602,7 +605,7 @@ fn others_neither_lock_nor_test_a_held_file() {
 
 #[test]
 fn a_holder_replaces_its_locks() {
-    let mut m = Mounts::production();
+    let mut m = Mounts::with_leases();
     m.rig.rules = 4;
     assert_eq!(m.op(0, m.set_locks(Vec::new())), Err(Errno::EOPNOTSUPP));
     m.rig.rules = 5;
@@ -618,7 +621,7 @@ fn a_holder_replaces_its_locks() {
 /// Programs believe that they have these locks, and learn of the loss by the end of the session.
 #[test]
 fn a_session_ends_if_its_locks_cannot_be_set() {
-    let mut m = Mounts::production();
+    let mut m = Mounts::with_leases();
     m.rig.rules = 5;
     let gone = Op::SetLocks(pb::SetLocksOp { inode: 1 << 50, locks: Vec::new() });
     assert_eq!(m.op(0, gone), Err(Errno::ESTALE), "the locks of a purged file end anyway");
