@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures all figures of benchmarks.md and transport-benchmarks.md in docs/reference in one run, in about 40 minutes.
+# Measures all figures of the benchmark pages in docs/reference in one run, in about 40 minutes.
 # Needs root and an idle machine.
 set -euo pipefail
 cd "$(dirname "$0")"
