@@ -144,18 +144,18 @@ fn git_commits_in_turns_in_one_working_tree() {
     }
     let printed = Hosts::start("git-turns").run(
         r#"
-        git init -q -b main --template= here/work
+        git init -q -b main --template= here/tree
         for dir in here there here there here there; do
-            git -C $dir/work status --short
-            echo $dir >> $dir/work/log
-            git -C $dir/work add log; git -C $dir/work commit -qm $dir
+            git -C $dir/tree status --short
+            echo $dir >> $dir/tree/log
+            git -C $dir/tree add log; git -C $dir/tree commit -qm $dir
         done
-        git -C here/work gc -q
-        branch() { git -C work branch -q branch$1 main~$1; }
+        git -C here/tree gc -q
+        branch() { git -C tree branch -q branch$1 main~$1; }
         both branch
         for dir in there here; do
-            git -C $dir/work fsck --strict
-            echo $(git -C $dir/work rev-list --count main) $(wc -l < $dir/work/log) $(git -C $dir/work branch | wc -l)
+            git -C $dir/tree fsck --strict
+            echo $(git -C $dir/tree rev-list --count main) $(wc -l < $dir/tree/log) $(git -C $dir/tree branch | wc -l)
         done"#,
     );
     assert_eq!(printed, "6 6 5\n6 6 5\n");
@@ -190,11 +190,11 @@ fn a_second_git_status_sends_no_query_and_a_third_sees_a_change() {
     }
     let hosts = Hosts::start("git-status");
     hosts.run(
-        "git init -q -b main --template= here/work; cd here/work
+        "git init -q -b main --template= here/tree; cd here/tree
         mkdir -p {a,b}/{c,d}; for file in {a,b}/{c,d}/{1..10}; do echo same > $file; done
         git add .; git commit -qm files",
     );
-    let status = || hosts.run("git -C there/work --no-optional-locks status --short");
+    let status = || hosts.run("git -C there/tree --no-optional-locks status --short");
     let queries = || {
         let stats = xattr(&hosts.there.dir, mooseng_fuse::STATS);
         serde_json::from_slice::<Value>(&stats).unwrap()["client"]["queries"].as_u64().unwrap()
@@ -210,7 +210,7 @@ fn a_second_git_status_sends_no_query_and_a_third_sees_a_change() {
     // On a busy machine the leader may answer too late once, and the mount then gives its shares up.
     let sent: Vec<u64> = (0..3).map(|_| again()).take_while(|sent| *sent > 0).collect();
     assert!(sent.len() < 3, "queries of each status: {sent:?}");
-    hosts.run("echo else > here/work/a/c/1; rm here/work/b/c/2; touch here/work/b/d/new");
+    hosts.run("echo else > here/tree/a/c/1; rm here/tree/b/c/2; touch here/tree/b/d/new");
     assert_eq!(status(), " M a/c/1\n D b/c/2\n?? b/d/new\n");
 }
 
