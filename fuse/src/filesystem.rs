@@ -55,7 +55,8 @@ impl Filesystem for MooseFilesystem {
         if config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY) {
             self.shared.frontend.allow_expiry();
         }
-        let _ = self.shared.granted.set(init::negotiate(config, self.shared.locks));
+        let checked_reads = self.shared.frontend.needs_checked_reads();
+        let _ = self.shared.granted.set(init::negotiate(config, self.shared.locks, checked_reads));
         Ok(())
     }
 

@@ -13,17 +13,12 @@ const MAX_BACKGROUND: u16 = 64;
 ///   changes of other mounts.
 /// - With FUSE_ASYNC_DIO, the kernel splits a large append into requests that it sends all at once. The mount's threads
 ///   would append these parts in any order.
-///
-/// FUSE_AUTO_INVAL_DATA costs a file its pages after each write of this mount. But without it a read inside the size
-/// that the kernel knows asks for no attributes, and no notification lowers that size. After another mount's truncation
-/// only a short answer to a read could do so, which the kernel ignores in a race: it then returns zeros.
-const WANTED: [InitFlags; 8] = [
+const WANTED: [InitFlags; 7] = [
     InitFlags::FUSE_EXPORT_SUPPORT,
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     InitFlags::FUSE_PARALLEL_DIROPS,
     InitFlags::FUSE_DO_READDIRPLUS,
     InitFlags::FUSE_READDIRPLUS_AUTO,
-    InitFlags::FUSE_AUTO_INVAL_DATA,
     InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
     InitFlags::FUSE_CACHE_SYMLINKS,
 ];
@@ -36,13 +31,17 @@ const HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 44);
 /// between programs of this mount.
 const LOCKS: [InitFlags; 2] = [InitFlags::FUSE_POSIX_LOCKS, InitFlags::FUSE_FLOCK_LOCKS];
 
-/// Requests the features and limits above, [`LOCKS`] only if `locks` is set. Returns what the kernel granted, for
+/// With this the kernel checks the attributes before each read. That costs a file its pages after each write of this mount.
+const CHECKED_READS: InitFlags = InitFlags::FUSE_AUTO_INVAL_DATA;
+
+/// Requests the features and limits above, [`LOCKS`] and [`CHECKED_READS`] only if their flags are set. Returns what the kernel granted, for
 /// [`crate::STATS`].
-pub(crate) fn negotiate(config: &mut KernelConfig, locks: bool) -> Granted {
+pub(crate) fn negotiate(config: &mut KernelConfig, locks: bool, checked_reads: bool) -> Granted {
     // fuser requests these by itself.
     let mut granted = InitFlags::FUSE_ASYNC_READ | InitFlags::FUSE_BIG_WRITES;
     granted |= config.capabilities() & InitFlags::FUSE_MAX_PAGES;
-    for flag in WANTED.into_iter().chain(LOCKS.into_iter().filter(|_| locks)) {
+    let chosen = LOCKS.into_iter().filter(|_| locks).chain(checked_reads.then_some(CHECKED_READS));
+    for flag in WANTED.into_iter().chain(chosen) {
         match config.add_capabilities(flag) {
             Ok(()) => granted |= flag,
             Err(_) => tracing::info!("this kernel lacks {flag:?}; the mount works without it"),

@@ -83,7 +83,7 @@ impl MooseFilesystem {
 
     /// Answers readdir and readdirplus.
     pub(crate) fn list<R: ListReply>(&self, call: Call, handle: FileHandle, offset: u64, reply: R) {
-        let dir = self.shared.frontend.directory(call, handle.0);
+        let (call, dir) = self.shared.frontend.directory(call, handle.0);
         if let Some(entries) = self.shared.frontend.list_cached(call, &dir, offset) {
             self.inline();
             return fill_reply(reply, &self.shared, call, &dir, entries);

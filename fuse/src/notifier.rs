@@ -39,6 +39,17 @@ impl KernelCache for KernelNotifier {
         }))
     }
 
+    fn store(&self, ino: InodeId, off: u64, byte: u8) -> Dropping {
+        let notifier = self.0.get().cloned();
+        Box::pin(seam::blocking(move || {
+            if let Some((notifier, root)) = notifier
+                && let Err(error) = notifier.store(root.outer(ino), off, &[byte])
+            {
+                tracing::debug!(%ino, %error, "cannot store a byte in the kernel's pages");
+            }
+        }))
+    }
+
     fn drop_names(&self, dir: InodeId, mut names: Vec<(Bytes, NameChange)>) -> Dropping {
         let notifier = self.0.get().cloned();
         if names.is_empty() {

@@ -25,6 +25,8 @@ pub struct Ratio {
 impl Ratio {
     /// Never.
     pub const NEVER: Ratio = Ratio { hits: 0, out_of: 1 };
+    /// Always hits.
+    pub const ALWAYS: Ratio = Ratio { hits: 1, out_of: 1 };
 
     /// Once in `n`.
     pub const fn one_in(n: u32) -> Ratio {

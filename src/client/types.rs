@@ -103,6 +103,13 @@ pub struct Pages {
     pub old: Option<OldPages>,
 }
 
+impl Pages {
+    /// Number of bytes.
+    pub fn bytes(&self) -> u64 {
+        self.pieces.iter().map(|piece| piece.len() as u64).sum()
+    }
+}
+
 /// Pages of the kernel's cache that may show bytes which a truncation has cut off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OldPages {

@@ -148,13 +148,14 @@ fn the_kernel_grants_all_options_and_sends_few_requests() {
         "FUSE_PARALLEL_DIROPS",
         "FUSE_DO_READDIRPLUS",
         "FUSE_READDIRPLUS_AUTO",
-        "FUSE_AUTO_INVAL_DATA",
         "FUSE_CACHE_SYMLINKS",
         "FUSE_MAX_PAGES",
     ] {
         assert!(flags.contains(&flag), "{flag} was not granted: {init}");
     }
     assert!(!flags.contains(&"FUSE_WRITEBACK_CACHE"));
+    // With this flag each write of the mount would cost the file its pages.
+    assert!(!flags.contains(&"FUSE_AUTO_INVAL_DATA"));
     // With this flag the kernel would send the pieces of a large asynchronous append in any order.
     assert!(!flags.contains(&"FUSE_ASYNC_DIO"));
     assert_eq!(init["max_write"], 1 << 20);

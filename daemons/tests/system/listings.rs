@@ -59,8 +59,7 @@ fn the_kernel_caches_listings_and_targets_until_they_change() {
     make(&changed, 300);
     std::os::unix::fs::symlink("old", changed.join("link")).unwrap();
     let look = || (fs::read_dir(&dir).unwrap().count(), fs::read_link(dir.join("link")).unwrap());
-    let stats =
-        || serde_json::from_slice::<Value>(&xattr(&mount.dir, mooseng_fuse::STATS)).unwrap();
+    let stats = || mount.stats();
     // Before Linux 6.2, which has the protocol 7.38, the mount lets the kernel cache no listings.
     let caches_listings = stats()["init"]["protocol"].as_str().unwrap() >= "7.38";
     let kinds = &["readlink", "readdir", "readdirplus"][..if caches_listings { 3 } else { 1 }];
@@ -85,10 +84,7 @@ fn the_kernel_caches_listings_and_targets_until_they_change() {
 
 /// Fails if the mount sends the masters more than `most` queries during `work`.
 fn asks_at_most(mount: &Mount, what: &str, most: u64, work: impl FnOnce()) {
-    let asked = || {
-        let stats: Value = serde_json::from_slice(&xattr(&mount.dir, mooseng_fuse::STATS)).unwrap();
-        stats["client"]["queries"].as_u64().unwrap()
-    };
+    let asked = || mount.stats()["client"]["queries"].as_u64().unwrap();
     let before = asked();
     work();
     let queries = asked() - before;

@@ -340,7 +340,7 @@ fn without_the_masters_locks_are_local(cluster: &Cluster, a: &Path) {
 
 /// Operations and queries that the mount has sent to the masters.
 fn asked(mount: &Mount) -> u64 {
-    let stats: Value = serde_json::from_slice(&xattr(&mount.dir, mooseng_fuse::STATS)).unwrap();
+    let stats = mount.stats();
     ["operations", "queries"].iter().map(|name| stats["client"][name].as_u64().unwrap()).sum()
 }
 

@@ -5,10 +5,11 @@ use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::{need_fuse, pause, turn, until};
 use memmap2::{Mmap, MmapMut};
 use std::fs::{self, File, FileTimes, OpenOptions};
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 #[test]
 fn mappings_and_descriptors_agree() {
@@ -23,6 +24,8 @@ fn mappings_and_descriptors_agree() {
     a_write_shows_although_its_time_is_set_back(&make(&here, "time"));
     a_file_that_is_renamed_over_a_cached_name_is_read_anew(&here, &there);
     unchecked_pages_show_synced_writes_of_another_mount(&here, &there);
+    own_writes_keep_the_pages(&here);
+    sizes_of_another_mount_show_beside_reads_and_writes(&here, &there);
 }
 
 #[test]
@@ -92,6 +95,57 @@ fn unchecked_pages_show_synced_writes_of_another_mount(here: &Mount, there: &Mou
     }
 }
 
+fn own_writes_keep_the_pages(here: &Mount) {
+    let path = make(here, "kept");
+    let reads = || here.stats()["requests"]["read"].as_u64().unwrap();
+    let mut first = None;
+    for round in 0..10 {
+        let file = OpenOptions::new().read(true).write(true).open(&path).unwrap();
+        file.write_all_at(&[round], 100).unwrap();
+        file.sync_all().unwrap();
+        assert_eq!((byte(&file, 100), byte(&file, 5_000)), (round, b'a'));
+        assert_eq!(reads(), *first.get_or_insert_with(reads), "requests for pages");
+    }
+}
+
+/// Each write makes the kernel ignore the sizes in the answers that are under way. The file never has a zero.
+fn sizes_of_another_mount_show_beside_reads_and_writes(here: &Mount, there: &Mount) {
+    let file = OpenOptions::new().read(true).write(true).open(make(here, "resized")).unwrap();
+    let (other, is_over) = (writer(&there.path("resized")), AtomicBool::new(false));
+    let tail = || {
+        let mut found = vec![0; 20_000];
+        let len = loop {
+            match file.read_at(&mut found, 8_192) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                read => break read.unwrap(),
+            }
+        };
+        found.truncate(len);
+        found
+    };
+    let repeat = |step: &dyn Fn()| {
+        while !is_over.load(Ordering::Relaxed) {
+            step();
+        }
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| repeat(&|| file.write_all_at(&[b'a'; 4096], 0).unwrap()));
+        scope.spawn(|| repeat(&|| assert!(!tail().contains(&0), "a read shows zeros")));
+        let resizes = scope.spawn(|| {
+            for round in 1..=4 {
+                other.write_all_at(&[round; 10_001], 8_192).unwrap();
+                other.sync_all().unwrap();
+                assert!(tail() == [round; 10_001], "after the write");
+                other.set_len(8_200).unwrap();
+                assert!(tail() == [round; 8], "after the truncation");
+            }
+        });
+        let outcome = resizes.join();
+        is_over.store(true, Ordering::Relaxed);
+        outcome.unwrap();
+    });
+}
+
 fn every_readable_descriptor_can_be_mapped(path: &Path) {
     for flag in [libc::O_APPEND, libc::O_DIRECT] {
         let file = OpenOptions::new().read(true).write(true).custom_flags(flag).open(path).unwrap();
@@ -100,7 +154,7 @@ fn every_readable_descriptor_can_be_mapped(path: &Path) {
     }
 }
 
-/// The kernel drops pages by itself only if mtime changes.
+/// The mtime then does not show the change.
 fn set_time_back(file: &File, change: impl FnOnce()) {
     let old = file.metadata().unwrap().modified().unwrap();
     change();

@@ -25,9 +25,7 @@ fn mount_with_unstored_file(cluster: &Cluster, name: &str) -> Mount {
         let _ = fs::remove_dir_all(mount.path(name));
         fs::create_dir(mount.path(name)).unwrap();
         fs::write(mount.path(name).join("first"), b"small").unwrap();
-        let stats = crate::common::xattr(&mount.dir, mooseng_fuse::STATS);
-        let stats: serde_json::Value = serde_json::from_slice(&stats).unwrap();
-        (stats["client"]["answered_early"] != 0).then_some(mount)
+        (mount.stats()["client"]["answered_early"] != 0).then_some(mount)
     });
     signal_all(&cluster.chunkservers, Signal::STOP);
     fs::write(mount.path(name).join("file"), noise(1, 300_000)).unwrap();

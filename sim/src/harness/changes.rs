@@ -11,7 +11,7 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 /// The general scenarios, which look for all kinds of mistakes.
-pub const SCENARIOS: [&str; 19] = [
+pub const SCENARIOS: [&str; 21] = [
     "wal_faults",
     "wal_model",
     "store_model",
@@ -31,6 +31,8 @@ pub const SCENARIOS: [&str; 19] = [
     "leases",
     "locks",
     "region_names",
+    "exact_caches",
+    "shared_log",
 ];
 
 /// Most seeds of each other scenario.

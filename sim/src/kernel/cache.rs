@@ -12,8 +12,8 @@ use mooseng::pb::{Attr, FileKind};
 use mooseng::seam::{Mono, Mutex, now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// A version for answers that count in any case.
@@ -39,6 +39,8 @@ pub struct Cache {
     dropped: AtomicU64,
     /// Whether the kernel compares an answer with `dropped`, as Linux does from 6.13 on.
     minds_dropped: bool,
+    /// FUSE_AUTO_INVAL_DATA: each read checks the attributes, and another modification time drops the pages.
+    pub checks_reads: OnceLock<bool>,
     pub signals: Signals,
 }
 
@@ -53,6 +55,7 @@ impl Cache {
             version: AtomicU64::new(1),
             dropped: AtomicU64::new(0),
             minds_dropped,
+            checks_reads: OnceLock::new(),
             signals: Signals::default(),
         }
     }
@@ -66,6 +69,10 @@ impl Cache {
         self.version.fetch_add(1, Ordering::Relaxed) + 1
     }
 
+    pub fn checks_reads(&self) -> bool {
+        self.checks_reads.get() == Some(&true)
+    }
+
     /// An inode, if it is cached.
     pub fn get(&self, ino: InodeId) -> Option<Arc<Inode>> {
         self.inodes.lock().get(&ino).cloned()
@@ -75,7 +82,7 @@ impl Cache {
         self.get(ROOT).expect("the root is never dropped")
     }
 
-    /// Records attributes of a cached inode. Drops its pages if these show another size or modification time.
+    /// Records attributes of a cached inode. Drops its pages if these show other content.
     pub async fn learn(&self, inode: &Inode, found: &Cacheable, asked: u64) {
         let has_changed = {
             let mut state = inode.state();
@@ -83,7 +90,8 @@ impl Cache {
                 return;
             }
             let old = state.learn(found, self.next_version());
-            (old.size, old.mtime_ns) != (found.attr.size, found.attr.mtime_ns)
+            old.size != found.attr.size
+                || (self.checks_reads() && old.mtime_ns != found.attr.mtime_ns)
         };
         if has_changed {
             inode.drop_pages(0, u64::MAX).await;
@@ -225,6 +233,20 @@ impl KernelCache for Cache {
         Box::pin(async move {
             if let Some(inode) = inode {
                 inode.drop_pages(bytes.start / PAGE, (bytes.end - 1) / PAGE).await;
+            }
+        })
+    }
+
+    fn store(&self, ino: InodeId, off: u64, byte: u8) -> Dropping {
+        let inode = self.get(ino);
+        if let Some(inode) = inode.as_ref().filter(|inode| inode.size() <= off) {
+            let mut state = inode.state();
+            state.changed(self.next_version(), Group::Size);
+            state.attr.size = off + 1;
+        }
+        Box::pin(async move {
+            if let Some(inode) = inode {
+                inode.store(off, byte).await;
             }
         })
     }

@@ -29,7 +29,7 @@ impl Kernel {
             return Err(Errno::EBADF);
         }
         let found = if opened.direct {
-            self.ask_bytes(thread, (file.inode.ino, opened.handle), off, len).await
+            self.ask_bytes((thread, false), (file.inode.ino, opened.handle), off, len).await
         } else {
             self.read_pages(file, opened.handle, thread, (off, off + len as u64)).await
         };
@@ -57,7 +57,7 @@ impl Kernel {
         (off, end): (u64, u64),
     ) -> Result<Vec<u8>, Errno> {
         let inode = &file.inode;
-        if !inode.knows(Group::Size) {
+        if (end > inode.size() || self.cache.checks_reads()) && !inode.knows(Group::Size) {
             self.fetch_attributes(inode, Some(handle), thread).await?;
         }
         let mut found = Vec::new();
@@ -84,7 +84,7 @@ impl Kernel {
     }
 
     /// The content of a page. If the kernel must read it, it reads the next ones up to `last` too, and starts to read
-    /// ahead.
+    /// ahead. After EINTR it asks once more for this page alone.
     async fn page(
         self: &Arc<Kernel>,
         file: &Arc<OpenFile>,
@@ -92,27 +92,36 @@ impl Kernel {
         thread: u32,
         (page, last): (u64, u64),
     ) -> Result<Bytes, Errno> {
+        let mut has_failed = false;
         loop {
-            match file.inode.page(page, last).await {
+            match file.inode.page(page, if has_failed { page } else { last }).await {
                 Found::Ready(content) => return Ok(content),
+                Found::Missing(count) if has_failed => {
+                    self.fill(&file.inode, handle, (thread, false), (page, count)).await?;
+                    has_failed = false;
+                }
                 Found::Missing(count) => {
                     self.read_ahead(file, handle, thread, page + count);
-                    self.fill(&file.inode, handle, thread, (page, count)).await?;
+                    let filled =
+                        self.fill(&file.inode, handle, (thread, true), (page, count)).await;
+                    self.dawdle().await;
+                    has_failed = filled == Err(Errno::EINTR);
+                    filled.or_else(|errno| if has_failed { Ok(()) } else { Err(errno) })?;
                 }
             }
         }
     }
 
-    /// Reads `count` pages from `first` on, which the caller has locked.
+    /// Reads `count` pages from `first` on, which the caller has locked. For `reader` see [`Kernel::ask_bytes`].
     async fn fill(
         &self,
         inode: &Inode,
         handle: Handle,
-        thread: u32,
+        reader: (u32, bool),
         (first, count): (u64, u64),
     ) -> Result<(), Errno> {
         let (asked, len) = (self.cache.version(), (count * PAGE) as usize);
-        let answer = self.ask_bytes(thread, (inode.ino, handle), first * PAGE, len).await;
+        let answer = self.ask_bytes(reader, (inode.ino, handle), first * PAGE, len).await;
         match answer {
             Ok(mut found) => {
                 if found.len() < len {
@@ -146,7 +155,7 @@ impl Kernel {
         let (me, file) = (self.clone(), file.clone());
         tokio::spawn(async move {
             // If this fails, the reader asks for the pages again, and gets the error.
-            let _ = me.fill(&file.inode, handle, thread, (first, count)).await;
+            let _ = me.fill(&file.inode, handle, (thread, true), (first, count)).await;
             me.put(&file);
         });
     }

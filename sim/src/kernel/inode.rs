@@ -1,7 +1,7 @@
 //! An inode in the kernel's cache: its attributes, and the pages of its content.
 //!
-//! A page is locked while it is read or written. Pages are dropped when an answer of the client shows another size or
-//! modification time (FUSE_AUTO_INVAL_DATA), which waits for locked pages.
+//! A page is locked while it is read or written. Pages are dropped when an answer of the client shows another size, or
+//! with FUSE_AUTO_INVAL_DATA another modification time, which waits for locked pages.
 
 use super::listing::CachedListing;
 use bytes::Bytes;
@@ -195,6 +195,23 @@ impl Inode {
                 locked
             });
             left.is_empty().then_some(())
+        })
+        .await;
+    }
+
+    /// Copies a byte to its page, which is the last one (FUSE_NOTIFY_STORE). A page that has no other byte is cached then.
+    pub async fn store(&self, off: u64, byte: u8) {
+        let (page, at) = (off / PAGE, (off % PAGE) as usize);
+        self.wait_until(|state| {
+            let mut content = match state.pages.get(&page) {
+                Some(Page::Locked) => return None,
+                Some(Page::Ready(old)) => old.to_vec(),
+                None if at == 0 && state.attr.size == off + 1 => vec![0; PAGE as usize],
+                None => return Some(()),
+            };
+            content[at] = byte;
+            state.pages.insert(page, Page::Ready(content.into()));
+            Some(())
         })
         .await;
     }

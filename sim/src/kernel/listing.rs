@@ -87,7 +87,7 @@ impl Kernel {
         }
         let mut cached = None;
         if opened.caches {
-            if *position == 0 {
+            if *position == 0 && self.cache.checks_reads() {
                 self.refresh(dir, Group::Size, thread).await?;
             }
             let mut state = dir.state();

@@ -10,13 +10,13 @@
 //! | `names`, `opening`, `attributes`, `content`, `listing` | what each call does with the cache and the client |
 //! | `locks` | locks on files, and signals that interrupt a process which waits for one |
 //! | `cache`, `inode` | cached names, attributes and pages: until when they are valid, and what drops them |
-//! | `requests` | the requests to the client. Sometimes a thread runs only a while after its answer has come |
+//! | `requests` | the requests to the client. Sometimes one arrives late, or its thread runs only a while after the answer |
 //!
 //! The scenario `conformance` compares the model with the real kernel.
 //!
 //! Not modelled: stores through memory mappings, locks on directories, permissions of users other than root, `..` and trailing slashes
 //! in paths, lists of extended attributes, and the lock that rmdir(2) takes of the removed
-//! directory.
+//! directory. The kernel reads a page without a second attempt for MADV_RANDOM, and after a write has filled a part of it.
 
 mod attributes;
 mod cache;
@@ -93,6 +93,7 @@ impl Kernel {
         let is_old = rng.fork("version").chance(1, 3);
         let cache = Arc::new(Cache::new(!is_old));
         let frontend = Frontend::new(client.clone(), ttl, cache.clone());
+        cache.checks_reads.get_or_init(|| frontend.needs_checked_reads());
         if is_old {
             crate::stats::count("old kernels");
         } else {

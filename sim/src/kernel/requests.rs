@@ -2,7 +2,7 @@
 //! without waiting, if there is one, and then to the one that may wait.
 //!
 //! A thread that has waited may run only a while after its answer has come. Until then the kernel has not applied the
-//! answer.
+//! answer. A request about a file's content or size may also arrive only a while after the kernel has sent it.
 
 use super::locks::process_owner;
 use super::{Kernel, O_CREAT, O_EXCL, O_TRUNC};
@@ -34,9 +34,8 @@ impl Kernel {
         self.frontend.counters.count(Request::Inline);
     }
 
-    /// Waits for an answer, and then until the thread runs again.
-    pub(super) async fn waited<T>(&self, answer: impl Future<Output = T>) -> T {
-        let answer = answer.await;
+    /// Sometimes lets a while pass.
+    pub(super) async fn dawdle(&self) {
         let late = {
             let mut rng = self.rng.lock();
             if rng.chance(1, LATE_ONE_IN) { rng.range(1, LATE_MS) } else { 0 }
@@ -44,6 +43,12 @@ impl Kernel {
         if late > 0 {
             tokio::time::sleep(Duration::from_millis(late)).await;
         }
+    }
+
+    /// Waits for an answer, and then until the thread runs again.
+    pub(super) async fn waited<T>(&self, answer: impl Future<Output = T>) -> T {
+        let answer = answer.await;
+        self.dawdle().await;
         answer
     }
 
@@ -93,6 +98,9 @@ impl Kernel {
         thread: u32,
         (ino, handle): (InodeId, Option<Handle>),
     ) -> Result<Cacheable, Errno> {
+        if handle.is_some() {
+            self.dawdle().await;
+        }
         let call = self.begin(thread, Request::Getattr, ino).through(handle);
         if let Some(found) = self.frontend.getattr_cached(call) {
             self.inline();
@@ -248,19 +256,22 @@ impl Kernel {
         self.waited(self.frontend.open(call, flags)).await
     }
 
+    /// The kernel applies the answer at once if it reads ahead, and otherwise when the thread runs.
     pub(super) async fn ask_bytes(
         &self,
-        thread: u32,
+        (thread, is_ahead): (u32, bool),
         (ino, handle): (InodeId, Handle),
         off: u64,
         len: usize,
     ) -> Result<Vec<u8>, Errno> {
+        self.dawdle().await;
         let call = self.begin(thread, Request::Read, ino);
         if let Some(found) = self.frontend.read_cached(call, handle, off, len) {
             self.inline();
             return Ok(found.concat());
         }
-        let found = self.waited(self.frontend.read(call, handle, off, len)).await;
+        let read = self.frontend.read(call, handle, off, len);
+        let found = if is_ahead { read.await } else { self.waited(read).await };
         found.map(|pieces| pieces.concat())
     }
 
@@ -272,6 +283,7 @@ impl Kernel {
         off: u64,
         data: &[u8],
     ) -> Result<usize, Errno> {
+        self.dawdle().await;
         let call = self.begin(thread, Request::Write, ino);
         let request =
             WriteRequest { flags, from_cache: false, clears_setid: !self.is_root(thread) };
@@ -332,7 +344,7 @@ impl Kernel {
     ) -> Result<Vec<(ListedEntry, Duration)>, Errno> {
         let kind = if with_attrs { Request::Readdirplus } else { Request::Readdir };
         let call = self.begin(thread, kind, ino);
-        let dir = self.frontend.directory(call, handle);
+        let (call, dir) = self.frontend.directory(call, handle);
         let (mut found, mut room) = (Vec::new(), LISTING_BYTES);
         let mut add = |entry: &ListedEntry, ttl: Duration| {
             let bytes = ENTRY_BYTES[usize::from(with_attrs)] + entry.name.len();

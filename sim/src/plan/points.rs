@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 const ONE_IN: [u32; 7] = [2, 3, 5, 10, 20, 50, 100];
 /// These points are active only in scenarios that choose them, because the oracles of the others allow no such error or
 /// delay without a fault that explains it.
-const ONLY_CHOSEN: [&str; 2] = ["client: write-back fails", "raft: entries applied late"];
+const ONLY_CHOSEN: [&str; 3] =
+    ["master: query overtaken", "client: write-back fails", "raft: entries applied late"];
 
 /// The points of this run.
 #[derive(Default)]
@@ -46,9 +47,12 @@ pub fn begin_points(seed: u64, on: bool) {
     mooseng::marks::watch_faults(fires);
 }
 
-/// Makes this point active for a scenario that tests it. Call after the world has begun.
+/// Sets how often this point fires from now on, for a scenario that tests it. Call after the world has begun.
 pub fn choose_point(name: &'static str, fires: Ratio) {
-    lock().state().points.chosen.insert(name, fires);
+    let mut plan = lock();
+    let points = &mut plan.state().points;
+    points.chosen.insert(name, fires);
+    points.met.entry(name).and_modify(|point| point.fires = fires);
 }
 
 /// Whether the point of this name fires now.

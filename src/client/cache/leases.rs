@@ -8,6 +8,7 @@
 //! within a second. `ops::return_leases` ends recalled and idle leases.
 
 use super::inode::Inode;
+use super::truncated_tail::APPLIED_AFTER;
 use crate::ids::{InodeId, NthSession};
 use crate::seam::{Mono, Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -28,6 +29,9 @@ const YIELDED_MAX: Duration = Duration::from_secs(60);
 /// it requests the lease again after this time. The time doubles while leases are recalled sooner than that, up to
 /// [`YIELDED_MIN`], and halves otherwise.
 const LENT_MIN: Duration = Duration::from_millis(10);
+/// If two changes of a directory within this time have had to tell other mounts, one of these is reading it. The client
+/// then requests no lease for as long: the reader would recall it at once, and lose all its cached names.
+const WATCHED_FOR: Duration = APPLIED_AFTER;
 /// The client prunes old entries of [`LeaseBackoff`] only if there are more than this many.
 const BACKOFF_PRUNED_ABOVE: usize = 1024;
 
@@ -110,6 +114,8 @@ struct DirHistory {
     asked: Mono,
     /// Length of the latest pause after a recall under shares.
     lent: Duration,
+    /// When a change of the directory last had to tell other mounts.
+    told: Mono,
 }
 
 #[derive(Debug, Default)]
@@ -283,6 +289,21 @@ impl Leases {
         let lent = if was_short { history.lent * 2 } else { history.lent / 2 };
         history.lent = lent.clamp(LENT_MIN, YIELDED_MIN);
         history.not_before = now + history.lent;
+    }
+
+    /// Records that a change of the directory has had to tell other mounts.
+    pub fn told(&self, dir: InodeId, now: Mono) {
+        let mut backoff = self.backoff.lock();
+        let history = backoff.of(dir, now);
+        if now.since(std::mem::replace(&mut history.told, now)) < WATCHED_FOR {
+            history.not_before = history.not_before.max(now + WATCHED_FOR);
+        }
+    }
+
+    /// Whether a change of the directory has had to tell other mounts a moment ago.
+    pub fn is_watched(&self, dir: InodeId, now: Mono) -> bool {
+        let told = self.backoff.lock().dirs.get(&dir).map(|history| history.told);
+        told.is_some_and(|at| at > Mono(0) && now.since(at) < WATCHED_FOR)
     }
 
     // ---- recalls ----

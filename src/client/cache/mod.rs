@@ -237,7 +237,7 @@ impl Cache {
 
     /// The leader has shown this directory in an answer.
     pub fn exact(&self, dir: &Attr, basis: Basis) {
-        if (basis.shares == 0 || !self.wants_shares())
+        if !self.is_shared_by(basis)
             && let Some(inode) = self.table.get(InodeId(dir.inode))
             && let Some(names) = inode.lock().dir.as_mut().filter(|names| names.is_of(dir.change))
         {

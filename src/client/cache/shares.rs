@@ -193,11 +193,16 @@ impl Cache {
         self.limits.share_blocks_max > 0 && !self.limits.attr_ttl.is_zero()
     }
 
+    /// Whether shares decide for how long an answer is valid. Otherwise it has a time to live.
+    pub(super) fn is_shared_by(&self, basis: Basis) -> bool {
+        basis.shares != 0 && self.wants_shares()
+    }
+
     /// For how long an answer makes a fact about the inode valid. The caller must have locked the inode, so that a
     /// notice either shows here or ends the validity afterwards.
     pub fn valid(&self, basis: Basis, inode: InodeId) -> Valid {
         let horizon = self.until(basis.asked);
-        if basis.shares == 0 || !self.wants_shares() {
+        if !self.is_shared_by(basis) {
             if self.shares.are_granted() {
                 self.aged.add_unshared(inode);
             }

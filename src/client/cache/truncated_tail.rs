@@ -1,5 +1,5 @@
-//! A truncation (here called a cut) removes bytes from a file. The client keeps these old bytes for a moment, for a
-//! kernel that does not know the new size yet.
+//! A truncation (here called a cut) removes bytes from a file. The client keeps the old bytes of its own cuts for a moment,
+//! for a kernel that does not know the new size yet. For the cuts of other mounts see `kernel::races`.
 //!
 //! To fill its page cache the kernel sends page reads, which ask for whole pages. It fills a short answer with zeros,
 //! and returns as many bytes to the application as the size that it knows. If it still knew the size from before a cut,
@@ -32,10 +32,8 @@ pub struct TruncatedTail {
     end: u64,
     /// From this time on the kernel must have the new size; [`UNDER_WAY`] until the masters have answered.
     until: Mono,
-    /// The thread that cut the file on this mount; 0 if that is not known. See [`TruncatedTail::is_applied_for`].
+    /// The thread that cut the file; 0 if that is not known. See [`TruncatedTail::is_applied_for`].
     thread: u32,
-    /// Whether another mount cut the file.
-    foreign: bool,
     /// Whether a page read got old bytes when the kernel may already have had the new size.
     shown_late: bool,
 }
@@ -77,21 +75,18 @@ impl PageRead {
 }
 
 impl InodeState {
-    /// Must be called before the cached size falls to `size`. Keeps the bytes behind that offset for page reads: until
-    /// `until` if another mount has cut the file, or until [`InodeState::forget_cut`] if this mount has.
-    pub fn keep_cut(&mut self, size: u64, until: Mono) {
+    /// Must be called before the cached size falls to `size`. If this mount is cutting the file, keeps the bytes
+    /// behind that offset for page reads, until [`InodeState::forget_cut`].
+    pub fn keep_cut(&mut self, size: u64) {
         let old = self.placed_size();
         let Some(file) = &self.file else { return };
-        let own = file.resizing > 0;
         // Several answers may tell of the same cut. The first one has already kept all of the old bytes.
-        let kept_before = file.cut.as_ref().is_some_and(|cut| own && cut.until == UNDER_WAY);
-        if old <= size || kept_before || (!file.opens.any() && !own) {
+        let kept_before = file.cut.as_ref().is_some_and(|cut| cut.until == UNDER_WAY);
+        if old <= size || kept_before || file.resizing == 0 {
             return;
         }
         let parts = plan_at(self, size, old - size);
-        let until = if own { UNDER_WAY } else { until };
-        let cut =
-            TruncatedTail { parts, end: old, until, thread: 0, foreign: !own, shown_late: false };
+        let cut = TruncatedTail { parts, end: old, until: UNDER_WAY, thread: 0, shown_late: false };
         self.file().cut = Some(Box::new(cut));
     }
 
@@ -103,7 +98,7 @@ impl InodeState {
             return 0;
         }
         if self.attr.is_none_or(|known| known.change <= attr.change) {
-            self.keep_cut(size, self.attr_expiry());
+            self.keep_cut(size);
         }
         let file = self.file();
         if size == 0 {
@@ -137,12 +132,10 @@ impl InodeState {
         true
     }
 
-    /// Forgets the old bytes if the kernel must have the new size by now. Old bytes that another mount cut off are also
-    /// forgotten if the file is not open here.
+    /// Forgets the old bytes if the kernel must have the new size by now.
     pub fn forget_cut(&mut self) {
         if let Some(file) = &mut self.file {
-            let open = file.opens.any();
-            file.cut.take_if(|cut| cut.until <= seam::now() || (cut.foreign && !open));
+            file.cut.take_if(|cut| cut.until <= seam::now());
         }
     }
 
@@ -151,15 +144,13 @@ impl InodeState {
     pub fn end_own_cut(&mut self) {
         if let Some(file) = &mut self.file
             && file.resizing == 0
-            && file.cut.as_ref().is_some_and(|cut| !cut.foreign)
         {
             file.cut = None;
         }
     }
 
-    /// Where the bytes of a page read come from if it needs old ones, and whether another mount cut these off. `None`
-    /// if it needs no old bytes.
-    pub fn plan_old(&mut self, read: PageRead) -> Option<(Vec<Part>, bool)> {
+    /// Where the bytes of a page read come from if it needs old ones; `None` if it needs none.
+    pub fn plan_old(&mut self, read: PageRead) -> Option<Vec<Part>> {
         self.file.as_ref()?.cut.as_ref()?;
         let size = self.placed_size();
         let slot = &mut self.file().cut;
@@ -172,13 +163,13 @@ impl InodeState {
         // While the cut is under way, this mount changes nothing else in the file. Afterwards the file may have grown
         // again, and its newer bytes are returned instead of old ones.
         let from = if cut.until == UNDER_WAY { start } else { start.max(size) };
-        let (old, foreign) = (cut.parts(from.max(read.from), read.to), cut.foreign);
+        let old = cut.parts(from.max(read.from), read.to);
         if old.is_empty() || size < start {
             return None;
         }
         let mut parts = plan(self, read.from, from.saturating_sub(read.from));
         parts.extend(old);
-        Some((parts, foreign))
+        Some(parts)
     }
 
     /// Must be called when old bytes are about to go to the kernel. If the kernel may have the new size already, this
@@ -199,7 +190,6 @@ impl InodeState {
 mod tests {
     use super::*;
     use crate::pb::{Extent, extent::Source};
-    use bytes::Bytes;
 
     const FOR_EVER: Mono = Mono(u64::MAX - 1);
 
@@ -225,7 +215,7 @@ mod tests {
     /// What the kernel gets for the first page.
     fn page(state: &mut InodeState, thread: u32) -> Vec<u8> {
         let read = PageRead::begin(0, 4096, thread);
-        let parts = state.plan_old(read).map_or_else(|| plan(state, 0, 4096), |(parts, _)| parts);
+        let parts = state.plan_old(read).unwrap_or_else(|| plan(state, 0, 4096));
         let bytes = parts.into_iter().flat_map(|part| match part {
             Part::Memory(data) => data.to_vec(),
             other => panic!("{other:?}"),
@@ -271,21 +261,5 @@ mod tests {
         state.end_own_cut();
         state.file().uncommitted.write(0, b"new", Mono(0));
         assert_eq!(page(&mut state, 8), b"new");
-    }
-
-    #[test]
-    fn a_cut_by_another_mount_shows_when_the_old_attributes_have_expired() {
-        let mut state = log();
-        state.file().uncommitted.clear();
-        let attr = Attr { inode: 9, change: 6, size: 3, ..Attr::default() };
-        state.learn(&attr, seam::now() + Duration::from_secs(60));
-        let now = Some(Source::Inline(Bytes::from_static(b"new")));
-        let now = Extent { file_off: 0, len: 3, source: now };
-        state.file().extents.load(6, 0, u64::MAX, &[now]);
-        assert_eq!(page(&mut state, 8), [b"new", &[b'r'; 51][..]].concat());
-        state.end_own_cut();
-        assert_eq!(page(&mut state, 8).len(), 54, "the kernel does not know the other mount's cut");
-        state.file().cut.as_mut().unwrap().until = Mono(0);
-        assert!(state.plan_old(PageRead::begin(0, 4096, 8)).is_none());
     }
 }

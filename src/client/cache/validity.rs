@@ -131,11 +131,6 @@ impl InodeState {
         self.valid_until(self.validity.attr.until(), now)
     }
 
-    /// When a time to live would end that began with the latest answer about the attributes.
-    pub(super) fn attr_expiry(&self) -> Mono {
-        self.validity.attr.horizon()
-    }
-
     /// Whether only this mount can change the attributes. Another mount can change the link count and ctime of a held
     /// file if it can reach one of the file's names.
     pub fn is_changed_alone(&self) -> bool {
@@ -225,10 +220,7 @@ impl InodeState {
         }
         self.validity.attr.extend(valid.into());
         if self.attr.is_some_and(|known| attr.size < known.size) {
-            let file = self.file.as_ref().filter(|file| file.is_dirty() && file.resizing == 0);
-            let written = file.map_or(0, |file| file.uncommitted.dirty_end());
-            // By then the kernel has the new size, and its reads by the old one have ended.
-            self.keep_cut(attr.size.max(written), self.attr_expiry());
+            self.keep_cut(attr.size);
         }
         self.attr = Some(*attr);
         let is_alone = self.is_alone();

@@ -8,6 +8,7 @@
 mod unnumbered;
 
 use super::Frontend;
+use super::races::Arrival;
 use super::requests::Request as Kind;
 use super::view::ALWAYS;
 use crate::client::masters::caller::Caller;
@@ -41,12 +42,18 @@ pub struct Call {
     ///
     /// [`KernelView::answers_question`]: super::view::KernelView::answers_question
     pub(super) asked: u64,
+    /// When it arrived, if it uses a file's size or pages.
+    arrived: Mono,
 }
 
 impl Call {
     /// The call, which uses this open file to ask for attributes or to change them.
     pub fn through(self, handle: Option<Handle>) -> Call {
         Call { handle, ..self }
+    }
+
+    pub(super) fn arrival(self) -> Arrival {
+        Arrival { thread: self.caller.thread, at: self.arrived }
     }
 }
 
@@ -60,7 +67,16 @@ impl Frontend {
         };
         let asks = matches!(kind, Kind::Lookup | Kind::Getattr | Kind::Readdirplus);
         let asked = if asks { self.view.moment() } else { ALWAYS };
-        Call { caller, kind, ino, handle: None, attempt, asked }
+        let uses_file = matches!(
+            kind,
+            Kind::Getattr | Kind::Open | Kind::Read | Kind::Write | Kind::Lock | Kind::Flush
+        );
+        let arrived = if asks || uses_file { now() } else { Mono(0) };
+        let call = Call { caller, kind, ino, handle: None, attempt, asked, arrived };
+        if uses_file {
+            self.view.races(ino, |races| races.sees(call.arrival(), kind == Kind::Read));
+        }
+        call
     }
 
     /// Whether the export may deny the caller a look into the inode although the kernel has allowed it.

@@ -1,5 +1,7 @@
 //! Reads and writes, and what the kernel must drop from its caches after them.
 
+use super::open_pages::PAGE_BYTES;
+use super::races::{Ending, Races};
 use super::view::Tail;
 use super::{Call, Frontend};
 use crate::client::cache::uncommitted::Placing;
@@ -12,11 +14,8 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How long the answer to a write waits for the drop of [`Outdated::Misplaced`] pages. The kernel may keep the last of
-/// them locked until it has the answer, but only if no program can read that page from the cache.
-const MISPLACED_WAIT: Duration = Duration::from_millis(10);
-/// Bytes of the smallest pages that a kernel has.
-const PAGE_BYTES: u64 = 4096;
+/// While a read waits until the kernel can take the end of the file, it is repeated this often.
+const ENDED_EVERY: Duration = Duration::from_millis(2);
 
 /// How the kernel requests a write.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +45,9 @@ pub struct Writing {
 #[derive(Clone, Copy, Debug)]
 pub struct Written {
     outcome: Result<usize, Errno>,
-    ino: InodeId,
+    call: Call,
+    /// The kernel must not get the outcome yet, because it is taking the end of a read.
+    is_held_back: bool,
     /// The kernel must drop the page with this tail before it gets the outcome.
     tail: Option<Tail>,
     outdated: Outdated,
@@ -63,6 +64,8 @@ enum Outdated {
     /// The kernel has put an append into its pages at an old end of the file, because another mount has changed the
     /// size, or may still do so. The pages of these bytes are wrong.
     Misplaced { off: u64, end: u64 },
+    /// The pages of these bytes may have their old content, or no notice would tell of their next change (rule P2).
+    Unsure { off: u64, end: u64 },
     /// The write leaves a hole, and ends at `end`. The pages have bytes behind the old end that a truncation has cut
     /// off, and programs would read them.
     Uncovered { tail: Tail, end: u64 },
@@ -71,7 +74,8 @@ enum Outdated {
 impl Written {
     /// The outcome, if the kernel may get it at once. Otherwise the caller must wait for [`Frontend::answer`].
     pub fn now(&self) -> Option<Result<usize, Errno>> {
-        (self.tail.is_none() && self.outdated == Outdated::Nothing).then_some(self.outcome)
+        let drops = self.tail.is_some() || self.outdated != Outdated::Nothing;
+        (!drops && !self.is_held_back).then_some(self.outcome)
     }
 }
 
@@ -84,16 +88,17 @@ impl Frontend {
         off: u64,
         len: usize,
     ) -> Option<Vec<Bytes>> {
-        let size = self.begin_read(call)?;
+        let before = self.begin_read(call.ino)?;
         let pages = self.client.read_pages_cached(handle, off, len, call.caller.thread)?;
-        if self.ends_too_early(call, &pages, (off, len), size) {
+        let is_cut = self.is_cut(call.ino, off + pages.bytes(), off + len as u64);
+        if is_cut || self.ends_too_early(call, &pages, (off, len), before) {
             return None;
         }
         Some(self.send_pages(call, handle, pages))
     }
 
     /// Reads for the kernel's page cache. The result is shorter than `len` only if the file ends there by the size that
-    /// the kernel knows.
+    /// the kernel knows, or takes from this answer. EINTR makes the kernel ask again (rule P3).
     pub async fn read(
         &self,
         call: Call,
@@ -101,35 +106,70 @@ impl Frontend {
         off: u64,
         len: usize,
     ) -> Result<Vec<Bytes>, Errno> {
-        let _waiting = self.pages.waits(call.ino);
-        if self.begin_read(call).is_none() {
-            let (inode, client) = (self.client.cache.table.get_or_new(call.ino), &self.client);
-            let loaded =
-                client.loader.load_extents(&inode, off, client.limits.follower_age()).await;
-            // A file that the masters no longer have does not change any more.
-            if let Some(error) = loaded.err().filter(|error| *error != Errno::ESTALE) {
-                return Err(self.failed(call, error));
-            }
-        }
+        let bytes = off..off + len as u64;
+        let uses_pages = self.client.handles.get(handle).is_ok_and(|open| open.uses_pages());
+        let waiting =
+            self.pages.waits(call.ino, if uses_pages { bytes.clone() } else { 0..0 }, false);
         loop {
-            let size = self.client.known_attr(call.ino).map_or(0, |attr| attr.size);
+            let before = match self.begin_read(call.ino) {
+                Some(before) => before,
+                None => self.reload(call, off).await?,
+            };
             let pages = self.client.read_pages(handle, off, len, call.caller.thread).await;
             let pages = pages.map_err(|error| self.failed(call, error))?;
-            if !self.ends_too_early(call, &pages, (off, len), size) {
-                return Ok(self.send_pages(call, handle, pages));
+            let end = off + pages.bytes();
+            let is_cut = uses_pages && self.is_cut(call.ino, end, bytes.end);
+            if self.ends_too_early(call, &pages, (off, len), before) {
+                continue;
+            }
+            let ends = |races: &mut Races| races.ends(bytes.clone(), end, call.arrival(), now());
+            match is_cut
+                .then(|| self.view.races(call.ino, ends))
+                .flatten()
+                .unwrap_or(Ending::Answer)
+            {
+                Ending::Answer if waiting.end_read() => {
+                    return Ok(self.send_pages(call, handle, pages));
+                }
+                Ending::Answer => {
+                    crate::mark!("read repeated after a drop");
+                }
+                Ending::Wait => tokio::time::sleep(ENDED_EVERY).await,
+                Ending::Refuse => {
+                    crate::mark!("read refused so that the kernel takes its end");
+                    return Err(self.failed(call, Errno::EINTR));
+                }
             }
         }
     }
 
-    /// The size of the file that the kernel reads; `None` if another mount may have changed the file. The kernel does
-    /// not ask for the attributes before it reads for a mapping or for splice(2).
-    fn begin_read(&self, call: Call) -> Option<u64> {
-        self.view.sees_thread(call.ino, call.caller.thread);
-        self.pages.fills(call.ino);
-        let inode = self.client.cache.table.get(call.ino)?;
-        let state = inode.lock();
-        let may_be_old = crate::guard!(PAGE_READ_USES_OLD_EXTENTS, !state.knows_content(now()));
-        (!may_be_old).then(|| state.size())
+    /// Must be called before each read for the kernel. Returns the file's size; `None` if another mount may have changed it.
+    fn begin_read(&self, ino: InodeId) -> Option<u64> {
+        let is_known = self.client.cache.table.get(ino)?.lock().knows_content(now());
+        (!crate::guard!(PAGE_READ_USES_OLD_EXTENTS, !is_known)).then(|| self.size_for_pages(ino))
+    }
+
+    /// [`Frontend::begin_read`] that asks the masters.
+    async fn reload(&self, call: Call, off: u64) -> Result<u64, Errno> {
+        let (inode, client) = (self.client.cache.table.get_or_new(call.ino), &self.client);
+        match client.loader.load_extents(&inode, off, client.limits.follower_age()).await {
+            // A file that the masters no longer have does not change any more.
+            Ok(_) | Err(Errno::ESTALE) => Ok(self.size_for_pages(call.ino)),
+            Err(error) => Err(self.failed(call, error)),
+        }
+    }
+
+    fn size_for_pages(&self, ino: InodeId) -> u64 {
+        if self.view.has_pages(ino) {
+            self.pages.fills(ino);
+        }
+        self.client.known_attr(ino).map_or(0, |attr| attr.size)
+    }
+
+    /// Whether a read up to `wanted` ends at `end`, below the size that the kernel may have. Must be called before
+    /// [`Frontend::ends_too_early`], which tells whether a write has raised that size since the read.
+    fn is_cut(&self, ino: InodeId, end: u64, wanted: u64) -> bool {
+        end < wanted && self.view.races(ino, |races| end < races.sizes(now()).1) == Some(true)
     }
 
     /// Records where the file ends, if a read of `len` bytes from `off` on has found that. Returns whether the file has
@@ -142,9 +182,9 @@ impl Frontend {
         (off, len): (u64, usize),
         before: u64,
     ) -> bool {
-        let found: usize = pages.pieces.iter().map(Bytes::len).sum();
-        let end = off + found as u64;
-        self.view.sends_pages(call.ino, off + len as u64);
+        let (found, len) = (pages.bytes(), len as u64);
+        let end = off + found;
+        self.view.sends_pages(call.ino, off..off + len, call.caller.thread);
         let size = self.client.known_attr(call.ino).map_or(0, |attr| attr.size);
         if found > 0 && end > before.min(size) {
             // The answer may have bytes that a truncation has cut off.
@@ -195,7 +235,8 @@ impl Frontend {
 
     /// Writes, and returns the length of `data`.
     pub async fn write(&self, writing: Writing, off: u64, data: Bytes) -> Result<usize, Errno> {
-        let waiting = self.pages.waits(writing.call.ino);
+        let waiting =
+            self.pages.waits(writing.call.ino, off..off + data.len() as u64, !writing.from_cache);
         let how = self.how(writing, off, data.len());
         let outcome = self.client.write_part(writing.handle, off, data, how).await;
         drop(waiting);
@@ -228,50 +269,50 @@ impl Frontend {
 
     /// The result of a write for the kernel, when the kernel may get it.
     pub async fn answer(&self, written: Written) -> Result<usize, Errno> {
-        let ino = written.ino;
+        let (ino, thread) = (written.call.ino, written.call.caller.thread);
+        if let Some(outcome) = written.now() {
+            return outcome;
+        }
         if let Some(tail) = written.tail {
             self.drop_page_of(ino, tail).await;
         }
+        self.pages.upset(ino, thread).await;
         match written.outdated {
             Outdated::Nothing => {}
             Outdated::Bypassed { off, len } => self.cache.drop_pages(ino, off..off + len).await,
             Outdated::Misplaced { off, end } => {
                 crate::mark!("append at another end than the kernel's");
-                self.drop_written_pages(ino, off..end).await;
+                self.pages.drop_written(ino, off..end).await;
             }
+            Outdated::Unsure { off, end } => self.pages.drop_written(ino, off..end).await,
             Outdated::Uncovered { tail, end } => {
                 crate::mark!("write uncovers bytes that were cut off");
                 let last_page = (end - 1) / PAGE_BYTES * PAGE_BYTES;
                 if tail.end < last_page {
                     self.cache.drop_pages(ino, tail.end..last_page).await;
                 }
-                self.drop_written_pages(ino, last_page..u64::MAX).await;
+                self.pages.drop_written(ino, last_page..u64::MAX).await;
                 self.view.tail_dropped(ino, tail);
             }
         }
+        self.pages.upset(ino, thread).await;
         written.outcome
-    }
-
-    /// Drops the pages with these bytes, of which a write that is not answered yet may have locked one.
-    async fn drop_written_pages(&self, ino: InodeId, bytes: Range<u64>) {
-        let dropping = self.client.runtime.spawn(self.cache.drop_pages(ino, bytes));
-        let _ = tokio::time::timeout(MISPLACED_WAIT, dropping).await;
     }
 
     /// What the kernel must drop before it gets the answer to a write of `len` bytes. If the write goes through the
     /// page cache, the kernel itself puts the new bytes into its pages.
     fn outdated(&self, writing: Writing, off: u64, len: u64) -> (Option<Tail>, Outdated) {
         let (ino, appends) = (writing.call.ino, writing.manner.appends);
-        if !self.view.has_pages(ino) {
+        let written_to = off.saturating_add(len);
+        if !self.view.extends(ino, written_to) {
             return Default::default();
         }
         let Ok(open) = self.client.handles.get(writing.handle) else { return Default::default() };
-        let (size, has_readers, floats) = {
+        let (size, has_readers, floats, is_known) = {
             let mut state = open.inode.lock();
             let floats = appends && self.client.placing_of_append(&state) == Placing::Floating;
-            (state.size(), state.file().opens.any_page_reader(), floats)
+            (state.size(), state.file().opens.any_page_reader(), floats, state.knows_content(now()))
         };
-        let written_to = off.saturating_add(len);
         let read_to = || self.view.take_pages_behind(ino, off);
         if !writing.from_cache && open.direct.load(Ordering::Relaxed) {
             let tail = self.view.outdated_tail(ino, if appends { u64::MAX } else { written_to });
@@ -290,7 +331,7 @@ impl Frontend {
         if let Some(tail) = uncovered {
             return (None, Outdated::Uncovered { tail, end: written_to });
         }
-        self.view.extended(ino, written_to);
+        self.view.moves_tail(ino, written_to);
         if crate::guard!(FLOATING_BYTES_STAY_IN_PAGES, floats) {
             // The kernel keeps the pages that it had read, and those that the append has filled. It has locked any
             // other page of the append, so a drop of that one would only wait.
@@ -303,7 +344,25 @@ impl Frontend {
             let off = off.min(size.saturating_sub(len));
             return (None, Outdated::Misplaced { off, end: u64::MAX });
         }
-        Default::default()
+        (None, self.unsure(writing, off..written_to, is_known).unwrap_or_default())
+    }
+
+    /// The pages of a write through the page cache that the kernel must not keep (rule P2). `is_known` says whether the
+    /// client would hear of another mount's change.
+    fn unsure(&self, writing: Writing, written: Range<u64>, is_known: bool) -> Option<Outdated> {
+        let (call, Range { start: off, end }) = (writing.call, written.clone());
+        if writing.from_cache {
+            return None;
+        }
+        let may_miss = self.view.races(call.ino, |races| races.may_miss(&written, call.arrival()));
+        if crate::guard!(REREAD_PAGE_MISSES_WRITE, may_miss == Some(true)) {
+            crate::mark!("written page was read again meanwhile");
+            return Some(Outdated::Unsure { off, end });
+        }
+        // The kernel keeps a page that it had not cached only if the write fills it.
+        let (off, end) = (off.next_multiple_of(PAGE_BYTES), end - end % PAGE_BYTES);
+        (crate::guard!(UNSHARED_WRITE_STAYS_IN_PAGES, !is_known) && off < end)
+            .then_some(Outdated::Unsure { off, end })
     }
 
     /// The tail of a file, if programs would read bytes that were cut off once the file has `size` bytes.
@@ -328,7 +387,7 @@ impl Frontend {
     }
 
     async fn drop_page_of(&self, ino: InodeId, tail: Tail) {
-        self.cache.drop_pages(ino, tail.end..u64::MAX).await;
+        self.pages.drop_from(ino, tail.end).await;
         self.view.tail_dropped(ino, tail);
     }
 
@@ -337,7 +396,11 @@ impl Frontend {
         let (tail, outdated) =
             outcome.map(|len| self.outdated(writing, off, len as u64)).unwrap_or_default();
         let outcome = outcome.map_err(|error| self.failed(writing.call, error));
-        Written { outcome, ino: writing.call.ino, tail, outdated }
+        let call = writing.call;
+        // The kernel takes no notice of the answer to the write-back of a page.
+        let is_held_back =
+            !writing.from_cache && !self.pages.try_upset(call.ino, call.caller.thread);
+        Written { outcome, call, is_held_back, tail, outdated }
     }
 
     /// fallocate(2) with `mode` 0 or FALLOC_FL_KEEP_SIZE. `clears_setid` tells whether it clears setuid and setgid.
@@ -353,7 +416,9 @@ impl Frontend {
         let outcome = self.client.allocate(handle, off, len, mode != 0).await;
         if outcome.is_ok() && mode == 0 {
             self.drop_old_bytes(call.ino, off.saturating_add(len)).await;
-            self.view.extended(call.ino, off.saturating_add(len));
+            self.view.moves_tail(call.ino, off.saturating_add(len));
+            self.view.extends(call.ino, off.saturating_add(len));
+            self.pages.upset(call.ino, call.caller.thread).await;
         }
         self.mode_changed(changed);
         self.settle(call, outcome)

@@ -1,15 +1,11 @@
 //! Names and attributes, which the kernel caches for a while.
 
-use super::view::ALWAYS;
 use super::{Call, Frontend, Request, export};
-use crate::client::cache::truncated_tail::APPLIED_AFTER;
 use crate::client::{Attempt, Handle, NewNode, SetAttr};
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::{Attr, FileKind};
-use crate::seam::now;
 use bytes::Bytes;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Attributes of an inode for the kernel.
@@ -49,7 +45,7 @@ impl Frontend {
         } else {
             self.client.lookup(parent, name).await
         };
-        self.wait_for_reads(&found).await;
+        self.make_way(found.as_ref().ok()).await;
         self.entry(call, (parent, name), found)
     }
 
@@ -59,17 +55,24 @@ impl Frontend {
             return None;
         }
         let attr = self.client.getattr_cached(call.ino)?;
-        if self.is_too_early(&attr) { None } else { Some(self.attributes(call, Ok(attr))) }
+        let must_wait = self.is_too_early(&attr) || self.reader_behind(call, attr.size).is_some();
+        (!must_wait).then(|| self.attributes(call, Ok(attr)))
     }
 
     /// The attributes of an inode.
     pub async fn getattr(&self, call: Call) -> Result<Cacheable, Errno> {
-        let _waiting = self.pages.waits(call.ino);
         if let Some(handle) = self.reader_of_appends(call) {
             self.client.land(handle).await;
         }
-        let found = self.client.getattr(call.ino).await;
-        self.wait_for_reads(&found).await;
+        let mut found = self.client.getattr(call.ino).await;
+        self.make_way(found.as_ref().ok()).await;
+        if let Ok(attr) = &mut found
+            && self.reader_behind(call, attr.size).is_some()
+        {
+            self.raise_size(call, attr.size).await;
+            *attr = self.client.known_attr(call.ino).unwrap_or(*attr);
+            self.make_way(Some(attr)).await;
+        }
         self.attributes(call, found)
     }
 
@@ -77,7 +80,7 @@ impl Frontend {
     /// size, so it must include them wherever they come to lie (rule K3).
     fn reader_of_appends(&self, call: Call) -> Option<Handle> {
         let open = self.client.handles.get(call.handle?).ok()?;
-        let reads_pages = open.readable() && !open.direct.load(Ordering::Relaxed);
+        let reads_pages = open.readable() && open.uses_pages();
         let floats = || crate::guard!(READ_ENDS_BEFORE_OWN_APPEND, open.inode.lock().floats());
         call.handle.filter(|_| reads_pages && floats())
     }
@@ -87,17 +90,17 @@ impl Frontend {
         self.check_lock(call, &set)?;
         self.check_path(call)?;
         let _locked = self.revoker.lock(call.ino, true);
+        let resizing = set.size.map(|_| self.pages.waits(call.ino, 0..0, true));
         let changed = self.client.setattr_by(call.ino, set, call.caller.thread).await;
         let attr = self.settle(call, changed)?;
         if set.size.is_none() {
-            self.wait_for_reads(&Ok(attr)).await;
+            self.make_way(Some(&attr)).await;
         } else {
             self.drop_old_bytes(call.ino, attr.size).await;
         }
-        self.view.sends_attributes(call.ino, attr.change);
-        if self.view.answers_change(call.ino, &attr, &set) {
-            return Ok(self.send_other_mtime(attr));
-        }
+        self.pages.upset(call.ino, call.caller.thread).await;
+        self.view.answers_change(call.ino, &attr, call.caller.thread);
+        drop(resizing);
         // The kernel would take these attributes even after it was told to drop them, so no share may cover them.
         Ok(Cacheable { attr, ttl: self.ttl.min(self.client.cache.timed_for(None, call.ino)) })
     }
@@ -148,7 +151,8 @@ impl Frontend {
         let _locked = self.revoker.lock(parent, true);
         self.pages.drop_listing(parent).await;
         let made = self.client.link(call.ino, parent, name).await;
-        self.wait_for_reads(&made).await;
+        self.make_way(made.as_ref().ok()).await;
+        self.pages.upset(call.ino, call.caller.thread).await;
         self.entry(call, (parent, name), made)
     }
 
@@ -156,7 +160,12 @@ impl Frontend {
     pub async fn unlink(&self, call: Call, name: &[u8]) -> Result<(), Errno> {
         let _locked = self.revoker.lock(call.ino, true);
         self.pages.drop_listing(call.ino).await;
-        self.settle(call, self.client.unlink(call.ino, name).await)
+        let removed = self.client.cache.hint(call.ino, name).map(|inode| inode.id);
+        let outcome = self.client.unlink(call.ino, name).await;
+        if let Some(ino) = removed {
+            self.pages.upset(ino, call.caller.thread).await;
+        }
+        self.settle(call, outcome)
     }
 
     /// Removes an empty directory.
@@ -185,6 +194,9 @@ impl Frontend {
             self.pages.drop_listing(dir).await;
         }
         let renamed = self.client.rename(call.ino, &name, new.0, &new.1, flags).await;
+        if let Some(replaced) = &moved[1] {
+            self.pages.upset(replaced.id, call.caller.thread).await;
+        }
         if renamed.is_ok() {
             self.carry_promises(&(call.ino, name), &new, flags & libc::RENAME_EXCHANGE != 0);
         }
@@ -204,26 +216,6 @@ impl Frontend {
             return Err(self.failed(call, Errno::ESTALE));
         }
         Ok(())
-    }
-
-    /// Whether the kernel must not get these attributes yet; see [`Frontend::wait_for_reads`].
-    pub(super) fn is_too_early(&self, attr: &Attr) -> bool {
-        let tail = self.view.outdated_tail(InodeId(attr.inode), attr.size);
-        tail.is_some_and(|tail| now() < tail.read_at + APPLIED_AFTER)
-    }
-
-    /// Must be called before attributes go to the kernel that may show a size which another mount has changed. If the
-    /// file has grown, waits until the threads that have just read its old end have got their bytes. Linux drops the
-    /// page with the old end by itself, but only after it has recorded the new size.
-    ///
-    /// The kernel must not be told to drop the page here: it would then ignore the attributes that this request asks
-    /// for, and a read would still end at the old size.
-    pub(super) async fn wait_for_reads(&self, found: &Result<Attr, Errno>) {
-        let Ok(attr) = found else { return };
-        let ino = InodeId(attr.inode);
-        if let Some(tail) = self.view.outdated_tail(ino, attr.size) {
-            tokio::time::sleep(now().until(tail.read_at + APPLIED_AFTER)).await;
-        }
     }
 
     /// The answer to a request about a name in a directory.
@@ -249,20 +241,7 @@ impl Frontend {
         if name.is_some() {
             self.names(ino);
         }
-        self.view.sends_size(ino, &attr, call.caller.thread);
-        let hidden = self.view.answers_question(ino, &attr, call.asked);
-        if hidden.is_some_and(|known| !self.client.is_own_since(ino, known)) {
-            return self.send_other_mtime(attr);
-        }
+        self.view.answers_question(ino, &attr, call.asked, call.arrival());
         Cacheable { attr, ttl: self.ttl_of(name, &attr) }
-    }
-
-    /// Attributes with an mtime that is one nanosecond later than the file's. The kernel asks again at once, and drops
-    /// its pages of the file, which may have old content.
-    fn send_other_mtime(&self, mut attr: Attr) -> Cacheable {
-        crate::mark!("mtime shown a nanosecond later");
-        attr.mtime_ns = attr.mtime_ns.saturating_add(1);
-        self.view.answers_question(InodeId(attr.inode), &attr, ALWAYS);
-        Cacheable { attr, ttl: Duration::ZERO }
     }
 }

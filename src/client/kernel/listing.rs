@@ -89,16 +89,19 @@ impl Frontend {
         self.view.close_directory(call.ino);
     }
 
-    /// The open directory with this handle, which the kernel is about to list.
-    pub fn directory(&self, call: Call, handle: u64) -> Arc<OpenDir> {
+    /// The open directory with this handle, which the kernel is about to list, and the call that lists it.
+    pub fn directory(&self, call: Call, handle: u64) -> (Call, Arc<OpenDir>) {
         if self.pages.lists(call.ino, handle) {
             self.view.sees_handle(call.ino, Handle(handle));
         }
-        self.directories.get(handle, call.ino)
+        (call.through(Some(Handle(handle))), self.directories.get(handle, call.ino))
     }
 
     /// [`Frontend::list`] from the client's caches; `None` if the masters must be asked.
     pub fn list_cached(&self, call: Call, dir: &OpenDir, offset: u64) -> Option<Vec<ListedEntry>> {
+        if self.pages.is_overtaken(call) {
+            return None;
+        }
         let entries = self.client.list_cached(dir, offset, ENTRIES, call.lists_attrs())?;
         let is_too_early =
             |entry: &ListedEntry| entry.attr.is_some_and(|attr| self.is_too_early(&attr));
@@ -113,10 +116,11 @@ impl Frontend {
         offset: u64,
     ) -> Result<Vec<ListedEntry>, Errno> {
         let _locked = self.revoker.lock(call.ino, false);
+        self.pages.drop_overtaken(call).await;
         let listed = self.client.list(dir, offset, ENTRIES, call.lists_attrs()).await;
         let entries = listed.map_err(|error| self.failed(call, error))?;
         for attr in entries.iter().filter_map(|entry| entry.attr) {
-            self.wait_for_reads(&Ok(attr)).await;
+            self.make_way(Some(&attr)).await;
         }
         Ok(entries)
     }
@@ -135,18 +139,13 @@ impl Frontend {
     ) {
         let with_attrs = call.lists_attrs();
         let mut add_or_full = |entry: &ListedEntry| {
-            // A change that the listing would hide must show in the next answer about the file itself.
-            let hides = entry.attr.is_some_and(|attr| self.view.would_hide(entry.inode, &attr));
-            let lasting = entry.attr.filter(|_| with_attrs && !hides);
+            let lasting = entry.attr.filter(|_| with_attrs);
             let name = Some((call.ino, &entry.name[..]));
             let ttl = lasting.map_or(Duration::ZERO, |attr| self.ttl_of(name, &attr));
             let full = add(entry, ttl);
             if let Some(attr) = entry.attr.filter(|_| !full) {
                 self.names(entry.inode);
-                if !hides {
-                    self.view.sends_size(entry.inode, &attr, call.caller.thread);
-                    self.view.answers_question(entry.inode, &attr, call.asked);
-                }
+                self.view.answers_question(entry.inode, &attr, call.asked, call.arrival());
             }
             full
         };

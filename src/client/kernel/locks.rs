@@ -1,6 +1,7 @@
 //! Locks of flock(2) and fcntl(2), and the requests FLUSH and RELEASE, by which the kernel reports a close. The kernel
 //! releases no lock by itself: it leaves that to the mount.
 
+use super::races::Races;
 use super::{Call, Frontend};
 use crate::client::{Handle, LockFound, LockRequest, SetAttr};
 use crate::errno::Errno;
@@ -26,18 +27,11 @@ impl Frontend {
 
     /// Makes the kernel drop its attributes and pages of a file if they may be older than those of the client, or
     /// may show bytes that were lost.
-    ///
-    /// Invalidating only the attributes is not enough. The next read(2) fetches and compares them, but the kernel
-    /// ignores the answer if the mount invalidates them again meanwhile for another program. That read would return
-    /// stale pages.
     async fn drop_older_version(&self, ino: InodeId) {
         let change = self.client.content_version(ino);
-        if let Some(_duty) = self.view.lock(ino, change, self.client.losses()).await {
-            let tail = self.view.outdated_tail(ino, u64::MAX);
-            self.cache.drop_pages(ino, 0..u64::MAX).await;
-            if let Some(tail) = tail {
-                self.view.tail_dropped(ino, tail);
-            }
+        let is_own_since = |old| self.client.is_own_since(ino, old);
+        if let Some(_duty) = self.view.lock(ino, change, self.client.losses(), is_own_since).await {
+            self.pages.drop_all(ino).await;
         }
     }
 
@@ -78,6 +72,9 @@ impl Frontend {
     /// The last descriptor of an open file description is closed. The locks that were taken through it end.
     pub async fn release(&self, call: Call, handle: Handle) {
         self.view.sees_handle(call.ino, handle);
+        if self.view.has_pages(call.ino) && self.opens(call.ino).count() == 1 {
+            self.view.races(call.ino, Races::closed);
+        }
         self.client.release(handle).await;
     }
 }

@@ -16,8 +16,10 @@ mod locks;
 mod open_pages;
 mod opening;
 mod promises;
+mod races;
 mod requests;
 mod revoking;
+mod sizes;
 mod view;
 pub mod xattrs;
 
@@ -53,6 +55,9 @@ pub trait KernelCache: Send + Sync {
     /// Drops the attributes of an inode, and its pages that have any of these bytes. Those of a directory hold its
     /// listing. This waits for reads and writes of these pages, so it must not run on the threads that answer them.
     fn drop_pages(&self, ino: InodeId, bytes: Range<u64>) -> Dropping;
+    /// Copies a byte into the page at this offset, and makes the file at least so long that it has this byte. This waits
+    /// as [`KernelCache::drop_pages`] does.
+    fn store(&self, ino: InodeId, off: u64, byte: u8) -> Dropping;
     /// Invalidates names in a directory. This waits for the directory's lock, even if there are no names, so it must not
     /// run on the threads that answer requests.
     fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) -> Dropping;
@@ -92,10 +97,11 @@ impl Frontend {
     /// For a kernel that has cached nothing yet. It may cache what the mount does not share for `ttl` at most.
     pub fn new(client: Arc<Client>, ttl: Duration, cache: Arc<dyn KernelCache>) -> Frontend {
         let view = Arc::<KernelView>::default();
-        let revoker = Arc::new(Revoker::new(cache.clone(), view.clone()));
+        let pages = OpenPages::new(client.clone(), cache.clone(), view.clone());
+        let revoker = Arc::new(Revoker::new(cache.clone(), pages.clone()));
         client.cache.shares.add_above(Arc::<Revoker>::downgrade(&revoker));
         Frontend {
-            pages: OpenPages::new(client.clone(), cache.clone(), view.clone()),
+            pages,
             client,
             ttl,
             direct_io: AtomicBool::new(false),
@@ -114,6 +120,12 @@ impl Frontend {
     /// outdated page of a mapping over the written bytes.
     pub fn allow_direct_io(&self) {
         self.direct_io.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the kernel must check a file's attributes before each read, and drop its pages if the mtime has changed.
+    /// The mount's own checks are too rare for a very short time to live.
+    pub fn needs_checked_reads(&self) -> bool {
+        self.ttl.min(self.client.limits.attr_ttl) < open_pages::CHECKED_AHEAD
     }
 
     /// Lets the kernel cache names for long. That needs [`NameChange::Expired`], which Linux has from 6.2 on.

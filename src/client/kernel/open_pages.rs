@@ -1,41 +1,71 @@
-//! Makes the kernel drop pages of open files and directories that another mount has changed.
+//! Makes the kernel drop pages of open files and directories that another mount has changed (rule P1).
 //!
-//! read(2) checks a file's attributes first, and an open compares versions. But mappings, sendfile(2) and splice(2) use
-//! cached pages unchecked, and so does a listing that has begun. So the kernel drops them before a notice is
-//! acknowledged. A check every [`CHECKED_EVERY`] finds the changes of files for which no notice comes.
+//! An open compares versions. After that the kernel uses cached pages unchecked, for reads, mappings and listings alike.
+//! So it drops them before a notice is acknowledged. A check every [`CHECKED_EVERY`] finds the changes of files for which
+//! no notice comes.
 //!
-//! A drop makes the kernel ignore the attributes in all answers that it has not applied yet. A read that has asked for
-//! them would go on with the old size. So a drop waits until the kernel has applied a new size.
+//! Each drop of a file's attributes or pages passes through this file, because it is an upset ([`super::races`]).
 
-use super::KernelCache;
+use super::races::Races;
 use super::view::KernelView;
+use super::{Call, KernelCache};
 use crate::client::cache::shares::{Revoke, Revoked};
-use crate::client::{Client, OldPages};
+use crate::client::{Client, Handle, OldPages};
+use crate::errno::Errno;
 use crate::ids::InodeId;
-use crate::seam::{Mono, Mutex, now};
+use crate::seam::{Mutex, now};
+use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
+/// Bytes of the smallest pages that a kernel has.
+pub(super) const PAGE_BYTES: u64 = 4096;
 /// How often the version of each open file with pages is compared with its current one.
 const CHECKED_EVERY: Duration = Duration::from_millis(250);
-/// Longest wait until pages can be dropped. After that, a notice leaves them to the periodic check.
-const DROP_WAITS_MAX: Duration = Duration::from_millis(500);
+/// The check asks the masters about a file whose cached version is not valid for this long any more.
+pub(super) const CHECKED_AHEAD: Duration = Duration::from_millis(500);
+/// The pages of a file go if the masters do not confirm its version within this time.
+const CONFIRMED_WITHIN: Duration = Duration::from_millis(200);
+/// Most files that one check asks about at once.
+const CHECKED_AT_ONCE: usize = 256;
+/// A drop waits this long for earlier requests. Then it leaves out their pages.
+const REQUESTS_WAIT: Duration = Duration::from_millis(100);
+/// How long a drop waits for the pages of a write that is not answered yet. The kernel may keep the last of them locked
+/// until it has the answer, but only if no program can read that page from the cache.
+const WRITTEN_WAIT: Duration = Duration::from_millis(10);
 /// A drop is tried again this often.
 const TRIED_EVERY: Duration = Duration::from_millis(1);
 
+/// No page of a file is older than this.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Version {
+    /// The file's change counter.
+    change: u64,
+    /// How often this mount had lost written bytes.
+    losses: u64,
+}
+
 #[derive(Default)]
 struct State {
-    /// The open files that the kernel may have pages of. No page is older than this version.
-    files: BTreeMap<InodeId, u64>,
+    /// The open files that the kernel may have pages of.
+    files: BTreeMap<InodeId, Version>,
     /// Whether the task of the periodic check runs.
     is_checking: bool,
-    /// Requests that wait, each with its file and its beginning. The kernel may have locked pages for them.
-    waiting: Vec<(InodeId, Mono)>,
-    /// For a directory, the only handle that uses the kernel's cached listing, and whether the kernel may have one.
-    /// With two such handles, an old listing could complete the cache that a newer one has begun to fill.
-    dirs: BTreeMap<InodeId, (u64, bool)>,
+    dirs: BTreeMap<InodeId, Listing>,
+}
+
+/// The kernel's cached listing of an open directory.
+struct Listing {
+    /// The only handle that uses it. With two, an old listing could complete the cache that a newer one has begun to fill.
+    handle: u64,
+    /// Whether the kernel may have any of it.
+    is_cached: bool,
+    /// It was dropped since the handle's last request, whose answer the kernel may have added afterwards.
+    is_overtaken: bool,
 }
 
 /// The open files and directories of one mount that the kernel has pages of.
@@ -46,13 +76,39 @@ pub(super) struct OpenPages {
     state: Mutex<State>,
 }
 
-/// A request about a file's content or attributes that waits. It ends when this is dropped.
-pub(super) struct Waiting<'a>(&'a OpenPages, (InodeId, Mono));
+/// A read, write or change of size that waits. It ends when this is dropped.
+pub(super) struct Waiting<'a> {
+    view: &'a KernelView,
+    ino: InodeId,
+    number: u64,
+}
+
+impl Waiting<'_> {
+    /// Whether the kernel may get the bytes that a read has found; see [`super::races::Races::end_read`].
+    pub fn end_read(&self) -> bool {
+        self.view.races(self.ino, |races| races.end_read(self.number)).unwrap_or(true)
+    }
+}
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let waiting = &mut self.0.state.lock().waiting;
-        waiting.iter().position(|request| *request == self.1).map(|at| waiting.swap_remove(at));
+        self.view.races(self.ino, |races| races.end_wait(self.number));
+    }
+}
+
+/// A drop of a file's attributes or pages. It ends when this is dropped.
+struct Upset<'a> {
+    view: &'a KernelView,
+    ino: InodeId,
+    number: Option<u64>,
+    /// All pages were dropped in one call.
+    is_whole: bool,
+}
+
+impl Drop for Upset<'_> {
+    fn drop(&mut self) {
+        let Some(number) = self.number else { return };
+        self.view.races(self.ino, |races| races.end_drop(number, self.is_whole));
     }
 }
 
@@ -74,7 +130,7 @@ impl OpenPages {
         if self.state.lock().files.contains_key(&ino) {
             return;
         }
-        let version = self.client.known_attr(ino).map_or(0, |attr| attr.change);
+        let version = self.version(ino);
         let mut state = self.state.lock();
         state.files.entry(ino).or_insert(version);
         if !std::mem::replace(&mut state.is_checking, true) {
@@ -87,103 +143,236 @@ impl OpenPages {
         self.state.lock().files.remove(&ino);
     }
 
-    /// Must be called for each read, write and request for attributes that may wait.
-    pub fn waits(&self, ino: InodeId) -> Waiting<'_> {
-        let request = (ino, now());
-        self.state.lock().waiting.push(request);
-        Waiting(self, request)
+    /// Must be called for each request that may wait while the kernel has locked the pages of these bytes. A write
+    /// or a change of size `changes` the file.
+    pub fn waits(&self, ino: InodeId, bytes: Range<u64>, changes: bool) -> Waiting<'_> {
+        let number = self.view.races(ino, |races| races.waits(bytes, changes, now()));
+        Waiting { view: &self.view, ino, number: number.unwrap_or(0) }
     }
 
-    fn is_open(&self, ino: InodeId) -> bool {
+    pub fn is_open(&self, ino: InodeId) -> bool {
         let inode = self.client.cache.table.peek(ino);
         inode.is_some_and(|inode| inode.lock().file.as_ref().is_some_and(|file| file.opens.any()))
     }
 
-    /// Whether the kernel has applied the file's size, and no request waits that began until `until`. A thread that
-    /// waits for a locked page cannot be killed, and would keep this process from ending.
-    fn may_drop(&self, ino: InodeId, until: Mono) -> bool {
-        let waits =
-            self.state.lock().waiting.iter().any(|(of, since)| *of == ino && *since <= until);
-        !waits && !crate::guard!(DROP_HIDES_NEW_SIZE, self.view.is_resizing(ino))
+    fn version(&self, ino: InodeId) -> Version {
+        let change = self.client.known_attr(ino).map_or(0, |attr| attr.change);
+        Version { change, losses: self.client.losses() }
+    }
+
+    /// Whether the client knows of another mount's change or of a loss that the kernel's pages may not show.
+    pub fn are_outdated(&self, ino: InodeId) -> bool {
+        let Some(old) = self.state.lock().files.get(&ino).copied() else { return false };
+        let new = self.version(ino);
+        let is_own = || new.losses == old.losses && self.client.is_own_since(ino, old.change);
+        crate::guard!(MAPPING_STALE_WITHOUT_NOTICE, new != old && !is_own())
+    }
+
+    // ---- upsets ----
+
+    /// Calls `act` on the races about a file, unless the mount must cause no upset now. `Some(None)` if there are none.
+    fn unless_quiet<T>(
+        &self,
+        ino: InodeId,
+        act: impl FnOnce(&mut Races) -> T,
+    ) -> Option<Option<T>> {
+        let done = self.view.races(ino, |races| (!races.is_quiet(now())).then(|| act(races)));
+        done.map_or(Some(None), |done| done.map(Some))
+    }
+
+    /// [`OpenPages::upset`] if it need not wait. Returns whether it was done.
+    pub fn try_upset(&self, ino: InodeId, thread: u32) -> bool {
+        self.unless_quiet(ino, |races| races.upset(thread, now())).is_some()
+    }
+
+    /// Must be called last before a thread gets the answer to a write, a link or an unlink of the file.
+    pub async fn upset(&self, ino: InodeId, thread: u32) {
+        while !self.try_upset(ino, thread) {
+            sleep(TRIED_EVERY).await;
+        }
+    }
+
+    fn try_begin(&self, ino: InodeId) -> Option<Upset<'_>> {
+        let is_open = self.view.has_pages(ino) && self.is_open(ino);
+        let number = self.unless_quiet(ino, |races| races.begin_drop(is_open, now()))?;
+        self.view.attributes_dropped(ino);
+        Some(Upset { view: &self.view, ino, number, is_whole: false })
+    }
+
+    async fn begin(&self, ino: InodeId) -> Upset<'_> {
+        loop {
+            if let Some(upset) = self.try_begin(ino) {
+                return upset;
+            }
+            sleep(TRIED_EVERY).await;
+        }
+    }
+
+    /// Drops the attributes of an inode, unless that must wait. Returns whether it did.
+    pub fn try_drop_attributes(&self, ino: InodeId) -> bool {
+        self.try_begin(ino).map(|_upset| self.cache.drop_attributes(ino)).is_some()
+    }
+
+    /// Drops the attributes of the file that a call opens.
+    pub async fn drop_attributes_for(&self, call: Call) {
+        self.upset(call.ino, call.caller.thread).await;
+        self.cache.drop_attributes(call.ino);
+    }
+
+    async fn empty(&self, ino: InodeId, bytes: Range<u64>) {
+        self.view.races(ino, |races| races.empties(now()));
+        self.cache.drop_pages(ino, bytes).await;
+        self.view.races(ino, |races| races.empties(now()));
+    }
+
+    /// Drops the pages from the one with this offset on.
+    pub async fn drop_from(&self, ino: InodeId, off: u64) {
+        let _upset = self.begin(ino).await;
+        self.empty(ino, off..u64::MAX).await;
+    }
+
+    /// Drops the pages with these bytes, of which a write that is not answered yet may have locked one.
+    pub async fn drop_written(&self, ino: InodeId, bytes: Range<u64>) {
+        let dropping = self.client.runtime.spawn(self.cache.drop_pages(ino, bytes));
+        let _ = timeout(WRITTEN_WAIT, dropping).await;
+    }
+
+    /// Gives the kernel a size by storing the file's last byte. A write may have replaced that, so its page goes again.
+    /// Only drops the attributes if the file has become shorter, or if the kernel has a page with an earlier end.
+    pub async fn store_last(&self, ino: InodeId, size: u64, last: u8) {
+        let _upset = self.begin(ino).await;
+        // From now on a read that finds an earlier end waits for this upset.
+        self.view.races(ino, |races| races.stores(size));
+        let is_cut = self.client.known_attr(ino).is_none_or(|attr| attr.size < size);
+        if is_cut || self.view.outdated_tail(ino, size).is_some() {
+            return self.cache.drop_attributes(ino);
+        }
+        self.cache.store(ino, size - 1, last).await;
+        self.empty(ino, size - 1..size).await;
+        self.view.races(ino, |races| races.stored(size));
+    }
+
+    /// Drops the attributes and all pages of a file. This never waits long for a request: a thread that waits for a
+    /// locked page cannot be killed, and the other pages must go meanwhile.
+    pub async fn drop_all(&self, ino: InodeId) {
+        let began = now();
+        while self.view.races(ino, |races| races.has_waiting(began)) == Some(true)
+            && now().since(began) < REQUESTS_WAIT
+        {
+            sleep(TRIED_EVERY).await;
+        }
+        let mut upset = self.begin(ino).await;
+        self.state.lock().files.remove(&ino);
+        let tail = self.view.outdated_tail(ino, u64::MAX);
+        let skipped = self.view.races(ino, Races::skip_waiting).unwrap_or_default();
+        crate::maybe!(!skipped.is_empty(), "drop leaves out the pages of a waiting request");
+        let mut from = 0;
+        for (bytes, _) in &skipped {
+            let first = bytes.start - bytes.start % PAGE_BYTES;
+            if from < first {
+                self.empty(ino, from..first).await;
+            }
+            from = from.max(bytes.end.next_multiple_of(PAGE_BYTES));
+        }
+        self.empty(ino, from..u64::MAX).await;
+        upset.is_whole = skipped.is_empty();
+        for (written, _) in skipped.into_iter().filter(|(_, is_write)| *is_write) {
+            self.drop_written(ino, written).await;
+        }
+        tail.into_iter().for_each(|tail| self.view.tail_dropped(ino, tail));
     }
 
     /// Drops pages that may show bytes which a truncation has cut off.
     pub async fn drop_old(self: Arc<Self>, old: OldPages) {
-        tokio::time::sleep(old.after).await;
-        let until = now() + DROP_WAITS_MAX;
-        while !self.may_drop(old.inode, Mono(u64::MAX)) && now() < until {
-            tokio::time::sleep(TRIED_EVERY).await;
-        }
-        self.cache.drop_pages(old.inode, old.from..u64::MAX).await;
+        sleep(old.after).await;
+        self.drop_all(old.inode).await;
     }
 
-    /// Drops the pages of a file if [`OpenPages::may_drop`] allows it. Returns whether it did.
-    async fn try_drop(&self, ino: InodeId, until: Mono) -> bool {
-        if !self.may_drop(ino, until) {
-            return false;
-        }
-        self.state.lock().files.remove(&ino);
-        let tail = self.view.outdated_tail(ino, u64::MAX);
-        self.view.attributes_dropped(ino);
-        self.cache.drop_pages(ino, 0..u64::MAX).await;
-        tail.into_iter().for_each(|tail| self.view.tail_dropped(ino, tail));
-        true
-    }
-
-    /// Drops the pages of a file for a notice. `size` is the file's size before the change.
-    async fn drop_for_notice(self: Arc<Self>, ino: InodeId, size: Option<u64>) {
-        let noticed = now();
-        // A read that begins from now on may miss this change, but not an earlier one.
-        let until = if size == self.view.size(ino) { noticed } else { Mono(u64::MAX) };
-        while !self.try_drop(ino, until).await && now().since(noticed) < DROP_WAITS_MAX {
-            tokio::time::sleep(TRIED_EVERY).await;
+    /// Drops the pages of a file if another mount has changed it, or if the client cannot tell.
+    async fn check(&self, ino: InodeId) {
+        let inode = self.client.cache.table.peek(ino);
+        let is_known = inode.is_some_and(|inode| inode.lock().knows_content(now() + CHECKED_AHEAD));
+        let is_sure = is_known || {
+            // A file that the masters no longer have does not change any more.
+            let asked = timeout(CONFIRMED_WITHIN, self.client.loader.getattr_nearest(ino)).await;
+            matches!(asked, Ok(Ok(_) | Err(Errno::ESTALE)))
+        };
+        if crate::guard!(UNCONFIRMED_PAGES_KEPT, !is_sure) || self.are_outdated(ino) {
+            crate::mark!("pages dropped without a notice");
+            self.drop_all(ino).await;
         }
     }
 
-    /// Drops the pages of a file if another mount has changed it since this version.
-    async fn check(&self, ino: InodeId, version: u64) {
-        let Ok(attr) = self.client.getattr(ino).await else { return };
-        let is_outdated = attr.change != version && !self.client.is_own_since(ino, version);
-        if !crate::guard!(MAPPING_STALE_WITHOUT_NOTICE, is_outdated) {
-            if let Some(known) = self.state.lock().files.get_mut(&ino) {
-                *known = if *known == version { attr.change } else { *known };
+    /// Checks all open files with pages, and forgets the closed ones.
+    async fn check_all(self: Arc<Self>) {
+        let mut files = self.state.lock().files.clone();
+        files.retain(|ino, version| {
+            if self.is_open(*ino) {
+                return true;
             }
-        } else if self.state.lock().files.get(&ino) == Some(&version) {
-            crate::mark!("outdated pages found without a notice");
-            self.try_drop(ino, Mono(u64::MAX)).await;
-        }
+            // The next open compares versions. One that comes at this moment must not lose its entry.
+            self.starts_anew(*ino);
+            if self.is_open(*ino) {
+                self.state.lock().files.insert(*ino, *version);
+            }
+            false
+        });
+        let files = futures_util::stream::iter(files.into_keys());
+        files.for_each_concurrent(CHECKED_AT_ONCE, |ino| self.check(ino)).await;
     }
 
     // ---- directories ----
 
     /// Lets a new handle of a directory use the kernel's cached listing, unless another one does.
     pub fn open_listing(&self, dir: InodeId, handle: u64) -> bool {
-        self.state.lock().dirs.entry(dir).or_insert((handle, true)).0 == handle
+        let new = Listing { handle, is_cached: true, is_overtaken: false };
+        self.state.lock().dirs.entry(dir).or_insert(new).handle == handle
     }
 
     /// The kernel gets entries through this handle. Returns whether it caches them.
     pub fn lists(&self, dir: InodeId, handle: u64) -> bool {
         let mut state = self.state.lock();
-        let caching = state.dirs.get_mut(&dir).filter(|(caching, _)| *caching == handle);
-        caching.map(|(_, is_cached)| *is_cached = true).is_some()
+        let listing = state.dirs.get_mut(&dir).filter(|listing| listing.handle == handle);
+        listing.map(|listing| listing.is_cached = true).is_some()
+    }
+
+    /// Whether [`OpenPages::drop_overtaken`] has work to do.
+    pub fn is_overtaken(&self, call: Call) -> bool {
+        let state = self.state.lock();
+        let listing =
+            state.dirs.get(&call.ino).filter(|listing| call.handle == Some(Handle(listing.handle)));
+        crate::guard!(LATE_ENTRIES_STAY_LISTED, listing.is_some_and(|listing| listing.is_overtaken))
+    }
+
+    /// Must be called before the handle gets more entries. The kernel uses its cache only when an answer has completed it.
+    pub async fn drop_overtaken(&self, call: Call) {
+        let dir = call.ino;
+        if self.is_overtaken(call) {
+            self.state.lock().dirs.entry(dir).and_modify(|listing| listing.is_overtaken = false);
+            self.view.attributes_dropped(dir);
+            self.cache.drop_pages(dir, 0..u64::MAX).await;
+        }
     }
 
     /// The handle uses the cached listing no more.
     pub fn close_listing(&self, dir: InodeId, handle: u64) {
         let dirs = &mut self.state.lock().dirs;
-        if dirs.get(&dir).is_some_and(|(caching, _)| *caching == handle) {
+        if dirs.get(&dir).is_some_and(|listing| listing.handle == handle) {
             dirs.remove(&dir);
         }
     }
 
-    fn take_listing(&self, dir: InodeId) -> bool {
-        let mut state = self.state.lock();
-        state.dirs.get_mut(&dir).is_some_and(|(_, is_cached)| std::mem::take(is_cached))
+    /// Whether the listing must be dropped. `is_locked` says that the kernel has applied all answers.
+    fn take_listing(&self, dir: InodeId, is_locked: bool) -> bool {
+        self.state.lock().dirs.get_mut(&dir).is_some_and(|listing| {
+            listing.is_overtaken |= listing.is_cached && !is_locked;
+            std::mem::take(&mut listing.is_cached)
+        })
     }
 
     /// Must be called before this mount changes a directory. The kernel notices that only at the start of a listing.
     pub async fn drop_listing(&self, dir: InodeId) {
-        if self.take_listing(dir) {
+        if self.take_listing(dir, true) {
             self.view.attributes_dropped(dir);
             self.cache.drop_pages(dir, 0..u64::MAX).await;
         }
@@ -193,20 +382,9 @@ impl OpenPages {
 /// Checks the open files with pages until there are none.
 async fn check_regularly(pages: Weak<OpenPages>) {
     loop {
-        tokio::time::sleep(CHECKED_EVERY).await;
+        sleep(CHECKED_EVERY).await;
         let Some(pages) = pages.upgrade() else { return };
-        let files = pages.state.lock().files.clone();
-        for (ino, version) in files {
-            if pages.is_open(ino) {
-                pages.check(ino, version).await;
-                continue;
-            }
-            // The next open compares versions. One that comes at this moment must not lose its entry.
-            pages.starts_anew(ino);
-            if pages.is_open(ino) {
-                pages.state.lock().files.insert(ino, version);
-            }
-        }
+        pages.clone().check_all().await;
         let mut state = pages.state.lock();
         state.is_checking = !state.files.is_empty();
         if !state.is_checking {
@@ -216,7 +394,7 @@ async fn check_regularly(pages: Weak<OpenPages>) {
 }
 
 impl Revoke for OpenPages {
-    /// If all shares end, files keep their pages until the periodic check finds a change. Otherwise each election would
+    /// If all shares end, files keep their pages if the masters confirm their versions. Otherwise each election would
     /// empty the page cache.
     fn revoke(self: Arc<Self>, what: Revoked<'_>) -> Option<BoxFuture<'static, ()>> {
         let mut changed: Vec<InodeId> = match what {
@@ -226,12 +404,14 @@ impl Revoke for OpenPages {
         changed.sort_unstable();
         changed.dedup();
         let mut drops = Vec::new();
+        if matches!(what, Revoked::All) && !self.state.lock().files.is_empty() {
+            drops.push(self.clone().check_all().boxed());
+        }
         for ino in changed {
-            let has_pages = self.state.lock().files.contains_key(&ino);
-            if crate::guard!(NOTICE_LEAVES_PAGES, has_pages) && self.is_open(ino) {
-                let size = self.client.known_attr(ino).map(|attr| attr.size);
-                drops.push(self.clone().drop_for_notice(ino, size).boxed());
-            } else if self.take_listing(ino) {
+            if crate::guard!(NOTICE_LEAVES_PAGES, self.view.has_pages(ino)) && self.is_open(ino) {
+                let pages = self.clone();
+                drops.push(async move { pages.drop_all(ino).await }.boxed());
+            } else if self.take_listing(ino, false) {
                 self.view.attributes_dropped(ino);
                 drops.push(self.cache.drop_pages(ino, 0..u64::MAX));
             }

@@ -50,16 +50,19 @@ impl Frontend {
         if let Some(attr) = known {
             self.drop_tail(call.ino, attr.size).await;
         }
-        let caches = self.view.open(call.ino, handle, known.as_ref(), losses).await;
+        let mut opened = self.opened(call.ino, handle, flags);
+        let is_own_since = |old| self.client.is_own_since(call.ino, old);
+        let caches = self.view.open(call.ino, handle, known.as_ref(), losses, is_own_since).await;
         if caches.keep_pages {
             self.pages.fills(call.ino);
         } else if self.opens(call.ino).count() == 1 {
             self.pages.starts_anew(call.ino);
         }
         if caches.stale_attrs {
-            self.cache.drop_attributes(call.ino);
+            self.pages.drop_attributes_for(call).await;
         }
-        Ok(self.opened(call.ino, handle, flags, caches.keep_pages))
+        opened.keep_pages = caches.keep_pages;
+        Ok(opened)
     }
 
     /// Creates a regular file and opens it.
@@ -74,11 +77,11 @@ impl Frontend {
         let created = self.client.create_by_path(call.ino, name, new, call.attempt).await;
         let (attr, handle) = self.settle(call, created)?;
         let found = self.send(call, Some((call.ino, name)), attr);
-        Ok((found, self.opened(InodeId(attr.inode), handle, new.flags, false)))
+        Ok((found, self.opened(InodeId(attr.inode), handle, new.flags)))
     }
 
     /// Decides how the kernel treats a descriptor, and records that.
-    fn opened(&self, ino: InodeId, handle: Handle, flags: i32, keep_pages: bool) -> Opened {
+    fn opened(&self, ino: InodeId, handle: Handle, flags: i32) -> Opened {
         let needs_pages =
             crate::guard!(WRITE_LEAVES_STALE_PAGES, !self.direct_io.load(Ordering::Relaxed));
         let direct = if needs_pages {
@@ -96,7 +99,7 @@ impl Frontend {
         if !direct && flags & libc::O_ACCMODE != libc::O_WRONLY {
             self.view.reads_pages(ino);
         }
-        Opened { handle, direct, flushes: flushes(flags), keep_pages }
+        Opened { handle, direct, flushes: flushes(flags), keep_pages: false }
     }
 }
 

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 /// How long the kernel may cache what the mount shares. The kernel does so even while the mount's process is stopped.
 const SHARED_TTL: Duration = Duration::from_secs(300);
-/// After a notice the kernel gets no time to live for this long, so that the next notices need nothing of it.
+/// For this long after a notice of an inode, its names get no time to live, so that the next notices need no lock of a
+/// directory.
 const BUSY_FOR: Duration = Duration::from_secs(2);
 /// Promises that have expired are removed only if there are more promises than this.
 const PRUNED_ABOVE: usize = 1024;
@@ -128,7 +129,7 @@ impl Frontend {
         let (mut until, is_changing) =
             (state.shared_until(), state.is_dirty() || state.ahead.early > 0);
         let is_newest = state.attr.is_some_and(|known| known.change == attr.change);
-        if now < until && (is_busy(state.last_notice()) || !is_newest) {
+        if now < until && ((name.is_some() && is_busy(state.last_notice())) || !is_newest) {
             return Standing::Fleeting;
         }
         drop(state);
@@ -143,7 +144,9 @@ impl Frontend {
                 names.valid().shared_until()
             });
             let is_right = is_lasting || names.hint(name) == Some(ino);
-            if now < until && (is_busy(state.last_notice()) || !is_right) {
+            // While both mounts change the directory, its lock would often keep a removed name from going (rule S4).
+            let is_changed_here = || self.client.session.leases.is_watched(dir.id, now);
+            if now < until && (!is_right || (is_busy(state.last_notice()) && is_changed_here())) {
                 return Standing::Fleeting;
             }
         }

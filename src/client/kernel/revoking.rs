@@ -10,8 +10,8 @@
 //! has. A name that was dropped stays so, but an expired one would be renewed: so names expire only after
 //! [`APPLIED_AFTER`].
 
+use super::open_pages::OpenPages;
 use super::promises::{Name, Promise, Promises};
-use super::view::KernelView;
 use super::{KernelCache, NameChange};
 use crate::client::cache::shares::{Revoke, Revoked};
 use crate::client::cache::truncated_tail::APPLIED_AFTER;
@@ -36,7 +36,7 @@ pub(super) struct Revoker {
     /// Whether the kernel can expire a name without detaching what is mounted below it.
     pub can_expire: AtomicBool,
     cache: Arc<dyn KernelCache>,
-    view: Arc<KernelView>,
+    pages: Arc<OpenPages>,
     /// Requests under way for which the kernel has locked a directory.
     locks: Mutex<Vec<DirLock>>,
     /// Inodes that the kernel may reach by a name that is gone, with the number of revocations that doubt each.
@@ -135,10 +135,10 @@ impl Plan {
 }
 
 impl Revoker {
-    pub fn new(cache: Arc<dyn KernelCache>, view: Arc<KernelView>) -> Revoker {
+    pub fn new(cache: Arc<dyn KernelCache>, pages: Arc<OpenPages>) -> Revoker {
         let (promises, locks, doubtful) = Default::default();
         let (can_expire, doubts) = Default::default();
-        Revoker { promises, can_expire, cache, view, locks, doubtful, doubts }
+        Revoker { promises, can_expire, cache, pages, locks, doubtful, doubts }
     }
 
     /// Must be called for each request that may wait while the kernel has locked this directory.
@@ -184,15 +184,15 @@ impl Revoker {
         let Plan { number, attrs, dirs } = plan;
         let me = self.clone();
         // A thread that serves the kernel must not spend long here.
-        if dirs.is_empty() && attrs.len() <= 64 {
-            self.drop_attributes(&attrs);
+        let drops = |ino: &InodeId| self.pages.try_drop_attributes(*ino);
+        if dirs.is_empty() && attrs.len() <= 64 && attrs.iter().all(drops) {
             self.forget(number, &attrs, []);
             return None;
         }
         Some(
             async move {
                 for some in attrs.chunks(256) {
-                    me.drop_attributes(some);
+                    me.drop_attributes(some).await;
                     tokio::task::yield_now().await;
                 }
                 for (dir, work) in dirs {
@@ -204,10 +204,14 @@ impl Revoker {
         )
     }
 
-    fn drop_attributes(&self, inodes: &[InodeId]) {
-        for ino in inodes {
-            self.view.attributes_dropped(*ino);
-            self.cache.drop_attributes(*ino);
+    async fn drop_attributes(&self, inodes: &[InodeId]) {
+        let mut left = inodes.to_vec();
+        loop {
+            left.retain(|ino| !self.pages.try_drop_attributes(*ino));
+            if left.is_empty() {
+                return;
+            }
+            tokio::time::sleep(CHECKED_EVERY).await;
         }
     }
 
@@ -246,7 +250,7 @@ impl Revoker {
                 tokio::time::sleep(CHECKED_EVERY).await;
             }
             me.cache.drop_names(dir, names.clone()).await;
-            me.drop_attributes(&added);
+            me.drop_attributes(&added).await;
             me.forget(number, &[], names.into_iter().map(|(name, _)| (dir, name)));
         });
         let until = now() + LOCK_WAIT_MAX;
@@ -258,8 +262,8 @@ impl Revoker {
             }
             crate::mark!("notice acknowledged while a directory is locked");
             self.change_doubts(&named, 1);
-            self.drop_attributes(&young);
-            self.drop_attributes(&named);
+            self.drop_attributes(&young).await;
+            self.drop_attributes(&named).await;
             let me = self.clone();
             seam::spawn(async move {
                 let _ = task.await;

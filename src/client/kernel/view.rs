@@ -1,19 +1,21 @@
-//! Which version of each inode the kernel has cached. An open compares it with the file's current version: if the file
-//! has changed, the kernel must drop its attributes and pages (close-to-open coherence), otherwise it keeps them.
+//! Which version of each inode the kernel has cached. An open compares it with the file's current version: if another
+//! mount has changed the file, the kernel must drop its attributes and pages (close-to-open coherence), otherwise it keeps them.
 //!
 //! The version of a file is its change counter, which the masters increase with every change.
 
 mod locks;
 mod records;
-mod times;
 
 pub use records::Pruning;
 
+use super::races::{Arrival, Races};
 use crate::client::Handle;
+use crate::client::cache::truncated_tail::APPLIED_AFTER;
 use crate::ids::InodeId;
 use crate::pb::Attr;
 use crate::seam::{Mono, Mutex, MutexGuard, now};
 use records::Shard;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 
@@ -22,7 +24,7 @@ pub const ALWAYS: u64 = u64::MAX;
 /// Number of hash maps, each with its own lock, so that threads seldom wait for each other.
 const SHARDS: usize = 16;
 
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Known {
     /// Answers that have named the inode, less those that the kernel has returned by FORGET.
     lookups: u64,
@@ -30,18 +32,13 @@ struct Known {
     named_at: Mono,
     /// Version of the attributes that the kernel got last.
     attrs: Option<u64>,
-    /// The version at which the kernel was told to drop its attributes, if it has got none since. It must not be told
-    /// again: it would ignore the attributes that another thread is just asking for, and that thread would read up to
-    /// the old size.
-    attrs_dropped: Option<u64>,
-    /// An answer has brought a new size while the kernel's old one was still valid. The kernel applies an answer only
-    /// when the thread that asked for it runs, and until then other threads would read up to the old size.
-    size_in_doubt: bool,
     /// [`KernelView::moment`] when the kernel last got attributes, or was told to drop them. It ignores the attributes in
     /// answers to older requests.
     updated: u64,
-    /// What the kernel compares with the next attributes.
-    shown: times::Shown,
+    /// The least and the most that the kernel's size may be, until `races` knows that.
+    sizes: Option<(u64, u64)>,
+    /// Exists once a descriptor was opened that reads through the page cache.
+    races: Option<Box<Races>>,
     /// Version of the file at an open or lock. The kernel has no older pages. `None` if there is no such version.
     pages: Option<u64>,
     /// The latest open that has told the kernel to drop the pages, and the version at that open. The kernel drops them
@@ -56,27 +53,8 @@ struct Known {
     /// Open descriptors, if this is a directory.
     directories: u32,
     tail: Option<Tail>,
-    /// The thread that has got a new size, and by when the kernel has applied that.
-    resized: (u32, Mono),
     /// Since an append last made the kernel drop pages, it has read none from this offset on.
     read_to: u64,
-}
-
-impl Known {
-    fn gets_attributes(&mut self, change: u64) {
-        self.attrs = Some(change);
-        // The kernel ignores older attributes than those that it was told to drop.
-        self.attrs_dropped.take_if(|dropped| *dropped <= change);
-    }
-
-    fn drops_attributes(&mut self, change: u64) -> bool {
-        let may_be_old = std::mem::take(&mut self.size_in_doubt) || self.attrs != Some(change);
-        let drops = may_be_old && self.attrs_dropped != Some(change);
-        if drops {
-            self.attrs_dropped = Some(change);
-        }
-        drops
-    }
 }
 
 /// The end of a file that the kernel got with a page read. The kernel has filled the rest of that page with zeros.
@@ -87,8 +65,6 @@ impl Known {
 pub struct Tail {
     /// The smallest of the ends that the kernel got.
     pub end: u64,
-    /// When the kernel last got one.
-    pub read_at: Mono,
     /// The kernel has got bytes that a truncation had cut off instead of the zeros, perhaps in further pages too.
     pub has_old_bytes: bool,
     /// Counts the reads that found the end, to tell whether there was another one while the page was dropped.
@@ -137,12 +113,60 @@ impl KernelView {
         shard.records.entry(ino).or_insert_with(|| Known { losses, updated, ..Known::default() })
     }
 
-    /// Records that the kernel gets attributes of version `change`.
-    pub fn sends_attributes(&self, ino: InodeId, change: u64) {
+    /// Calls `act` on the races about a file; `None` if no program has opened it for reads through the page cache.
+    pub fn races<T>(&self, ino: InodeId, act: impl FnOnce(&mut Races) -> T) -> Option<T> {
+        self.shard(ino).records.get_mut(&ino)?.races.as_deref_mut().map(act)
+    }
+
+    /// Records that a descriptor was opened that reads through the page cache.
+    pub fn reads_pages(&self, ino: InodeId) {
         let mut shard = self.shard(ino);
         let known = self.known(&mut shard, ino);
-        known.updated = self.next_moment();
-        known.gets_attributes(change);
+        known.races.get_or_insert_with(|| Box::new(Races::new(known.sizes.unwrap_or_default())));
+    }
+
+    /// Whether such a descriptor was ever opened.
+    pub fn has_pages(&self, ino: InodeId) -> bool {
+        self.races(ino, |_| ()).is_some()
+    }
+
+    /// Records that the kernel gets attributes in the answer to a request such as LOOKUP or GETATTR, which began at the
+    /// moment `asked`.
+    pub fn answers_question(&self, ino: InodeId, attr: &Attr, asked: u64, arrival: Arrival) {
+        let mut shard = self.shard(ino);
+        let known = self.known(&mut shard, ino);
+        let (is_late, size) = (known.updated > asked, attr.size);
+        let (least, most) = known.sizes.unwrap_or((size, size));
+        known.sizes = Some((least.min(size), most.max(size)));
+        known.races.iter_mut().for_each(|races| races.answers(size, arrival, is_late, now()));
+        if is_late {
+            crate::mark!("kernel ignores the attributes of a late answer");
+            return;
+        }
+        self.takes(known, attr);
+    }
+
+    /// Records that `thread` gets attributes in the answer to SETATTR.
+    pub fn answers_change(&self, ino: InodeId, attr: &Attr, thread: u32) {
+        let mut shard = self.shard(ino);
+        let known = self.known(&mut shard, ino);
+        known.sizes = Some((attr.size, attr.size));
+        known.races.iter_mut().for_each(|races| races.answers_change(attr.size, thread, now()));
+        self.takes(known, attr);
+    }
+
+    fn takes(&self, known: &mut Known, attr: &Attr) {
+        (known.updated, known.attrs) = (self.next_moment(), Some(attr.change));
+        // With a new size the kernel drops all pages of the file.
+        known.tail.take_if(|tail| tail.end < attr.size);
+    }
+
+    /// The kernel makes the file at least this long by itself. Returns [`KernelView::has_pages`].
+    pub fn extends(&self, ino: InodeId, size: u64) -> bool {
+        let mut shard = self.shard(ino);
+        let Some(known) = shard.records.get_mut(&ino) else { return false };
+        known.sizes = known.sizes.map(|(least, most)| (least.max(size), most.max(size)));
+        known.races.as_mut().map(|races| races.extends(size, now())).is_some()
     }
 
     /// Records that the kernel is told to drop the inode's attributes, so that it ignores the answers under way.
@@ -152,12 +176,13 @@ impl KernelView {
         }
     }
 
-    /// Records that the kernel has asked for the bytes of a file up to `end`, and may keep their pages.
-    pub fn sends_pages(&self, ino: InodeId, end: u64) {
+    /// Records that the kernel has asked for these bytes of a file, and may keep their pages.
+    pub fn sends_pages(&self, ino: InodeId, bytes: Range<u64>, thread: u32) {
         if let Some(known) = self.shard(ino).records.get_mut(&ino)
-            && known.shown.has_pages
+            && let Some(races) = &mut known.races
         {
-            known.read_to = known.read_to.max(end);
+            known.read_to = known.read_to.max(bytes.end);
+            races.reads(bytes, thread, now());
         }
     }
 
@@ -176,12 +201,12 @@ impl KernelView {
     /// The same for a read that may have got bytes from before a truncation behind that end.
     pub fn sends_tail(&self, ino: InodeId, end: u64, has_old_bytes: bool) {
         if let Some(known) = self.shard(ino).records.get_mut(&ino)
-            && known.shown.has_pages
+            && known.races.is_some()
         {
             let (old, reads) = known.tail.map_or((end, 0), |tail| (tail.end, tail.reads));
             let (end, reads) = (old.min(end), reads.wrapping_add(1));
             let has_old_bytes = has_old_bytes || known.tail.is_some_and(|tail| tail.has_old_bytes);
-            known.tail = Some(Tail { end, read_at: now(), has_old_bytes, reads });
+            known.tail = Some(Tail { end, has_old_bytes, reads });
         }
     }
 
@@ -193,7 +218,7 @@ impl KernelView {
 
     /// The kernel has made the file longer by itself, so that it has `size` bytes now. Its page with the old end is right
     /// up to there: it has the written bytes, or zeros where nothing was written.
-    pub fn extended(&self, ino: InodeId, size: u64) {
+    pub fn moves_tail(&self, ino: InodeId, size: u64) {
         if let Some(known) = self.shard(ino).records.get_mut(&ino)
             && let Some(tail) = &mut known.tail
         {
@@ -210,13 +235,15 @@ impl KernelView {
 
     /// Records that a file is opened. `attr` are its current attributes, if known. `losses` is how often this mount has
     /// lost written bytes of any file before they were committed. The kernel's pages may still have lost bytes, and the
-    /// file's version does not show this. So after a new loss all pages of the file are dropped.
+    /// file's version does not show this. So after a new loss all pages of the file are dropped. `is_own_since` tells
+    /// whether this mount has made all changes since a version; the pages show these.
     pub async fn open(
         &self,
         ino: InodeId,
         handle: Handle,
         attr: Option<&Attr>,
         losses: u64,
+        is_own_since: impl Fn(u64) -> bool,
     ) -> AtOpen {
         self.losses.fetch_max(losses, Ordering::Relaxed);
         let mut shard = self.shard_after_drop(ino).await;
@@ -227,20 +254,21 @@ impl KernelView {
             return AtOpen { stale_attrs: true, keep_pages: false };
         };
         let lost = std::mem::replace(&mut known.losses, losses) != losses;
-        let is_resized = known.size_in_doubt || known.shown.size != size;
-        let stale_attrs = lost || known.drops_attributes(change);
+        // The kernel applies an answer only when the thread that asked for it runs. Until then other threads would read
+        // up to the old size.
+        let sizes = known.races.as_mut().map(|races| races.sizes(now()));
+        let is_unsure = sizes.is_some_and(|sizes| sizes != (size, size));
+        let stale_attrs = lost || is_unsure || known.attrs != Some(change);
         if stale_attrs {
             known.updated = self.next_moment();
         }
         if lost {
             known.fit_for_locks = None;
-        } else if stale_attrs && is_resized {
-            // A lock must not drop the attributes again: see `Known::attrs_dropped`. Its owner's read asks for them.
-            known.fit_for_locks = Some(change);
         }
-        let keep_pages = !lost && known.pages == Some(change);
+        let keep_pages = !lost && known.pages.is_some_and(|old| old == change || is_own_since(old));
         if !keep_pages {
             (known.pages, known.opening) = (None, Some((handle, change)));
+            known.races.iter_mut().for_each(|races| races.empties(now() + APPLIED_AFTER));
         }
         AtOpen { stale_attrs, keep_pages }
     }
@@ -303,8 +331,17 @@ mod tests {
         open_and_use(view, Some(&attr), losses)
     }
 
+    fn answers(view: &KernelView, change: u64, size: u64, asked: u64) {
+        let attr = Attr { change, size, ..Attr::default() };
+        view.answers_question(FILE, &attr, asked, Arrival { thread: 1, at: now() });
+    }
+
+    pub(super) fn sends(view: &KernelView, change: u64) {
+        answers(view, change, 0, ALWAYS);
+    }
+
     fn open_and_use(view: &KernelView, attr: Option<&Attr>, losses: u64) -> AtOpen {
-        let caches = view.open(FILE, Handle(1), attr, losses).now_or_never().unwrap();
+        let caches = view.open(FILE, Handle(1), attr, losses, |_| false).now_or_never().unwrap();
         view.sees_handle(FILE, Handle(1));
         caches
     }
@@ -315,7 +352,10 @@ mod tests {
         let view = KernelView::default();
         let keeps = |handle, change| {
             let attr = Attr { change, ..Attr::default() };
-            view.open(FILE, Handle(handle), Some(&attr), 0).now_or_never().unwrap().keep_pages
+            view.open(FILE, Handle(handle), Some(&attr), 0, |_| false)
+                .now_or_never()
+                .unwrap()
+                .keep_pages
         };
         assert!(!keeps(1, 1) && !keeps(2, 2));
         view.sees_handle(FILE, Handle(1));
@@ -327,12 +367,11 @@ mod tests {
     #[test]
     fn pages_are_kept_if_two_opens_find_the_same_version() {
         let view = KernelView::default();
-        view.sends_attributes(FILE, 1);
+        sends(&view, 1);
         assert_eq!(open(&view, Some(1)), DROP_PAGES);
         assert_eq!(open(&view, Some(1)), KEEP_ALL);
         assert_eq!(open(&view, Some(2)), DROP_ALL);
-        assert_eq!(open(&view, Some(2)), KEEP_ALL, "the kernel asks for the attributes now");
-        view.sends_attributes(FILE, 2);
+        sends(&view, 2);
         assert_eq!(open(&view, Some(2)), KEEP_ALL);
         assert_eq!(open(&view, None), DROP_ALL);
         assert_eq!(open(&view, Some(2)), DROP_PAGES);
@@ -341,9 +380,44 @@ mod tests {
     }
 
     #[test]
+    fn an_open_does_not_rely_on_a_size_that_the_kernel_may_not_have_applied() {
+        let view = KernelView::default();
+        answers(&view, 5, 100, ALWAYS);
+        view.reads_pages(FILE);
+        answers(&view, 6, 200, ALWAYS);
+        assert!(open_sized(&view, 6, 200, 0).stale_attrs);
+        view.answers_change(FILE, &Attr { change: 6, size: 200, ..Attr::default() }, 1);
+        view.races(FILE, |races| races.sees(Arrival { thread: 1, at: now() }, false));
+        assert!(!open_sized(&view, 6, 200, 0).stale_attrs);
+    }
+
+    /// Another mount has changed the file. The kernel must drop the old attributes at the next open, although an answer
+    /// had the new ones.
+    #[test]
+    fn the_kernel_ignores_attributes_that_it_asked_for_before_others_came() {
+        let view = KernelView::default();
+        let lookup = view.moment();
+        answers(&view, 6, 0, view.moment());
+        answers(&view, 7, 0, lookup);
+        assert!(open_sized(&view, 7, 0, 0).stale_attrs);
+        answers(&view, 7, 0, view.moment());
+        assert!(!open_sized(&view, 7, 0, 0).stale_attrs);
+    }
+
+    /// A program makes a file longer. The kernel drops its pages by itself then.
+    #[test]
+    fn a_new_size_replaces_the_old_end() {
+        let view = KernelView::default();
+        view.reads_pages(FILE);
+        view.sends_end(FILE, 90);
+        view.answers_change(FILE, &Attr { size: 100, ..Attr::default() }, 1);
+        assert_eq!(view.outdated_tail(FILE, 100), None);
+    }
+
+    #[test]
     fn a_tail_is_outdated_until_its_page_was_dropped() {
         let view = KernelView::default();
-        view.sends_attributes(FILE, 1);
+        sends(&view, 1);
         view.sends_end(FILE, 100);
         assert_eq!(view.outdated_tail(FILE, 101), None, "all reads have bypassed the page cache");
         view.reads_pages(FILE);
@@ -356,7 +430,7 @@ mod tests {
         view.tail_dropped(FILE, tail);
         assert_eq!(view.outdated_tail(FILE, 102), None);
         view.sends_end(FILE, 102);
-        view.extended(FILE, 110);
+        view.moves_tail(FILE, 110);
         assert_eq!(view.outdated_tail(FILE, 110), None);
         assert!(view.outdated_tail(FILE, 111).is_some(), "another mount has appended a byte");
     }
@@ -364,12 +438,12 @@ mod tests {
     #[test]
     fn the_first_open_after_a_loss_drops_the_pages() {
         let view = KernelView::default();
-        view.sends_attributes(FILE, 1);
+        sends(&view, 1);
         assert_eq!(open_sized(&view, 1, 0, 0), DROP_PAGES);
         assert_eq!(open_sized(&view, 1, 0, 1), DROP_ALL);
         assert_eq!(open_sized(&view, 1, 0, 1), KEEP_ALL);
         view.forget(FILE, 1, |_| false);
-        view.sends_attributes(FILE, 1);
+        sends(&view, 1);
         assert_eq!(open_sized(&view, 1, 0, 1), DROP_PAGES, "attributes from after the loss");
     }
 }

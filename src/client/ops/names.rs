@@ -278,6 +278,9 @@ impl Client {
         if early().is_some() {
             return Ok(());
         }
+        if let Some(inode) = self.cache.hint(parent, name) {
+            self.give_back_for_rename(&inode, new_parent);
+        }
         let (pin_victim, removal) = self.prepare_removal(new_parent, new_name);
         let op = Op::Rename(pb::RenameOp {
             parent: parent.get(),

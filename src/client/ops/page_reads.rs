@@ -15,7 +15,7 @@ const CHECK_AGAIN: Duration = Duration::from_millis(5);
 
 impl Client {
     /// [`Client::read`] for the kernel's page cache, on behalf of `thread` (0 if that is not known). While the kernel
-    /// may not know yet that the file was truncated, it gets the bytes from before the truncation.
+    /// may not know yet that this mount has truncated the file, it gets the bytes from before the truncation.
     pub async fn read_pages(
         &self,
         handle: Handle,
@@ -33,19 +33,8 @@ impl Client {
                         return Ok(Pages { pieces, old: None });
                     }
                 }
-                Some((parts, foreign)) => match self.old_bytes(parts).await {
+                Some(parts) => match self.old_bytes(parts).await {
                     Some(pieces) => {
-                        return Ok(Pages { pieces, old: open.inode.lock().old_pages() });
-                    }
-                    None if foreign => {
-                        // An ordinary read also fetches the file's current extents. They may be needed for the bytes of
-                        // the page that are still part of the file.
-                        let pieces = self.read(handle, off, len).await?;
-                        let old = match plan_old(&open, read) {
-                            Some((parts, _)) => self.old_bytes(parts).await,
-                            None => None,
-                        };
-                        let Some(pieces) = old else { return Ok(Pages { pieces, old: None }) };
                         return Ok(Pages { pieces, old: open.inode.lock().old_pages() });
                     }
                     // The kernel would fill a short answer with zeros: wait until it has the new size.
@@ -65,7 +54,7 @@ impl Client {
     ) -> Option<Pages> {
         let open = self.handles.get(handle).ok()?;
         let read = PageRead::begin(off, len, thread);
-        if let Some((parts, _)) = plan_old(&open, read) {
+        if let Some(parts) = plan_old(&open, read) {
             let pieces = self.cached(parts)?;
             return Some(Pages { pieces, old: open.inode.lock().old_pages() });
         }
@@ -82,7 +71,7 @@ impl Client {
 
 /// `InodeState::plan_old` for an open file. A file opened with `O_APPEND` or `O_DIRECT` bypasses the page cache, so the
 /// kernel fills no short answer with zeros, and no old bytes are needed.
-fn plan_old(open: &OpenFile, read: PageRead) -> Option<(Vec<Part>, bool)> {
+fn plan_old(open: &OpenFile, read: PageRead) -> Option<Vec<Part>> {
     let direct = open.bypasses_pages();
     if direct || !open.readable() { None } else { open.inode.lock().plan_old(read) }
 }

@@ -102,6 +102,21 @@ impl Client {
         }
     }
 
+    /// Gives back a file with the rename that is about to move it into a directory which another mount watches.
+    /// That mount most likely waits for the file, and so needs no recall.
+    pub(super) fn give_back_for_rename(&self, inode: &Inode, dir: InodeId) {
+        let now = seam::now();
+        let is_held = inode.lock().is_held(now);
+        if is_held
+            && !is_dir(inode)
+            && self.session.leases.is_watched(dir, now)
+            && self.leave_if_clean(inode, now)
+        {
+            crate::mark!("file given back with its rename");
+            self.queue_release(&[inode.id.get()]);
+        }
+    }
+
     /// If the inode has no uncommitted bytes, and no locks that a close is about to end, makes it ready to be given
     /// back, and returns true.
     fn leave_if_clean(&self, inode: &Inode, now: Mono) -> bool {
@@ -159,13 +174,18 @@ impl Client {
     }
 
     /// Queues the operations that give back these inodes. The client must have stopped relying on their leases.
-    fn submit_release(&self, inodes: Vec<u64>) {
-        self.session.hand_over(&inodes);
+    fn queue_release(&self, inodes: &[u64]) {
+        self.session.hand_over(inodes);
         let session = self.session.writing();
         for inodes in inodes.chunks(INODES_MAX) {
             let release = Op::Release(pb::ReleaseOp { inodes: inodes.to_vec() });
             self.session.submit_lazy(Operation::of(session, release));
         }
+    }
+
+    /// [`Client::queue_release`] that sends the operations at once.
+    fn submit_release(&self, inodes: Vec<u64>) {
+        self.queue_release(&inodes);
         if !inodes.is_empty() {
             self.session.kick();
         }

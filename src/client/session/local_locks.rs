@@ -186,15 +186,10 @@ impl Session {
 
     /// The masters have given this mount a lock. Requests the lease of the file if the mount keeps locking it.
     pub fn hold_for_locks(self: &Arc<Session>, session: NthSession, inode: &Inode) {
-        let may = self.rules() >= RULES_LOCAL_LOCKS && self.leases.may_grow();
-        if !may || inode.lock().has_hold() {
-            return;
-        }
-        if self.leases.wants(inode.id, false, seam::now())
-            || crate::fault!("client: lease wanted for one lock")
-        {
-            let hold = op::Op::Hold(pb::HoldOp { inode: inode.id.get() });
-            self.submit_lazy(Operation::of(session, hold));
+        if self.rules() >= RULES_LOCAL_LOCKS {
+            self.request_lease(session, inode, || {
+                crate::fault!("client: lease wanted for one lock")
+            });
         }
     }
 }

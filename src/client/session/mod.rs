@@ -378,15 +378,22 @@ impl Session {
     /// mount has created and keeps writing, so that the next closes need not wait. That takes shares: only they
     /// tell other mounts that the file is held.
     pub fn hold_for_closes(self: &Arc<Session>, inode: &Inode) {
-        let now = seam::now();
-        let is_free = {
-            let state = inode.lock();
-            !state.has_hold() && state.is_own()
-        };
-        let may = is_free && self.cache.shares.are_granted() && self.leases.may_grow();
-        if may && self.leases.wants(inode.id, false, now) {
+        if inode.lock().is_own() && self.cache.shares.are_granted() {
+            self.request_lease(self.writing(), inode, || false);
+        }
+    }
+
+    /// Requests the lease of a file if this mount keeps using it, or if it is wanted `at_once`.
+    fn request_lease(
+        self: &Arc<Session>,
+        session: NthSession,
+        inode: &Inode,
+        at_once: impl Fn() -> bool,
+    ) {
+        let may = self.leases.may_grow() && !inode.lock().has_hold();
+        if may && (self.leases.wants(inode.id, false, seam::now()) || at_once()) {
             let hold = op::Op::Hold(pb::HoldOp { inode: inode.id.get() });
-            self.submit_lazy(Operation::of(self.writing(), hold));
+            self.submit_lazy(Operation::of(session, hold));
         }
     }
 
@@ -751,6 +758,9 @@ impl Session {
                 self.leases.yields(InodeId(op.inode), seam::now());
             }
             _ => {}
+        }
+        if let Some(dir) = result.new_parent.or(result.parent).filter(|_| unsettled != 0) {
+            self.leases.told(InodeId(dir.inode), seam::now());
         }
         if result.holds
             && self.leases.current().session == nth

@@ -20,6 +20,10 @@ impl KernelCache for Kernel {
         Box::pin(std::future::ready(()))
     }
 
+    fn store(&self, _: InodeId, _: u64, _: u8) -> Dropping {
+        Box::pin(std::future::ready(()))
+    }
+
     fn drop_names(&self, _: InodeId, _: Vec<(bytes::Bytes, NameChange)>) -> Dropping {
         Box::pin(std::future::ready(()))
     }

@@ -56,6 +56,10 @@ pub(crate) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryReques
         }
         crate::mark!("query answered anew, because of a new lease");
     };
+    // Raft applies entries on another thread.
+    if crate::fault!("master: query overtaken") {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     settle::grant(shared, session, &mut reply)?;
     recall::begin(shared, session, &held)?;
     Ok(dated(reply, term, age))

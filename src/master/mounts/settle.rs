@@ -43,6 +43,9 @@ impl Sharing {
         });
         let (mut shares, now) = (self.shares.lock(), seam::now());
         shares.turn(applied.term, now);
+        if crate::fault!("master: all shares taken back") {
+            shares.bound(0);
+        }
         shares.applied((applied.index, now), batches);
         shares.bound(blocks_max);
     }

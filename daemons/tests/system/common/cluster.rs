@@ -310,6 +310,11 @@ impl Mount {
         self.dir.join(name)
     }
 
+    /// The mount's counters.
+    pub fn stats(&self) -> serde_json::Value {
+        serde_json::from_slice(&super::xattr(&self.dir, mooseng_fuse::STATS)).unwrap()
+    }
+
     /// Unmounts cleanly and waits for the end of the process.
     pub fn unmount(mut self) {
         let dir = self.dir.to_string_lossy().into_owned();

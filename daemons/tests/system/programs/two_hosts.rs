@@ -195,10 +195,7 @@ fn a_second_git_status_sends_no_query_and_a_third_sees_a_change() {
         git add .; git commit -qm files",
     );
     let status = || hosts.run("git -C there/tree --no-optional-locks status --short");
-    let queries = || {
-        let stats = xattr(&hosts.there.dir, mooseng_fuse::STATS);
-        serde_json::from_slice::<Value>(&stats).unwrap()["client"]["queries"].as_u64().unwrap()
-    };
+    let queries = || hosts.there.stats()["client"]["queries"].as_u64().unwrap();
     assert_eq!(status(), "");
     let again = || {
         // Longer than a mount uses an answer that comes without a share.

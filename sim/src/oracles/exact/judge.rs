@@ -32,6 +32,8 @@ impl Tree {
         sight: Sight,
         outcome: Result<&Seen, Errno>,
     ) -> Result<Option<Node>, String> {
+        // The kernel refuses the kind of a cached name without a request.
+        let opens = opens && !matches!(outcome, Err(Errno::ELOOP | Errno::EISDIR));
         let possible = self.resolve(path, sight, opens);
         let seen = match outcome {
             Ok(seen) => seen,

@@ -5,7 +5,7 @@
 //! - A kernel before Linux 6.2 keeps names for a second.
 //! - The kernel answers from its caches while the mount's process is stopped, and until the process has emptied them.
 //!
-//! The first two do not hold for the last name of an open, nor for absent names.
+//! The first two do not hold for the last name of an open that reaches the mount, nor for absent names.
 
 use crate::trace;
 use mooseng::seam::Mutex;

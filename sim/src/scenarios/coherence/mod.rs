@@ -14,6 +14,7 @@ mod names_made_anew;
 mod programs;
 mod removed_elsewhere;
 mod replaced_under_open;
+mod share_races;
 mod truncate_under_reader;
 
 use super::Subject;
@@ -37,6 +38,7 @@ pub(super) static SUBJECT: Subject = Subject {
         leases::SCENARIO,
         holder_cut_off::SCENARIO,
         exact_caches::SCENARIO,
+        share_races::SCENARIO,
         locks::SPREAD,
         leases::SPREAD,
     ],

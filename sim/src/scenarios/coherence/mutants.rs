@@ -166,7 +166,19 @@ pub(super) const ALL: &[Planted] = planted! {
     PAGE_READ_USES_OLD_EXTENTS in [exact_caches 20]:
         "a mapping gets its pages from extents that another mount has replaced";
     DROP_HIDES_NEW_SIZE in [exact_caches 300]:
-        "a drop of pages makes the kernel ignore the size that a read has asked for";
+        "a drop or a write makes the kernel ignore the size that a read has asked for";
+    IGNORED_END_SHOWS_ZEROS in [exact_caches 300]:
+        "a read beside another mount's truncation gets an end that the kernel ignores";
+    SKIPPED_READ_KEEPS_OLD_BYTES in [exact_caches 300]:
+        "a read that a drop has left out fills its pages with bytes from before the change";
+    UNCONFIRMED_PAGES_KEPT in [exact_caches 300]:
+        "open files keep their pages on a mount that reaches no master";
+    REREAD_PAGE_MISSES_WRITE in [exact_caches 300]:
+        "a page keeps what was read into it between a drop and the arrival of a write";
+    UNSHARED_WRITE_STAYS_IN_PAGES in [exact_caches 300]:
+        "the kernel keeps written pages of a file whose next change brings no notice";
+    LATE_ENTRIES_STAY_LISTED in [exact_caches 300]:
+        "the kernel keeps entries that it has added to a listing after its drop";
     OLD_LISTING_KEPT in [exact_caches 300]:
         "the kernel keeps its cached listing of a directory that has changed";
     CUT_BYTES_REAPPEAR in [exact_caches 300]:

@@ -1,6 +1,6 @@
 //! Decides when a program that gets a lock must wait until the kernel has dropped the file's attributes and pages.
 //!
-//! The kernel drops outdated pages by itself when an answer shows a new mtime, or at an open. A lock cannot rely on
+//! The kernel drops outdated pages by itself when an answer shows a new size, or at an open. A lock cannot rely on
 //! that: the kernel does it only when the thread of that request runs, and the lock's owner may read earlier.
 
 use super::{KernelView, Shard};
@@ -26,23 +26,25 @@ impl Drop for DropForLock<'_> {
 
 impl KernelView {
     /// Records that a program has got a lock. Returns `None` if the kernel has nothing that is older than version
-    /// `change`, and no bytes that were lost. For `losses` see [`KernelView::open`].
+    /// `change`, and no bytes that were lost. For the other arguments see [`KernelView::open`].
     pub async fn lock(
         &self,
         ino: InodeId,
         change: Option<u64>,
         losses: u64,
+        is_own_since: impl Fn(u64) -> bool,
     ) -> Option<DropForLock<'_>> {
         self.losses.fetch_max(losses, Ordering::Relaxed);
         let mut shard = self.shard_after_drop(ino).await;
         let known = shard.records.entry(ino).or_default();
         let lost = std::mem::replace(&mut known.losses, losses) != losses;
-        let may_be_old = lost || change.is_none() || known.fit_for_locks != change;
+        let is_fit = |old: u64| Some(old) == change || is_own_since(old);
+        let may_be_old = lost || change.is_none() || !known.fit_for_locks.is_some_and(is_fit);
         if !crate::guard!(LOCK_KEEPS_STALE_CACHE, may_be_old) {
             return None;
         }
-        (known.fit_for_locks, known.pages, known.attrs_dropped) = (change, change, change);
-        (known.size_in_doubt, known.opening, known.is_dropping) = (false, None, true);
+        (known.fit_for_locks, known.pages) = (change, change);
+        (known.opening, known.is_dropping) = (None, true);
         known.updated = self.next_moment();
         Some(DropForLock { view: self, ino })
     }
@@ -64,15 +66,13 @@ impl KernelView {
 
 #[cfg(test)]
 mod tests {
-    use super::super::ALWAYS;
-    use super::super::tests::{FILE, open_sized};
+    use super::super::tests::{FILE, open_sized, sends};
     use super::*;
     use crate::client::Handle;
-    use crate::pb::Attr;
     use futures_util::FutureExt;
 
     fn drops(view: &KernelView, change: u64, losses: u64) -> bool {
-        view.lock(FILE, Some(change), losses).now_or_never().unwrap().is_some()
+        view.lock(FILE, Some(change), losses, |_| false).now_or_never().unwrap().is_some()
     }
 
     /// `locks`, seed 88: the thread that had asked for the attributes ran after the owner of the lock.
@@ -80,7 +80,7 @@ mod tests {
     fn a_lock_relies_on_no_answer_that_the_kernel_may_not_have_applied() {
         let view = KernelView::default();
         assert!(drops(&view, 1, 0) && !drops(&view, 1, 0));
-        view.answers_question(FILE, &Attr { change: 2, ..Attr::default() }, ALWAYS);
+        sends(&view, 2);
         assert!(drops(&view, 2, 0) && !drops(&view, 2, 0));
         assert!(open_sized(&view, 3, 0, 0).stale_attrs);
         assert!(drops(&view, 3, 0), "the kernel may not have ended the open");
@@ -97,19 +97,11 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_does_not_make_the_kernel_ignore_the_size_that_an_open_asks_for() {
-        let view = KernelView::default();
-        assert!(drops(&view, 1, 0));
-        assert!(open_sized(&view, 2, 100, 0).stale_attrs);
-        assert!(!drops(&view, 2, 0));
-    }
-
-    #[test]
     fn opens_and_locks_wait_for_a_drop_that_is_under_way() {
         let view = KernelView::default();
-        let duty = view.lock(FILE, Some(1), 0).now_or_never().unwrap();
-        let mut lock = std::pin::pin!(view.lock(FILE, Some(1), 0));
-        let mut open = std::pin::pin!(view.open(FILE, Handle(1), None, 0));
+        let duty = view.lock(FILE, Some(1), 0, |_| false).now_or_never().unwrap();
+        let mut lock = std::pin::pin!(view.lock(FILE, Some(1), 0, |_| false));
+        let mut open = std::pin::pin!(view.open(FILE, Handle(1), None, 0, |_| false));
         assert!(lock.as_mut().now_or_never().is_none() && open.as_mut().now_or_never().is_none());
         drop(duty);
         assert!(lock.now_or_never().unwrap().is_none() && open.now_or_never().is_some());

@@ -99,7 +99,7 @@ impl KernelView {
         ) {
             // The kernel has not taken the attributes of the answer that it returns. Or it has dropped the inode, and
             // takes those of any answer that is under way.
-            (known.attrs, known.attrs_dropped, known.fit_for_locks) = (None, None, None);
+            (known.attrs, known.fit_for_locks) = (None, None);
         } else {
             shard.records.remove(&ino);
         }

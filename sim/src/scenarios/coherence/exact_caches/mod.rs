@@ -114,6 +114,8 @@ struct Work {
     bursts: Ratio,
     /// How many looks at an open file go through a mapping.
     loads: Ratio,
+    /// How many opens leave their descriptor open.
+    keeps: Ratio,
     /// Longest pause between two steps.
     pause_ms_max: u64,
     block_bytes: u64,
@@ -123,7 +125,8 @@ struct Work {
 
 impl Work {
     fn draw(rng: &mut Rng) -> Work {
-        Work {
+        let work = Work {
+            keeps: Ratio::one_in(4),
             kinds: changes::swarm(rng),
             changes_one_in: *rng.pick(&[2, 3, 6]),
             bursts: *rng.pick(&[Ratio::NEVER, Ratio::one_in(20), Ratio::one_in(4)]),
@@ -135,7 +138,14 @@ impl Work {
             pause_ms_max: *rng.pick(&[100, 300, 1_000]),
             block_bytes: *rng.pick(&[100, 1_500, 4_096]),
             has_leases: rng.chance(2, 3),
+        };
+        if !rng.fork("open files").chance(1, 5) {
+            return work;
         }
+        // Busy programs keep a few files open, so that reads, writes and truncations meet on each of them.
+        use changes::Kind::{Create, Remove, Truncate, Write};
+        let kinds = [vec![Create, Remove], [Write, Write, Truncate].repeat(12)].concat();
+        Work { kinds, keeps: Ratio::ALWAYS, pause_ms_max: 60, ..work }
     }
 }
 

@@ -127,7 +127,7 @@ impl Program {
     async fn look_somehow(&mut self, path: &Path) {
         let (read, write) = (Look::Open(O_RDONLY), Look::Open(O_RDWR));
         let look = *self.rng.pick(&[Look::Stat, Look::Stat, Look::Readlink, read, read, write]);
-        let keeps = self.rng.chance(1, 4);
+        let keeps = self.rng.hit(self.mount.shared.work.keeps);
         self.look(path, look, keeps).await;
     }
 
@@ -203,7 +203,7 @@ impl Program {
         }
     }
 
-    /// Reads a byte through a mapping. After a fault a mapping may be outdated until the mount has reached a master.
+    /// Reads a byte through a mapping.
     async fn load(&mut self, fd: Fd, node: Node) {
         let (mount, block) = (&self.mount, self.rng.below(BLOCKS));
         let (began_ns, sight) = (trace::now_ns(), mount.sights.now());
@@ -216,7 +216,7 @@ impl Program {
         trace::operation(&mount.host, began_ns, &format!("{what}: {outcome:?}"));
         let tree = self.round.tree.lock();
         let verdict = match outcome {
-            Ok(_) if mount.shared.faults.any() || !tree.has_block(node, block, sight) => Ok(()),
+            Ok(_) if !tree.has_block(node, block, sight) => Ok(()),
             Ok(byte) => {
                 stats::count("bytes judged in mappings");
                 let content = Some(Content::Bytes { off, len: 1, found: vec![byte] });

@@ -1,0 +1,192 @@
+//! Stories about names and attributes (rules S).
+
+use super::{A, B, MASTER, Mount, Stage, pause};
+use crate::failure::stuck;
+use crate::rng::Ratio;
+use crate::scenarios::support::calm_day::silence;
+use crate::scenarios::support::files::calm;
+use crate::{plan, trace};
+use mooseng::errno::Errno;
+
+/// After this time a mount no longer counts an inode as busy or contended, milliseconds.
+const CALM_MS: u64 = 2_100;
+
+pub(super) async fn play(s: &mut Stage) {
+    changed_during_answer(s).await;
+    renamed_here_removed_there(s).await;
+    listed_with_old_mtime(s).await;
+    removed_on_both(s).await;
+    held_before_known(s).await;
+    renamed_under_lease(s).await;
+    cut_off(s).await;
+    repeated_late(s).await;
+    taken_back(s).await;
+}
+
+async fn list(mount: &mut Mount) -> Vec<String> {
+    let (fd, mut names) = (calm(mount.p.opendir(".").await), Vec::new());
+    while let found @ [_, ..] = &calm(mount.p.readdir(fd, usize::MAX).await)[..] {
+        names.extend(
+            found.iter().map(|entry| entry.name.clone()).filter(|name| !name.starts_with('.')),
+        );
+    }
+    calm(mount.p.closedir(fd).await);
+    names
+}
+
+/// A kernel before Linux 6.2 keeps a removed name for a second.
+async fn misses(mount: &Mount, name: &str) {
+    if mount.is_old {
+        pause(1_100).await;
+    }
+    mount.sees(mount.p.stat(name).await.err(), Some(Errno::ENOENT));
+}
+
+/// Two changes that fail make the mount request the lease of the directory, and wait for no notice.
+async fn asks_for_lease(mount: &Mount) {
+    for _ in 0..2 {
+        mount.sees(mount.p.rmdir("full").await, Err(Errno::ENOTEMPTY));
+    }
+}
+
+/// Makes the directory `full`, and the files `a` and `b`. Both mounts have listed them, and hold none.
+async fn furnish(s: &mut Stage) {
+    s.a(async |a| {
+        calm(a.p.mkdir("full").await);
+        for name in ["full/f", "a", "b"] {
+            a.put(name, 1).await;
+        }
+    })
+    .await;
+    s.b(async |b| _ = (list(b).await, b.mode("full/f").await)).await;
+    pause(CALM_MS).await;
+    let looks = async |mount: &mut Mount| {
+        _ = (list(mount).await, mount.mode("a").await, mount.mode("b").await);
+    };
+    s.both(looks, looks).await;
+    // A mount that has just listed a directory would request its lease at the first change.
+    pause(1_100).await;
+}
+
+async fn changed_during_answer(s: &mut Stage) {
+    s.begin("changed during answer").await;
+    s.a(async |a| a.put("f", 1).await).await;
+    plan::choose_point("master: query overtaken", Ratio::ALWAYS);
+    for mode in (0o600..0o610).step_by(2) {
+        s.a(async |a| calm(a.p.chmod("f", mode).await)).await;
+        s.both(async |a| calm(a.p.chmod("f", mode + 1).await), async |b| _ = b.mode("f").await)
+            .await;
+        s.b(async |b| b.sees(b.mode("f").await, mode + 1)).await;
+    }
+    plan::choose_point("master: query overtaken", Ratio::NEVER);
+}
+
+async fn renamed_here_removed_there(s: &mut Stage) {
+    s.begin("renamed here, removed there").await;
+    furnish(s).await;
+    s.b(async |b| calm(b.p.rename("a", "c").await)).await;
+    s.a(async |a| calm(a.p.unlink("c").await)).await;
+    s.b(async |b| misses(b, "c").await).await;
+}
+
+/// The kernel itself would notice another mtime.
+async fn listed_with_old_mtime(s: &mut Stage) {
+    s.begin("listed with an old mtime").await;
+    s.a(async |a| calm(a.p.utimens(".", Some(7)).await)).await;
+    s.b(async |b| _ = (list(b).await, list(b).await)).await;
+    s.a(async |a| {
+        calm(a.p.mkdir("new").await);
+        calm(a.p.utimens(".", Some(7)).await);
+    })
+    .await;
+    s.b(async |b| {
+        let names = list(b).await;
+        b.sees(names, vec!["new".to_owned()]);
+    })
+    .await;
+}
+
+async fn removed_on_both(s: &mut Stage) {
+    s.begin("removed on both").await;
+    furnish(s).await;
+    let removes = async |mount: &mut Mount, name| {
+        let began_ns = trace::now_ns();
+        calm(mount.p.unlink(name).await);
+        let took_ms = (trace::now_ns() - began_ns) / 1_000_000;
+        if took_ms > 400 {
+            stuck("O7", format!("{}: unlink takes {took_ms} ms", mount.story));
+        }
+    };
+    s.both(async |a| removes(a, "a").await, async |b| removes(b, "b").await).await;
+}
+
+async fn held_before_known(s: &mut Stage) {
+    s.begin("held before it is known").await;
+    furnish(s).await;
+    s.a(async |a| {
+        a.world.slow_link(B, MASTER, 300);
+        asks_for_lease(a).await;
+        calm(a.p.mkdir("new").await);
+    })
+    .await;
+    s.b(async |b| b.sees(b.p.stat("new").await.err(), None)).await;
+    s.a(async |a| a.world.slow_link(B, MASTER, 0)).await;
+}
+
+/// An earlier change has ended B's share of the directory's state, but not of its names.
+async fn renamed_under_lease(s: &mut Stage) {
+    s.begin("renamed under a lease").await;
+    furnish(s).await;
+    s.a(async |a| {
+        calm(a.p.mkdir("new").await);
+        asks_for_lease(a).await;
+        pause(1_500).await;
+        calm(a.p.rename("a", "c").await);
+    })
+    .await;
+    s.b(async |b| misses(b, "a").await).await;
+}
+
+async fn cut_off(s: &mut Stage) {
+    s.begin("cut off").await;
+    furnish(s).await;
+    s.a(async |a| {
+        silence(&a.world, B);
+        calm(a.p.chmod("a", 0o600).await);
+    })
+    .await;
+    let heals = async |a: &mut Mount| {
+        pause(100).await;
+        a.world.no_holes();
+    };
+    s.both(heals, async |b| b.sees(b.mode("a").await, 0o600)).await;
+}
+
+/// A gets the answer to its change only when its shares have lapsed, and B has changed the directory too.
+async fn repeated_late(s: &mut Stage) {
+    s.begin("repeated late").await;
+    furnish(s).await;
+    s.a(async |a| a.world.hole(&[MASTER.to_owned()], &[A.to_owned()])).await;
+    let changes = async |b: &mut Mount| {
+        pause(100).await;
+        silence(&b.world, A);
+        calm(b.p.mkdir("second").await);
+        pause(b.rng.range(1, 1_000)).await;
+        b.world.no_holes();
+    };
+    s.both(async |a| calm(a.p.mkdir("first").await), changes).await;
+    s.a(async |a| a.sees(a.p.stat("second").await.err(), None)).await;
+}
+
+async fn taken_back(s: &mut Stage) {
+    s.begin("taken back").await;
+    furnish(s).await;
+    s.a(async |a| {
+        a.world.slow_link(B, MASTER, 300);
+        plan::choose_point("master: all shares taken back", Ratio::ALWAYS);
+        calm(a.p.chmod("b", 0o600).await);
+        plan::choose_point("master: all shares taken back", Ratio::NEVER);
+    })
+    .await;
+    s.b(async |b| b.sees(b.mode("b").await, 0o600)).await;
+}

@@ -1,0 +1,59 @@
+//! Makes the kernel take a size that another mount has given a file. The kernel may ignore the size in an answer
+//! ([`super::races`]), and would then end a read too early.
+
+use super::{Call, Frontend};
+use crate::client::Handle;
+use crate::ids::InodeId;
+use crate::pb::Attr;
+use crate::seam::now;
+use std::time::Duration;
+
+/// Longest wait for the last byte of a file. Without it the kernel still takes the size, except in a race.
+const LAST_BYTE_WITHIN: Duration = Duration::from_secs(1);
+/// How often the mount tries to raise the size of a file that is truncated meanwhile.
+const TRIES: usize = 4;
+
+impl Frontend {
+    /// Whether the kernel must drop pages before it gets these attributes; see [`Frontend::make_way`].
+    pub(super) fn is_too_early(&self, attr: &Attr) -> bool {
+        let ino = InodeId(attr.inode);
+        self.view.has_pages(ino)
+            && (self.pages.are_outdated(ino) || self.view.outdated_tail(ino, attr.size).is_some())
+            && self.pages.is_open(ino)
+    }
+
+    /// Must be called before attributes go to the kernel that may show another mount's change. A program that has seen
+    /// them must not read older pages, nor the zeros behind an old end.
+    pub(super) async fn make_way(&self, attr: Option<&Attr>) {
+        let Some(attr) = attr.filter(|attr| self.is_too_early(attr)) else { return };
+        let ino = InodeId(attr.inode);
+        if self.pages.are_outdated(ino) {
+            self.pages.drop_all(ino).await;
+        }
+        self.drop_tail(ino, attr.size).await;
+    }
+
+    /// The open file for whose read the kernel asks for the size, if it may have a smaller one than `size`.
+    pub(super) fn reader_behind(&self, call: Call, size: u64) -> Option<Handle> {
+        let handle = call.handle?;
+        let is_behind = self.view.races(call.ino, |races| races.sizes(now()).0 < size)?;
+        let open = self.client.handles.get(handle).ok().filter(|_| is_behind)?;
+        crate::guard!(DROP_HIDES_NEW_SIZE, open.uses_pages() && open.readable()).then_some(handle)
+    }
+
+    /// Raises the kernel's size for a read by storing the file's last byte in its pages, which it never ignores (rule P3).
+    pub(super) async fn raise_size(&self, call: Call, mut size: u64) {
+        for _ in 0..TRIES {
+            let Some(handle) = self.reader_behind(call, size) else { return };
+            let read =
+                tokio::time::timeout(LAST_BYTE_WITHIN, self.client.read(handle, size - 1, 1));
+            let Ok(Ok(found)) = read.await else { return };
+            if let Some(last) = found.first().and_then(|piece| piece.first().copied()) {
+                crate::mark!("size raised by its last byte");
+                self.drop_tail(call.ino, size).await;
+                self.pages.store_last(call.ino, size, last).await;
+            }
+            size = size.min(self.client.known_attr(call.ino).map_or(0, |attr| attr.size));
+        }
+    }
+}
