@@ -82,7 +82,8 @@ impl InodeState {
         let Some(file) = &self.file else { return };
         // Several answers may tell of the same cut. The first one has already kept all of the old bytes.
         let kept_before = file.cut.as_ref().is_some_and(|cut| cut.until == UNDER_WAY);
-        if old <= size || kept_before || file.resizing == 0 {
+        // After a notice the cached bytes may be older than the cut.
+        if old <= size || kept_before || file.resizing == 0 || self.is_noticed() {
             return;
         }
         let parts = plan_at(self, size, old - size);

@@ -108,6 +108,11 @@ impl InodeState {
         self.validity.made_here && self.validity.noticed.is_none()
     }
 
+    /// Whether no answer has come since the last notice.
+    pub(super) fn is_noticed(&self) -> bool {
+        self.validity.noticed.is_some() && self.validity.attr.horizon() == Mono(0)
+    }
+
     /// When another mount last changed the inode, as far as notices have told.
     pub fn last_notice(&self) -> Option<Mono> {
         self.validity.noticed
@@ -218,10 +223,10 @@ impl InodeState {
         if is_older || self.ahead.early > 0 {
             return;
         }
-        self.validity.attr.extend(valid.into());
         if self.attr.is_some_and(|known| attr.size < known.size) {
             self.keep_cut(attr.size);
         }
+        self.validity.attr.extend(valid.into());
         self.attr = Some(*attr);
         let is_alone = self.is_alone();
         if let Some(hold) = &mut self.validity.hold {
@@ -304,6 +309,7 @@ impl InodeState {
     pub(super) fn noticed(&mut self, now: Mono) {
         (self.validity.attr, self.validity.noticed) = (Valid::default(), Some(now));
         self.dir.iter_mut().for_each(|dir| dir.outdate());
+        self.file.iter_mut().for_each(|file| file.cut = None);
     }
 
     /// Makes the client ask for the attributes again before it uses them.

@@ -82,6 +82,8 @@ pub struct Races {
     /// The kernel's size lies between these two.
     least: u64,
     most: u64,
+    /// What `least` was before the latest writes, and until when the kernel may not have applied them.
+    unextended: (u64, Mono),
     /// The size in the latest answer.
     shown: u64,
     /// The answer by which the kernel takes `shown`.
@@ -138,6 +140,12 @@ impl Races {
             self.least = if how == Taking::End { self.least } else { self.shown };
         }
         (self.least, self.most)
+    }
+
+    /// The least that the kernel's size may be without the writes that it may not have applied.
+    pub fn least_applied(&mut self, now: Mono) -> u64 {
+        let ((least, _), (before, until)) = (self.sizes(now), self.unextended);
+        if now < until { least.min(before) } else { least }
     }
 
     /// A request has arrived, so its thread has applied all earlier answers. One that `reads` may have been sent ahead,
@@ -210,7 +218,7 @@ impl Races {
     /// The kernel has stored the last byte of a file of this size.
     pub fn stored(&mut self, size: u64) {
         if self.shown == size {
-            self.least = size;
+            (self.least, self.unextended) = (size, Default::default());
         }
     }
 
@@ -225,6 +233,9 @@ impl Races {
         }
         if self.taking.take_if(|(_, how)| *how == Taking::Change).is_some() {
             (self.least, self.most) = (self.shown, self.shown);
+        }
+        if size > self.least {
+            self.unextended = (self.least_applied(now), now + APPLIED_AFTER * 3);
         }
         for known in [&mut self.least, &mut self.most, &mut self.shown] {
             *known = size.max(*known);
@@ -252,7 +263,8 @@ impl Races {
         });
         let is_dropped = request.at.max(sent + APPLIED_AFTER) < self.dropped_until;
         let is_upset = is_dropped || upsets.clone().count() > 0;
-        let is_ignored = crate::guard!(IGNORED_END_SHOWS_ZEROS, is_upset) && self.contended_until <= request.at;
+        let is_ignored =
+            crate::guard!(IGNORED_END_SHOWS_ZEROS, is_upset) && self.contended_until <= request.at;
         let is_upset_soon = upsets.clone().any(|other| other.is_pending(now))
             || (is_dropped && self.dropping > 0 && now < self.dropped_until);
         // This end would be an upset for a smaller one.

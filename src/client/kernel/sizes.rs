@@ -1,6 +1,7 @@
 //! Makes the kernel take a size that another mount has given a file. The kernel may ignore the size in an answer
 //! ([`super::races`]), and would then end a read too early.
 
+use super::races::Races;
 use super::{Call, Frontend};
 use crate::client::Handle;
 use crate::ids::InodeId;
@@ -36,8 +37,13 @@ impl Frontend {
     /// The open file for whose read the kernel asks for the size, if it may have a smaller one than `size`.
     pub(super) fn reader_behind(&self, call: Call, size: u64) -> Option<Handle> {
         let handle = call.handle?;
-        let is_behind = self.view.races(call.ino, |races| races.sizes(now()).0 < size)?;
-        let open = self.client.handles.get(handle).ok().filter(|_| is_behind)?;
+        let sizes = |races: &mut Races| (races.least_applied(now()), races.sizes(now()).0);
+        let (_, least) = self.view.races(call.ino, sizes).filter(|(applied, _)| *applied < size)?;
+        let open = self.client.handles.get(handle).ok()?;
+        // A read may miss a write that has not returned, but not another mount's write below that one.
+        if least >= size && open.inode.lock().last_notice().is_none() {
+            return None;
+        }
         crate::guard!(DROP_HIDES_NEW_SIZE, open.uses_pages() && open.readable()).then_some(handle)
     }
 

@@ -135,53 +135,53 @@ pub(super) const ALL: &[Planted] = planted! {
         "a change does not wait for an earlier notice that is still open";
     NOTICE_OVERTAKES_ANSWER in [exact_caches 20]:
         "a mount caches an answer that comes after the notice of a later change";
-    SHARE_OF_CHANGED_INODE in [exact_caches 300]:
+    SHARE_OF_CHANGED_INODE in [share_races 8]:
         "the leader grants a share of an inode that changed while it answered";
-    REPEATED_BATCH_GRANTS_SHARES in [exact_caches 300]:
+    REPEATED_BATCH_GRANTS_SHARES in [share_races 8]:
         "a mount caches the old results of a repeated batch";
     REPLACED_FILE_NOT_NOTICED in [exact_caches 20]:
         "other mounts get no notice of the file that a rename has replaced";
-    HOLD_KEEPS_NAMES_INSIDE in [exact_caches 300]:
+    HOLD_KEEPS_NAMES_INSIDE in [share_races 8]:
         "other mounts keep the names in a directory whose lease a mount takes";
-    EARLY_ANSWER_BEFORE_HOLD_SETTLED in [exact_caches 300]:
+    EARLY_ANSWER_BEFORE_HOLD_SETTLED in [share_races 8]:
         "a mount answers early before the others know that it holds the directory";
     NEW_LEADER_FORGETS_SHARES in [exact_caches 300]:
         "a new leader does not wait for mounts that rely on shares of the old one";
-    SHARES_DROPPED_WITHOUT_NOTICE in [exact_caches 300]:
+    SHARES_DROPPED_WITHOUT_NOTICE in [share_races 8]:
         "changes do not wait for a mount whose shares the leader has taken back";
-    KERNEL_KEEPS_LAPSED_SHARES in [exact_caches 300]:
+    KERNEL_KEEPS_LAPSED_SHARES in [share_races 8]:
         "the kernel keeps its caches on a mount that reaches no leader";
     NOTICE_ACKNOWLEDGED_BEFORE_KERNEL in [exact_caches 20]:
         "a mount acknowledges a notice before the kernel has dropped names and pages";
     NOTICE_OVERTAKES_LOOKUP in [exact_caches 300]:
         "the kernel applies the answer to a lookup after it was told to drop the inode";
-    NOTICE_WAITS_FOR_LOCKED_DIR in [exact_caches 300]:
+    NOTICE_WAITS_FOR_LOCKED_DIR in [share_races 8]:
         "two mounts wait for each other's notices while calls keep a directory locked";
     DROPPED_NAME_STILL_USED in [exact_caches 300]:
         "an open uses a removed name that the kernel has not dropped yet";
-    RENAME_LOSES_PROMISE in [exact_caches 300]:
+    RENAME_LOSES_PROMISE in [share_races 8]:
         "a mount forgets that the kernel has cached a name that it has renamed";
-    NOTICE_LEAVES_PAGES in [exact_caches 300]:
+    NOTICE_LEAVES_PAGES in [share_races 8]:
         "a mapping keeps its old pages after the notice of another mount's write";
     PAGE_READ_USES_OLD_EXTENTS in [exact_caches 20]:
         "a mapping gets its pages from extents that another mount has replaced";
-    DROP_HIDES_NEW_SIZE in [exact_caches 300]:
+    DROP_HIDES_NEW_SIZE in [share_races 8]:
         "a drop or a write makes the kernel ignore the size that a read has asked for";
-    IGNORED_END_SHOWS_ZEROS in [exact_caches 300]:
+    IGNORED_END_SHOWS_ZEROS in [share_races 8]:
         "a read beside another mount's truncation gets an end that the kernel ignores";
-    SKIPPED_READ_KEEPS_OLD_BYTES in [exact_caches 300]:
+    SKIPPED_READ_KEEPS_OLD_BYTES in [share_races 8]:
         "a read that a drop has left out fills its pages with bytes from before the change";
-    UNCONFIRMED_PAGES_KEPT in [exact_caches 300]:
+    UNCONFIRMED_PAGES_KEPT in [share_races 8]:
         "open files keep their pages on a mount that reaches no master";
-    REREAD_PAGE_MISSES_WRITE in [exact_caches 300]:
+    REREAD_PAGE_MISSES_WRITE in [share_races 8]:
         "a page keeps what was read into it between a drop and the arrival of a write";
-    UNSHARED_WRITE_STAYS_IN_PAGES in [exact_caches 300]:
+    UNSHARED_WRITE_STAYS_IN_PAGES in [share_races 8]:
         "the kernel keeps written pages of a file whose next change brings no notice";
     LATE_ENTRIES_STAY_LISTED in [exact_caches 300]:
         "the kernel keeps entries that it has added to a listing after its drop";
-    OLD_LISTING_KEPT in [exact_caches 300]:
+    OLD_LISTING_KEPT in [share_races 8]:
         "the kernel keeps its cached listing of a directory that has changed";
-    CUT_BYTES_REAPPEAR in [exact_caches 300]:
+    CUT_BYTES_REAPPEAR in [share_races 8]:
         "a write behind the end of a file uncovers bytes that were cut off";
     MAPPING_STALE_WITHOUT_NOTICE in [programs 300]:
         "a mapping never shows another mount's writes on a mount without shares";

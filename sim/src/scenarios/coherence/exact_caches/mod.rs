@@ -11,7 +11,8 @@
 //!   (O7).
 //! - While nothing changes, repeated looks send no query (O7).
 //!
-//! Not checked: two changes of one name at once (`programs`); appends; locks (`locks`).
+//! Not checked: two changes of one name at once (`programs`); appends; locks (`locks`); a removed file that
+//! a mount had just opened when a fault struck it.
 
 mod changes;
 mod program;
@@ -34,6 +35,7 @@ use mooseng::limits::Limits;
 use mooseng::seam::Mutex;
 use program::Program;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -191,8 +193,8 @@ struct Shared {
     idle_until_ns: AtomicU64,
     /// The machine that makes no changes, and syncs its earlier ones.
     resting: Mutex<Option<String>>,
-    /// The machines that a fault has struck.
-    struck: Mutex<BTreeSet<String>>,
+    /// The machines that a fault has struck, and when.
+    struck: Mutex<BTreeMap<String, Vec<Range<u64>>>>,
     stops: BTreeMap<String, Stops>,
     all_mounts: Barrier,
 }
@@ -304,7 +306,8 @@ async fn strike_mount(day: &Day, shared: &Shared, rng: &mut Rng) {
     ]);
     if plan::strikes(class) {
         stats::count(counter);
-        shared.struck.lock().insert(host.clone());
+        let away = trace::now_ns()..trace::now_ns() + time_ms * 1_000_000;
+        shared.struck.lock().entry(host.clone()).or_default().push(away);
         shared.waits.note(Away::Mount(host.clone()), true);
         match class {
             FaultClass::Kill => world.kill(host),
@@ -408,7 +411,7 @@ impl Mount {
         let took = Duration::from_nanos(trace::now_ns() - began_ns);
         let only_sharer_is_away = *faults == Faults { mounts: 1, ..Faults::default() }
             && !work.has_leases
-            && !struck.lock().contains(host);
+            && !struck.lock().contains_key(host);
         if (!faults.any() && took > CALM_CALL)
             || (only_sharer_is_away && took > CALL_BESIDE_ABSENT_SHARER)
         {

@@ -4,16 +4,19 @@ use super::changes::{BLOCKS, Calls, Fill, Kind, Planned, Planner};
 use super::{Cue, Mount, OVER, Round};
 use crate::failure::violation;
 use crate::kernel::{Fd, O_CREAT, O_EXCL, O_NOFOLLOW, O_RDONLY, O_RDWR, O_WRONLY, Process};
-use crate::oracles::exact::{Cell, Content, NAMES, Node, Path, Seen};
+use crate::oracles::exact::{Cell, Content, NAMES, Node, Path, Seen, Tree};
 use crate::rng::Rng;
 use crate::{stats, trace};
 use mooseng::errno::Errno;
 use mooseng::pb::FileKind;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Most descriptors that a program keeps open.
 const KEPT_MAX: usize = 2;
+/// A mount has pinned a file this long after its open.
+const PINNED_NS: u64 = 1_000_000_000;
 /// How many changes are drawn until one is possible.
 const DRAWS: usize = 6;
 
@@ -32,6 +35,7 @@ struct Kept {
     fd: Fd,
     node: Node,
     may_write: bool,
+    opened_ns: u64,
 }
 
 pub struct Program {
@@ -172,7 +176,12 @@ impl Program {
         let node = self.enforce(&what, seen.err(), verdict).flatten();
         match (opened, node) {
             (Some(fd), Some(node)) if keeps => {
-                self.kept.push(Kept { fd, node, may_write: look == Look::Open(O_RDWR) });
+                self.kept.push(Kept {
+                    fd,
+                    node,
+                    may_write: look == Look::Open(O_RDWR),
+                    opened_ns: began_ns,
+                });
                 if self.kept.len() > KEPT_MAX {
                     self.close_kept(0).await;
                 }
@@ -185,6 +194,9 @@ impl Program {
     /// Looks through a descriptor that stays open.
     async fn look_through(&mut self, at: usize) {
         let Kept { fd, node, .. } = self.kept[at];
+        if self.is_lost(self.kept[at], &self.round.tree.lock()) {
+            return self.close_kept(at).await;
+        }
         if self.rng.hit(self.mount.shared.work.loads) {
             return self.load(fd, node).await;
         }
@@ -201,6 +213,16 @@ impl Program {
         if self.enforce(&what, outcome.err(), verdict).is_none() {
             self.close_kept(at).await;
         }
+    }
+
+    /// Whether the masters may have purged an open file, because its mount was struck before it could pin the file.
+    fn is_lost(&self, kept: Kept, tree: &Tree) -> bool {
+        let struck =
+            self.mount.shared.struck.lock().get(&self.mount.host).cloned().unwrap_or_default();
+        let is_unpinned = |away: &Range<u64>| {
+            (away.start.saturating_sub(PINNED_NS)..away.end).contains(&kept.opened_ns)
+        };
+        tree.newest(Cell::Links(kept.node)) == 0 && struck.iter().any(is_unpinned)
     }
 
     /// Reads a byte through a mapping.
@@ -336,7 +358,11 @@ impl Program {
             // After the end of its session a mount may have lost a removed file.
             let is_there =
                 tree.newest(Cell::Links(kept.node)) > 0 || !self.mount.has_lost_session();
-            alters && kept.may_write && is_there && tree.kind(kept.node) == FileKind::Regular
+            alters
+                && kept.may_write
+                && is_there
+                && !self.is_lost(**kept, &tree)
+                && tree.kind(kept.node) == FileKind::Regular
         });
         let planner = Planner::new(&tree, self.mount.sights.now(), within, &mut self.rng);
         match kept {

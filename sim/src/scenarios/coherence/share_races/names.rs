@@ -141,9 +141,16 @@ async fn renamed_under_lease(s: &mut Stage) {
         calm(a.p.mkdir("new").await);
         asks_for_lease(a).await;
         pause(1_500).await;
-        calm(a.p.rename("a", "c").await);
     })
     .await;
+    // B misses the answer to a Watch, so the notice of the rename comes late.
+    let loses_watch = async |b: &mut Mount| {
+        b.world.hole(&[MASTER.to_owned()], &[B.to_owned()]);
+        pause(600).await;
+        b.world.no_holes();
+    };
+    s.b(loses_watch).await;
+    s.a(async |a| calm(a.p.rename("a", "c").await)).await;
     s.b(async |b| misses(b, "a").await).await;
 }
 
