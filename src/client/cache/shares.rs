@@ -165,9 +165,10 @@ impl Shares {
         self.changed.notify_one();
     }
 
-    /// Records that this mount has changed an inode, so that an older answer which comes later is not cached.
-    pub fn changed(&self, index: LogIndex, inode: InodeId) {
-        self.state.lock().recent.add(index, inode);
+    /// Records that this mount has changed inodes, so that an older answer which comes later is not cached.
+    pub fn changed(&self, index: LogIndex, inodes: impl IntoIterator<Item = InodeId>) {
+        let recent = &mut self.state.lock().recent;
+        inodes.into_iter().for_each(|inode| recent.add(index, inode));
     }
 
     /// Empties the caches above the client whenever the shares cannot be relied on any more (rule S3). Never ends.
@@ -246,10 +247,10 @@ impl Cache {
     /// Invalidates what another mount has changed.
     pub fn noticed(&self, notice: &Notice) {
         let id = InodeId(notice.inode);
-        self.shares.changed(LogIndex(notice.index), id);
-        if notice.held {
-            self.shares.changed(LogIndex(notice.index), ANY_HOLD);
-        }
+        self.shares.changed(
+            LogIndex(notice.index),
+            [id].into_iter().chain(notice.held.then_some(ANY_HOLD)),
+        );
         if let Some(inode) = self.table.peek(id) {
             let mut state = inode.lock();
             state.noticed(seam::now());

@@ -8,6 +8,7 @@ use crate::pb::Attr;
 use crate::seam::{Mono, now};
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ const SHARED_TTL: Duration = Duration::from_secs(300);
 const BUSY_FOR: Duration = Duration::from_secs(2);
 /// Promises that have expired are removed only if there are more promises than this.
 const PRUNED_ABOVE: usize = 1024;
+/// Most promises that wait to be entered.
+const RECENT_MAX: usize = 256;
 
 /// A name in a directory.
 pub(super) type Name = (InodeId, Bytes);
@@ -43,11 +46,26 @@ pub(super) struct Promises {
     /// Number of revocations so far.
     pub revocations: u64,
     pruned_above: usize,
+    /// Promises that are not in the maps yet, and the bytes of their names in a row. Entering many at once takes a
+    /// fraction of the time, because the maps are then in the processor's cache.
+    recent: Vec<Recent>,
+    recent_names: Vec<u8>,
+}
+
+/// A promise of attributes, and with a directory and a length also of a name.
+struct Recent {
+    ino: InodeId,
+    name: Option<(InodeId, usize)>,
+    at: Mono,
+    ttl: Duration,
 }
 
 impl Promises {
     /// Whether there is room for promises that last long.
     fn has_room(&mut self, most: usize, now: Mono) -> bool {
+        if self.recent.len() >= RECENT_MAX.min(most / 4) {
+            self.enter_recent();
+        }
         if self.attrs.len().max(self.names.len())
             > self.pruned_above.max(PRUNED_ABOVE.min(most / 2))
         {
@@ -55,10 +73,27 @@ impl Promises {
             self.names.retain(|_, promise| now < promise.until);
             self.pruned_above = self.attrs.len().max(self.names.len()) * 3 / 2;
         }
-        self.attrs.len().max(self.names.len()) < most
+        self.attrs.len().max(self.names.len()) + self.recent.len() < most
     }
 
-    fn add(&mut self, ino: InodeId, name: Option<(InodeId, &[u8])>, now: Mono, ttl: Duration) {
+    fn add(&mut self, ino: InodeId, name: Option<(InodeId, &[u8])>, at: Mono, ttl: Duration) {
+        self.recent_names.extend_from_slice(name.unwrap_or_default().1);
+        self.recent.push(Recent { ino, name: name.map(|(dir, name)| (dir, name.len())), at, ttl });
+    }
+
+    /// Must be called before the maps are read.
+    pub fn enter_recent(&mut self) {
+        let (mut recent, mut names) = (take(&mut self.recent), take(&mut self.recent_names));
+        let mut left = &names[..];
+        for Recent { ino, name, at, ttl } in recent.drain(..) {
+            let name = name.map(|(dir, len)| (dir, left.split_off(..len).unwrap_or_default()));
+            self.enter(ino, name, at, ttl);
+        }
+        names.clear();
+        (self.recent, self.recent_names) = (recent, names);
+    }
+
+    fn enter(&mut self, ino: InodeId, name: Option<(InodeId, &[u8])>, now: Mono, ttl: Duration) {
         let until = now + ttl + APPLIED_AFTER;
         let new = Promise { other: InodeId(0), at: Mono(0), until, revoked_by: 0 };
         let attrs = self.attrs.entry(ino).or_insert(new);
@@ -93,10 +128,6 @@ impl Frontend {
         if dir.is_some_and(is_judged) || self.revoker.is_doubtful(ino) {
             return Duration::ZERO;
         }
-        // The size is an estimate, and a read must ask for the real one (rule K3).
-        if self.client.floats(ino) {
-            return Duration::ZERO;
-        }
         // Without expiry, names must run out by themselves. So must those that a squashed root may not look up: the
         // kernel lets root use the names that other users have brought into its cache.
         let is_closed = |dir| {
@@ -126,6 +157,10 @@ impl Frontend {
         let (table, ino) = (&self.client.cache.table, InodeId(attr.inode));
         let Some(inode) = table.peek(ino) else { return Standing::Fleeting };
         let state = inode.lock();
+        // The size is an estimate, and a read must ask for the real one (rule K3).
+        if state.floats() {
+            return Standing::Fleeting;
+        }
         let (mut until, is_changing) =
             (state.shared_until(), state.is_dirty() || state.ahead.early > 0);
         let is_newest = state.attr.is_some_and(|known| known.change == attr.change);
@@ -160,7 +195,7 @@ impl Frontend {
     /// Must be called when a rename has succeeded. The kernel moves its cached name, with its time to live, and for an
     /// exchange also the other one.
     pub(super) fn carry_promises(&self, old: &Name, new: &Name, exchanges: bool) {
-        let (mut promises, now) = (self.revoker.promises.lock(), now());
+        let (mut promises, now) = (self.revoker.entered(), now());
         let moved = [(promises.names.remove(old), new), (promises.names.remove(new), old)];
         let mut wrong = Vec::new();
         for (promise, to) in moved.into_iter().take(1 + usize::from(exchanges)) {

@@ -17,7 +17,7 @@ use crate::client::cache::shares::{Revoke, Revoked};
 use crate::client::cache::truncated_tail::APPLIED_AFTER;
 use crate::ids::InodeId;
 use crate::pb::Notice;
-use crate::seam::{self, Mono, Mutex, now};
+use crate::seam::{self, Mono, Mutex, MutexGuard, now};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use std::collections::BTreeMap;
@@ -141,6 +141,13 @@ impl Revoker {
         Revoker { promises, can_expire, cache, pages, locks, doubtful, doubts }
     }
 
+    /// The promises, all in their maps.
+    pub fn entered(&self) -> MutexGuard<'_, Promises> {
+        let mut promises = self.promises.lock();
+        promises.enter_recent();
+        promises
+    }
+
     /// Must be called for each request that may wait while the kernel has locked this directory.
     pub fn lock(&self, dir: InodeId, exclusive: bool) -> Locked<'_> {
         let lock = DirLock { dir, since: now(), exclusive };
@@ -176,7 +183,7 @@ impl Revoker {
         self: &Arc<Revoker>,
         fill: impl FnOnce(&mut Plan, &mut Promises),
     ) -> Option<BoxFuture<'static, ()>> {
-        let mut promises = self.promises.lock();
+        let mut promises = self.entered();
         promises.revocations += 1;
         let mut plan = Plan { number: promises.revocations, ..Plan::default() };
         fill(&mut plan, &mut promises);
@@ -217,7 +224,7 @@ impl Revoker {
 
     /// Forgets the promises that the revocation with this number has taken back, unless they were made again.
     fn forget(&self, number: u64, attrs: &[InodeId], names: impl IntoIterator<Item = Name>) {
-        let mut promises = self.promises.lock();
+        let mut promises = self.entered();
         for ino in attrs {
             if promises.attrs.get(ino).is_some_and(|promise| promise.revoked_by == number) {
                 promises.attrs.remove(ino);

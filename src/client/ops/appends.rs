@@ -8,7 +8,6 @@ use crate::client::handles::OpenFile;
 use crate::client::handles::reported_errors::Reporter;
 use crate::client::types::Handle;
 use crate::errno::Errno;
-use crate::ids::InodeId;
 use crate::posix::RULES_APPENDS;
 use std::sync::Arc;
 
@@ -46,11 +45,6 @@ impl Client {
         } else {
             Placing::Fixed
         }
-    }
-
-    /// Whether the file has floating bytes.
-    pub(in crate::client) fn floats(&self, ino: InodeId) -> bool {
-        self.cache.table.peek(ino).is_some_and(|inode| inode.lock().floats())
     }
 
     /// Waits until the dirty map may take a write that it has just refused. The caller keeps the result until it has

@@ -719,7 +719,8 @@ impl Session {
                 self.submit_lazy(Operation::of(batch.nth, unpin));
             }
         }
-        changed.into_iter().for_each(|inode| self.cache.shares.changed(index, inode));
+        changed.dedup();
+        self.cache.shares.changed(index, changed);
         // The kernel takes an operation for failed whose caller has given up.
         if !unheard.is_empty() {
             self.cache.shares.revoke(Revoked::Changed(&unheard)).map(seam::spawn);
