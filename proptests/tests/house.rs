@@ -31,8 +31,8 @@ const LINES_MAX: usize = 800;
 const FILES_MAX: usize = 25;
 /// Most words in a cell of a table.
 const CELL_WORDS_MAX: usize = 25;
-/// The page that states the rules of the protocol.
-const RULES_PAGE: &str = "docs/internals/rules.md";
+/// The pages that state the rules of the protocol.
+const RULES_PAGES: [&str; 2] = ["docs/internals/rules.md", "docs/internals/sharing-rules.md"];
 
 /// Words that hide who does what. They are written in two parts here, because this file is checked too.
 const VAGUE_WORDS: [&str; 5] = [
@@ -282,7 +282,8 @@ fn cells_of_tables_are_short() {
 
 #[test]
 fn the_guide_names_no_test_rule_or_commit() {
-    let (mut guide, rules) = (pages(), pages().remove(RULES_PAGE).expect("the page of rules"));
+    let mut guide = pages();
+    let rules = RULES_PAGES.map(|page| guide[page].as_str()).concat();
     guide.retain(|path, _| path.starts_with("docs/guide/"));
     let rules = stated_rules(&rules);
     let is_internal = |word: &str| {
@@ -405,14 +406,19 @@ fn named_rules(text: &str) -> Vec<(usize, &str)> {
 #[test]
 fn named_rules_are_stated_in_the_protocol() {
     let files = files(&["rs", "md", "proto"]);
-    let stated = stated_rules(&files[RULES_PAGE]);
-    assert!(stated.len() > 15, "rules of {RULES_PAGE}: {stated:?}");
+    let rules = RULES_PAGES.map(|page| files[page].as_str()).concat();
+    let stated = stated_rules(&rules);
+    assert!(stated.len() > 15, "rules of {RULES_PAGES:?}: {stated:?}");
     let mut unknown = Vec::new();
     for (path, text) in &files {
         let named = named_rules(text).into_iter().filter(|(_, rule)| !stated.contains(rule));
         unknown.extend(named.map(|(line, rule)| format!("{path}:{line}: rule {rule}")));
     }
-    assert!(unknown.is_empty(), "{RULES_PAGE} does not state these rules:\n{}", unknown.join("\n"));
+    assert!(
+        unknown.is_empty(),
+        "{RULES_PAGES:?} do not state these rules:\n{}",
+        unknown.join("\n")
+    );
 }
 
 #[test]

@@ -18,6 +18,8 @@ const REGRESSIONS: &[(&str, &str, u64)] = &[
     ("the_model_drops_capabilities_at_a_truncation", "client_model", 661_141_645),
     ("an_old_copy_of_the_leader_does_not_vote", "cloned_machines", 133_901_588),
     ("the_original_of_an_old_copy_may_lead_again", "cloned_machines", 5_000_148),
+    ("an_own_truncation_shows_no_bytes_that_another_mount_has_cut_off", "exact_caches", 31),
+    ("an_own_write_under_way_does_not_hide_the_growth_below_it", "exact_caches", 32),
 ];
 
 fn main() {
