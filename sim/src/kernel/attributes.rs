@@ -78,7 +78,7 @@ impl Kernel {
         let resizes = set.size.is_some();
         if resizes {
             self.check_capabilities(inode, thread).await;
-            inode.state().resizing = true;
+            inode.state().set_resizing(true);
         }
         let answer = self.ask_change(thread, inode.ino, set).await;
         if let Ok(found) = &answer {
@@ -89,7 +89,7 @@ impl Kernel {
             }
         }
         if resizes {
-            inode.state().resizing = false;
+            inode.state().set_resizing(false);
         }
         answer.map(drop)
     }

@@ -5,6 +5,7 @@
 
 use super::inode::{Found, Group, Inode, PAGE};
 use super::opening::{OpenFile, Target};
+use super::requests::Reading;
 use super::{Kernel, O_ACCMODE, O_APPEND, O_RDONLY, O_WRONLY};
 use bytes::Bytes;
 use mooseng::client::Handle;
@@ -29,7 +30,8 @@ impl Kernel {
             return Err(Errno::EBADF);
         }
         let found = if opened.direct {
-            self.ask_bytes((thread, false), (file.inode.ino, opened.handle), off, len).await
+            self.ask_bytes((thread, Reading::Itself), (file.inode.ino, opened.handle), off, len)
+                .await
         } else {
             self.read_pages(file, opened.handle, thread, (off, off + len as u64)).await
         };
@@ -97,13 +99,15 @@ impl Kernel {
             match file.inode.page(page, if has_failed { page } else { last }).await {
                 Found::Ready(content) => return Ok(content),
                 Found::Missing(count) if has_failed => {
-                    self.fill(&file.inode, handle, (thread, false), (page, count)).await?;
+                    self.fill(&file.inode, handle, (thread, Reading::Itself), (page, count))
+                        .await?;
                     has_failed = false;
                 }
                 Found::Missing(count) => {
                     self.read_ahead(file, handle, thread, page + count);
-                    let filled =
-                        self.fill(&file.inode, handle, (thread, true), (page, count)).await;
+                    let filled = self
+                        .fill(&file.inode, handle, (thread, Reading::First), (page, count))
+                        .await;
                     self.dawdle().await;
                     has_failed = filled == Err(Errno::EINTR);
                     filled.or_else(|errno| if has_failed { Ok(()) } else { Err(errno) })?;
@@ -112,12 +116,12 @@ impl Kernel {
         }
     }
 
-    /// Reads `count` pages from `first` on, which the caller has locked. For `reader` see [`Kernel::ask_bytes`].
+    /// Reads `count` pages from `first` on, which the caller has locked.
     async fn fill(
         &self,
         inode: &Inode,
         handle: Handle,
-        reader: (u32, bool),
+        reader: (u32, Reading),
         (first, count): (u64, u64),
     ) -> Result<(), Errno> {
         let (asked, len) = (self.cache.version(), (count * PAGE) as usize);
@@ -155,7 +159,7 @@ impl Kernel {
         let (me, file) = (self.clone(), file.clone());
         tokio::spawn(async move {
             // If this fails, the reader asks for the pages again, and gets the error.
-            let _ = me.fill(&file.inode, handle, (thread, true), (first, count)).await;
+            let _ = me.fill(&file.inode, handle, (thread, Reading::Ahead), (first, count)).await;
             me.put(&file);
         });
     }
@@ -221,7 +225,7 @@ impl Kernel {
         self.check_capabilities(inode, thread).await;
         let off = if file.flags & O_APPEND != 0 { inode.size() } else { off };
         if off + data.len() as u64 > inode.size() {
-            inode.state().resizing = true;
+            inode.state().set_resizing(true);
         }
         let (mut done, mut outcome) = (0, Ok(0));
         while done < data.len() && outcome.is_ok() {
@@ -238,7 +242,7 @@ impl Kernel {
             }
             done += len;
         }
-        inode.state().resizing = false;
+        inode.state().set_resizing(false);
         self.written(inode, off, outcome.map(|_| done))
     }
 

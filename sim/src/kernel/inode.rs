@@ -54,7 +54,9 @@ pub struct State {
     /// [`super::cache::Cache::version`] when the attributes last changed. Answers to older requests are ignored.
     version: u64,
     /// A write or truncation changes the size now. Meanwhile the attributes of other answers are ignored.
-    pub resizing: bool,
+    resizing: bool,
+    /// Until when programs may have read zeros, because the end that a read had found came during such a change.
+    pub missed_end_until_ns: u64,
     /// Answers that have named the inode. The kernel returns them when it drops the inode.
     pub lookups: u64,
     /// The directory was removed through this kernel.
@@ -88,6 +90,7 @@ impl Inode {
             outdated: None,
             version,
             resizing: false,
+            missed_end_until_ns: 0,
             lookups: 0,
             removed: false,
             no_capabilities: false,
@@ -242,6 +245,12 @@ impl State {
         self.outdated = self.outdated.max(Some(group));
     }
 
+    /// A write or truncation begins or ends to change the size.
+    pub fn set_resizing(&mut self, resizing: bool) {
+        self.resizing = resizing;
+        self.missed_end_until_ns = self.missed_end_until_ns.min(crate::trace::now_ns());
+    }
+
     /// Whether the answer to a request counts that was sent when the cache had the version `asked`.
     pub fn accepts(&self, asked: u64) -> bool {
         self.version <= asked && !self.resizing
@@ -265,6 +274,9 @@ impl State {
     /// The client gave fewer bytes than asked for, so the file ends at `size`. That counts only if nothing has changed
     /// the inode's attributes since the request was sent.
     pub fn ends_at(&mut self, size: u64, asked: u64, next_version: impl FnOnce() -> u64) {
+        if self.resizing && size < self.attr.size {
+            self.missed_end_until_ns = u64::MAX;
+        }
         if self.accepts(asked) && size < self.attr.size {
             self.version = next_version();
             self.attr.size = size;

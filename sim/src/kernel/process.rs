@@ -126,6 +126,12 @@ impl Process {
         }
     }
 
+    /// Whether, since this time, the kernel has ignored the end of the open file because a call of its own was changing the
+    /// size. The mount cannot prevent that, because it may not have got that call yet.
+    pub fn has_missed_end(&self, fd: Fd, since_ns: u64) -> bool {
+        self.open.get(&fd).is_some_and(|file| file.inode.state().missed_end_until_ns >= since_ns)
+    }
+
     pub async fn fstat(&self, fd: Fd) -> Result<Attr, Errno> {
         self.kernel.attributes(&self.file(fd)?.inode, self.thread).await
     }

@@ -24,6 +24,17 @@ const ENTRY_BYTES: [usize; 2] = [24, 152];
 /// Size of the answer to a request for a part of a listing.
 const LISTING_BYTES: usize = 4096;
 
+/// How the kernel reads bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reading {
+    /// The thread waits for the answer, and applies it when it runs again.
+    Itself,
+    /// The thread waits for the first page. The kernel applies the answer at once.
+    First,
+    /// The same for pages that the thread does not wait for. It has sent the request before it goes on.
+    Ahead,
+}
+
 impl Kernel {
     pub(super) fn begin(&self, thread: u32, kind: Request, ino: InodeId) -> Call {
         self.frontend.begin(Caller { thread, user: 0 }, kind, ino)
@@ -256,22 +267,23 @@ impl Kernel {
         self.waited(self.frontend.open(call, flags)).await
     }
 
-    /// The kernel applies the answer at once if it reads ahead, and otherwise when the thread runs.
     pub(super) async fn ask_bytes(
         &self,
-        (thread, is_ahead): (u32, bool),
+        (thread, reading): (u32, Reading),
         (ino, handle): (InodeId, Handle),
         off: u64,
         len: usize,
     ) -> Result<Vec<u8>, Errno> {
-        self.dawdle().await;
+        if reading != Reading::Ahead {
+            self.dawdle().await;
+        }
         let call = self.begin(thread, Request::Read, ino);
         if let Some(found) = self.frontend.read_cached(call, handle, off, len) {
             self.inline();
             return Ok(found.concat());
         }
         let read = self.frontend.read(call, handle, off, len);
-        let found = if is_ahead { read.await } else { self.waited(read).await };
+        let found = if reading == Reading::Itself { self.waited(read).await } else { read.await };
         found.map(|pieces| pieces.concat())
     }
 

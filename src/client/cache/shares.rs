@@ -131,6 +131,11 @@ impl Shares {
         self.state.lock().generation.is_some()
     }
 
+    /// Whether the leader has granted this mount shares, and may have given them up. It then grants none until a Watch.
+    pub fn have_lapsed(&self) -> bool {
+        self.state.lock().generation.as_ref().is_some_and(|all| all.until() <= seam::now())
+    }
+
     /// Makes `cache` hear of all that is revoked from now on.
     pub fn add_above(&self, cache: Weak<dyn Revoke>) {
         self.above.lock().push(cache);

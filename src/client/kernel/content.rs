@@ -14,8 +14,10 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// While a read waits until the kernel can take the end of the file, it is repeated this often.
-const ENDED_EVERY: Duration = Duration::from_millis(2);
+/// Longest wait of a read for the mount's next shares.
+const SHARES_BACK_WITHIN: Duration = Duration::from_secs(3);
+/// A read that waits for shares, or until the kernel can take the end of the file, looks again this often.
+const TRIED_EVERY: Duration = Duration::from_millis(2);
 
 /// How the kernel requests a write.
 #[derive(Clone, Copy, Debug)]
@@ -134,7 +136,7 @@ impl Frontend {
                 Ending::Answer => {
                     crate::mark!("read repeated after a drop");
                 }
-                Ending::Wait => tokio::time::sleep(ENDED_EVERY).await,
+                Ending::Wait => tokio::time::sleep(TRIED_EVERY).await,
                 Ending::Refuse => {
                     crate::mark!("read refused so that the kernel takes its end");
                     return Err(self.failed(call, Errno::EINTR));
@@ -152,7 +154,20 @@ impl Frontend {
     /// [`Frontend::begin_read`] that asks the masters.
     async fn reload(&self, call: Call, off: u64) -> Result<u64, Errno> {
         let (inode, client) = (self.client.cache.table.get_or_new(call.ino), &self.client);
-        match client.loader.load_extents(&inode, off, client.limits.follower_age()).await {
+        let load = || client.loader.load_extents(&inode, off, client.limits.follower_age());
+        let mut loaded = load().await;
+        // Without a share no notice would end the pages (rule P1). The masters answer again, so a Watch comes soon.
+        let is_unshared = loaded.is_ok() && !inode.lock().knows_content(now());
+        if crate::guard!(PAGES_FILLED_WITHOUT_SHARE, is_unshared)
+            && client.cache.shares.are_granted()
+        {
+            let until = now() + SHARES_BACK_WITHIN;
+            while client.cache.shares.have_lapsed() && now() < until {
+                tokio::time::sleep(TRIED_EVERY).await;
+            }
+            loaded = load().await;
+        }
+        match loaded {
             // A file that the masters no longer have does not change any more.
             Ok(_) | Err(Errno::ESTALE) => Ok(self.size_for_pages(call.ino)),
             Err(error) => Err(self.failed(call, error)),

@@ -290,13 +290,15 @@ impl OpenPages {
 
     /// Drops the pages of a file if another mount has changed it, or if the client cannot tell.
     async fn check(&self, ino: InodeId) {
-        let inode = self.client.cache.table.peek(ino);
-        let is_known = inode.is_some_and(|inode| inode.lock().knows_content(now() + CHECKED_AHEAD));
-        let is_sure = is_known || {
-            // A file that the masters no longer have does not change any more.
-            let asked = timeout(CONFIRMED_WITHIN, self.client.loader.getattr_nearest(ino)).await;
-            matches!(asked, Ok(Ok(_) | Err(Errno::ESTALE)))
-        };
+        let inode = self.client.cache.table.get_or_new(ino);
+        let is_known = |ahead| inode.lock().knows_content(now() + ahead);
+        let is_sure = is_known(CHECKED_AHEAD)
+            || match timeout(CONFIRMED_WITHIN, self.client.loader.getattr_nearest(ino)).await {
+                Ok(Ok(_)) => is_known(Duration::ZERO) || !self.client.cache.shares.are_granted(),
+                // A file that the masters no longer have does not change any more.
+                Ok(Err(errno)) => errno == Errno::ESTALE,
+                Err(_) => false,
+            };
         if crate::guard!(UNCONFIRMED_PAGES_KEPT, !is_sure) || self.are_outdated(ino) {
             crate::mark!("pages dropped without a notice");
             self.drop_all(ino).await;

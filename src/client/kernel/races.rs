@@ -90,8 +90,9 @@ pub struct Races {
     taking: Option<(Answer, Taking)>,
     /// The latest answer of each kind to each thread.
     answers: Vec<Answer>,
-    /// A request that arrives before this time may have been sent before the latest drop.
+    /// A read, and a request for attributes, that arrives before this time may have been sent before the latest drop.
     dropped_until: Mono,
+    outdated_until: Mono,
     /// Drops that have begun, and those of them that have not ended.
     drops: u64,
     dropping: u32,
@@ -99,8 +100,9 @@ pub struct Races {
     /// `tried_until`, the mount causes no upset.
     ending: Vec<(Answer, Range<u64>)>,
     tried_until: Mono,
-    /// A write has locked a refused page. Until this time no read is refused, because the writer would always come first.
-    contended_until: Mono,
+    /// The last byte of a write that has locked a refused page. Until this time no read of it is refused, because the
+    /// writer would always come first.
+    contended: (u64, Mono),
     waiting: Vec<Waiting>,
     waited: u64,
     /// A write that arrives before this time may have lost the pages into which the kernel had copied it.
@@ -197,7 +199,7 @@ impl Races {
             return;
         }
         let upsets = |other: &Answer| other.size != Some(size) && other.may_follow(request);
-        let is_upset = request.at < self.dropped_until || self.answers.iter().any(upsets);
+        let is_upset = request.at < self.outdated_until || self.answers.iter().any(upsets);
         if !is_upset && !self.is_changing() {
             self.taking = Some((Answer::new(request.thread, None, now), Taking::Attributes));
         }
@@ -229,7 +231,7 @@ impl Races {
         };
         if self.ending.iter().any(is_locked) {
             self.ending.retain(|(_, refused)| refused.is_empty());
-            self.contended_until = now + APPLIED_AFTER * 2;
+            self.contended = (size - 1, now + APPLIED_AFTER * 2);
         }
         if self.taking.take_if(|(_, how)| *how == Taking::Change).is_some() {
             (self.least, self.most) = (self.shown, self.shown);
@@ -263,8 +265,8 @@ impl Races {
         });
         let is_dropped = request.at.max(sent + APPLIED_AFTER) < self.dropped_until;
         let is_upset = is_dropped || upsets.clone().count() > 0;
-        let is_ignored =
-            crate::guard!(IGNORED_END_SHOWS_ZEROS, is_upset) && self.contended_until <= request.at;
+        let is_contended = bytes.contains(&self.contended.0) && request.at < self.contended.1;
+        let is_ignored = crate::guard!(IGNORED_END_SHOWS_ZEROS, is_upset) && !is_contended;
         let is_upset_soon = upsets.clone().any(|other| other.is_pending(now))
             || (is_dropped && self.dropping > 0 && now < self.dropped_until);
         // This end would be an upset for a smaller one.
@@ -279,7 +281,8 @@ impl Races {
             return Ending::Refuse;
         }
         self.ending.push((answer, 0..0));
-        self.show(end, request.thread, now);
+        // A thread may have several reads under way, so its other ones do not follow this answer.
+        self.show(end, 0, now);
         self.taking.get_or_insert((answer, Taking::End));
         Ending::Answer
     }
@@ -313,6 +316,7 @@ impl Races {
         self.cancel(now);
         // The kernel ignores the sizes that it has not applied yet.
         self.answers.retain(|answer| answer.size.is_none());
+        self.outdated_until = now + APPLIED_AFTER;
         if is_open {
             self.dropped_until = now + APPLIED_AFTER;
         }

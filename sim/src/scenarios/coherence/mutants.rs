@@ -173,6 +173,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a read that a drop has left out fills its pages with bytes from before the change";
     UNCONFIRMED_PAGES_KEPT in [share_races 8]:
         "open files keep their pages on a mount that reaches no master";
+    PAGES_FILLED_WITHOUT_SHARE in [share_races 8]:
+        "a mount whose shares have lapsed fills pages that no notice will end";
     REREAD_PAGE_MISSES_WRITE in [share_races 8]:
         "a page keeps what was read into it between a drop and the arrival of a write";
     UNSHARED_WRITE_STAYS_IN_PAGES in [share_races 8]:

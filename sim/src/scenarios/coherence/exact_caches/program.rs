@@ -259,6 +259,7 @@ impl Program {
         } else {
             (self.rng.below(BLOCKS) * bytes, bytes)
         };
+        let began_ns = trace::now_ns();
         let read = self.mount.timed("read", self.process.pread(fd, off, len as usize)).await;
         let content = match read {
             Err(Errno::EISDIR) => self.list(fd).await?,
@@ -269,7 +270,12 @@ impl Program {
         } else {
             None
         };
-        Ok(Seen { attr, content: Some(content) })
+        // docs/reference/sharing.md names this race of two changes of size and a read.
+        let is_unsure = self.process.has_missed_end(fd, began_ns);
+        if is_unsure {
+            stats::count("reads not judged beside two changes of size");
+        }
+        Ok(Seen { attr, content: Some(content).filter(|_| !is_unsure) })
     }
 
     async fn list(&mut self, fd: Fd) -> Result<Content, Errno> {

@@ -18,6 +18,7 @@ pub(super) async fn play(s: &mut Stage) {
     read_slowly(s).await;
     cut_and_extended(s).await;
     cut_off(s).await;
+    back_before_watch(s).await;
 }
 
 async fn byte(mount: &Mount, fd: Fd, off: u64) -> Option<u8> {
@@ -129,4 +130,18 @@ async fn cut_off(s: &mut Stage) {
         a.world.no_holes();
     };
     s.both(heals, async |b| b.sees(byte(b, q, 0).await, Some(2))).await;
+}
+
+/// B reaches the masters again while its Watch still waits for an answer that was lost.
+async fn back_before_watch(s: &mut Stage) {
+    let (p, q) = s.begin_with_file("back before its Watch", 100).await;
+    s.a(async |a| {
+        silence(&a.world, B);
+        pause(a.rng.range(2_600, 4_000)).await;
+        a.world.no_holes();
+    })
+    .await;
+    s.b(async |b| b.sees(byte(b, q, 0).await, Some(1))).await;
+    s.a(async |a| a.syncs(p, 0, &[2]).await).await;
+    s.b(async |b| b.sees(byte(b, q, 0).await, Some(2))).await;
 }
