@@ -100,6 +100,8 @@ pub trait Revoke: Send + Sync {
 struct State {
     /// `None` while the leader grants no shares.
     generation: Option<Arc<Generation>>,
+    /// An answer has shown that the leader grants shares.
+    is_offered: bool,
     /// Notices of this generation, and this mount's own changes.
     recent: RecentChanges,
 }
@@ -131,9 +133,16 @@ impl Shares {
         self.state.lock().generation.is_some()
     }
 
-    /// Whether the leader has granted this mount shares, and may have given them up. It then grants none until a Watch.
+    /// Whether the leader grants shares, perhaps not yet to this mount.
+    pub fn are_offered(&self) -> bool {
+        let state = self.state.lock();
+        state.generation.is_some() || state.is_offered
+    }
+
+    /// Whether the leader offers shares, and may have no record of this mount. It then grants none until a Watch.
     pub fn have_lapsed(&self) -> bool {
-        self.state.lock().generation.as_ref().is_some_and(|all| all.until() <= seam::now())
+        let state = self.state.lock();
+        state.generation.as_ref().map_or(state.is_offered, |all| all.until() <= seam::now())
     }
 
     /// Makes `cache` hear of all that is revoked from now on.
@@ -219,7 +228,8 @@ impl Cache {
 
     /// The share that an answer has granted of the inode, if it is still good.
     pub(super) fn shared(&self, basis: Basis, inode: InodeId) -> Valid {
-        let state = self.shares.state.lock();
+        let mut state = self.shares.state.lock();
+        state.is_offered |= self.is_shared_by(basis);
         let is_late = crate::guard!(NOTICE_OVERTAKES_ANSWER, state.recent.has(basis.index, inode));
         crate::maybe!(is_late, "answer came after a later change");
         let share = state.generation.clone().filter(|all| all.number == basis.shares && !is_late);

@@ -1,6 +1,6 @@
 //! Reads and writes, and what the kernel must drop from its caches after them.
 
-use super::open_pages::PAGE_BYTES;
+use super::open_pages::{PAGE_BYTES, TRIED_EVERY};
 use super::races::{Ending, Races};
 use super::view::Tail;
 use super::{Call, Frontend};
@@ -16,8 +16,6 @@ use std::time::Duration;
 
 /// Longest wait of a read for the mount's next shares.
 const SHARES_BACK_WITHIN: Duration = Duration::from_secs(3);
-/// A read that waits for shares, or until the kernel can take the end of the file, looks again this often.
-const TRIED_EVERY: Duration = Duration::from_millis(2);
 
 /// How the kernel requests a write.
 #[derive(Clone, Copy, Debug)]
@@ -159,7 +157,7 @@ impl Frontend {
         // Without a share no notice would end the pages (rule P1). The masters answer again, so a Watch comes soon.
         let is_unshared = loaded.is_ok() && !inode.lock().knows_content(now());
         if crate::guard!(PAGES_FILLED_WITHOUT_SHARE, is_unshared)
-            && client.cache.shares.are_granted()
+            && client.cache.shares.are_offered()
         {
             let until = now() + SHARES_BACK_WITHIN;
             while client.cache.shares.have_lapsed() && now() < until {
@@ -336,7 +334,10 @@ impl Frontend {
                 return (tail, Outdated::Bypassed { off, len: end - off });
             }
             // Old kernels drop no pages by themselves. There fcntl(2) may have taken O_APPEND from the descriptor.
-            let is_shared = (has_readers || open.appends()) && !appends && len > 0;
+            let was_read =
+                |races: &mut Races| races.was_read(&(off..written_to), writing.call.arrival());
+            let is_read = has_readers || self.view.races(ino, was_read) == Some(true);
+            let is_shared = (is_read || open.appends()) && !appends && len > 0;
             return (
                 tail,
                 if is_shared { Outdated::Bypassed { off, len } } else { Outdated::Nothing },
@@ -402,7 +403,7 @@ impl Frontend {
     }
 
     async fn drop_page_of(&self, ino: InodeId, tail: Tail) {
-        self.pages.drop_from(ino, tail.end).await;
+        self.pages.drop_pages(ino, tail.end..u64::MAX).await;
         self.view.tail_dropped(ino, tail);
     }
 

@@ -37,8 +37,8 @@ const REQUESTS_WAIT: Duration = Duration::from_millis(100);
 /// How long a drop waits for the pages of a write that is not answered yet. The kernel may keep the last of them locked
 /// until it has the answer, but only if no program can read that page from the cache.
 const WRITTEN_WAIT: Duration = Duration::from_millis(10);
-/// A drop is tried again this often.
-const TRIED_EVERY: Duration = Duration::from_millis(1);
+/// A step that must wait for the kernel is tried again this often.
+pub(super) const TRIED_EVERY: Duration = Duration::from_millis(1);
 
 /// No page of a file is older than this.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -170,19 +170,11 @@ impl OpenPages {
 
     // ---- upsets ----
 
-    /// Calls `act` on the races about a file, unless the mount must cause no upset now. `Some(None)` if there are none.
-    fn unless_quiet<T>(
-        &self,
-        ino: InodeId,
-        act: impl FnOnce(&mut Races) -> T,
-    ) -> Option<Option<T>> {
-        let done = self.view.races(ino, |races| (!races.is_quiet(now())).then(|| act(races)));
-        done.map_or(Some(None), |done| done.map(Some))
-    }
-
     /// [`OpenPages::upset`] if it need not wait. Returns whether it was done.
     pub fn try_upset(&self, ino: InodeId, thread: u32) -> bool {
-        self.unless_quiet(ino, |races| races.upset(thread, now())).is_some()
+        let upset =
+            |races: &mut Races| (!races.holds_back(now())).then(|| races.upset(thread, now()));
+        self.view.races(ino, upset) != Some(None)
     }
 
     /// Must be called last before a thread gets the answer to a write, a link or an unlink of the file.
@@ -194,7 +186,12 @@ impl OpenPages {
 
     fn try_begin(&self, ino: InodeId) -> Option<Upset<'_>> {
         let is_open = self.view.has_pages(ino) && self.is_open(ino);
-        let number = self.unless_quiet(ino, |races| races.begin_drop(is_open, now()))?;
+        let begin =
+            |races: &mut Races| (!races.is_quiet(now())).then(|| races.begin_drop(is_open, now()));
+        let number = match self.view.races(ino, begin) {
+            Some(begun) => Some(begun?),
+            None => None,
+        };
         self.view.attributes_dropped(ino);
         Some(Upset { view: &self.view, ino, number, is_whole: false })
     }
@@ -219,16 +216,17 @@ impl OpenPages {
         self.cache.drop_attributes(call.ino);
     }
 
-    async fn empty(&self, ino: InodeId, bytes: Range<u64>) {
+    /// Drops the pages with these bytes.
+    pub async fn drop_pages(&self, ino: InodeId, bytes: Range<u64>) {
+        self.drop_in(self.begin(ino).await, bytes).await;
+    }
+
+    async fn drop_in(&self, mut upset: Upset<'_>, bytes: Range<u64>) {
+        let ino = upset.ino;
+        upset.is_whole = bytes == (0..u64::MAX);
         self.view.races(ino, |races| races.empties(now()));
         self.cache.drop_pages(ino, bytes).await;
         self.view.races(ino, |races| races.empties(now()));
-    }
-
-    /// Drops the pages from the one with this offset on.
-    pub async fn drop_from(&self, ino: InodeId, off: u64) {
-        let _upset = self.begin(ino).await;
-        self.empty(ino, off..u64::MAX).await;
     }
 
     /// Drops the pages with these bytes, of which a write that is not answered yet may have locked one.
@@ -240,7 +238,7 @@ impl OpenPages {
     /// Gives the kernel a size by storing the file's last byte. A write may have replaced that, so its page goes again.
     /// Only drops the attributes if the file has become shorter, or if the kernel has a page with an earlier end.
     pub async fn store_last(&self, ino: InodeId, size: u64, last: u8) {
-        let _upset = self.begin(ino).await;
+        let upset = self.begin(ino).await;
         // From now on a read that finds an earlier end waits for this upset.
         self.view.races(ino, |races| races.stores(size));
         let is_cut = self.client.known_attr(ino).is_none_or(|attr| attr.size < size);
@@ -248,7 +246,8 @@ impl OpenPages {
             return self.cache.drop_attributes(ino);
         }
         self.cache.store(ino, size - 1, last).await;
-        self.empty(ino, size - 1..size).await;
+        drop(upset);
+        self.drop_pages(ino, size - 1..size).await;
         self.view.races(ino, |races| races.stored(size));
     }
 
@@ -261,22 +260,22 @@ impl OpenPages {
         {
             sleep(TRIED_EVERY).await;
         }
-        let mut upset = self.begin(ino).await;
+        let upset = self.begin(ino).await;
         self.state.lock().files.remove(&ino);
         let tail = self.view.outdated_tail(ino, u64::MAX);
         let skipped = self.view.races(ino, Races::skip_waiting).unwrap_or_default();
         crate::maybe!(!skipped.is_empty(), "drop leaves out the pages of a waiting request");
-        let mut from = 0;
+        let (mut from, mut gaps) = (0, Vec::new());
         for (bytes, _) in &skipped {
-            let first = bytes.start - bytes.start % PAGE_BYTES;
-            if from < first {
-                self.empty(ino, from..first).await;
-            }
+            gaps.push(from..bytes.start - bytes.start % PAGE_BYTES);
             from = from.max(bytes.end.next_multiple_of(PAGE_BYTES));
         }
-        self.empty(ino, from..u64::MAX).await;
-        upset.is_whole = skipped.is_empty();
+        self.drop_in(upset, from..u64::MAX).await;
+        for gap in gaps.into_iter().filter(|gap| !gap.is_empty()) {
+            self.drop_pages(ino, gap).await;
+        }
         for (written, _) in skipped.into_iter().filter(|(_, is_write)| *is_write) {
+            let _upset = self.begin(ino).await;
             self.drop_written(ino, written).await;
         }
         tail.into_iter().for_each(|tail| self.view.tail_dropped(ino, tail));
@@ -294,7 +293,7 @@ impl OpenPages {
         let is_known = |ahead| inode.lock().knows_content(now() + ahead);
         let is_sure = is_known(CHECKED_AHEAD)
             || match timeout(CONFIRMED_WITHIN, self.client.loader.getattr_nearest(ino)).await {
-                Ok(Ok(_)) => is_known(Duration::ZERO) || !self.client.cache.shares.are_granted(),
+                Ok(Ok(_)) => is_known(Duration::ZERO) || !self.client.cache.shares.are_offered(),
                 // A file that the masters no longer have does not change any more.
                 Ok(Err(errno)) => errno == Errno::ESTALE,
                 Err(_) => false,

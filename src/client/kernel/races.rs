@@ -100,8 +100,8 @@ pub struct Races {
     /// `tried_until`, the mount causes no upset.
     ending: Vec<(Answer, Range<u64>)>,
     tried_until: Mono,
-    /// The last byte of a write that has locked a refused page. Until this time no read of it is refused, because the
-    /// writer would always come first.
+    /// The last byte of a write that has locked a refused page. Until this time writes neither wait nor make a read of
+    /// that page fail, because the writer would always come first.
     contended: (u64, Mono),
     waiting: Vec<Waiting>,
     waited: u64,
@@ -230,7 +230,6 @@ impl Races {
             read.is_pending(now) && refused.start < size && size <= refused.end
         };
         if self.ending.iter().any(is_locked) {
-            self.ending.retain(|(_, refused)| refused.is_empty());
             self.contended = (size - 1, now + APPLIED_AFTER * 2);
         }
         if self.taking.take_if(|(_, how)| *how == Taking::Change).is_some() {
@@ -253,20 +252,24 @@ impl Races {
         if self.is_changing() || self.taking.is_some_and(|(_, how)| how == Taking::Change) {
             return Ending::Wait;
         }
-        self.ending.retain(|(read, _)| now < read.at + APPLIED_AFTER);
+        let oldest = self.waiting.first().map_or(now, |request| request.since);
+        self.ending.retain(|(read, refused)| {
+            (if refused.is_empty() { now } else { oldest }) < read.at + APPLIED_AFTER
+        });
         // The kernel has sent this read after the refusal of the same bytes, and so after all upsets before that.
-        let refused = self
-            .ending
-            .iter()
-            .rfind(|(read, refused)| overlap(refused, &bytes) && read.at <= request.at);
+        let refused = self.ending.iter().rfind(|(read, refused)| {
+            overlap(refused, &bytes) && (read.at..read.at + APPLIED_AFTER).contains(&request.at)
+        });
         let sent = refused.map_or(Mono(0), |(read, _)| read.at);
         let upsets = self.answers.iter().filter(|other| {
             other.size.is_none_or(|size| size > end) && other.at > sent && other.may_follow(request)
         });
         let is_dropped = request.at.max(sent + APPLIED_AFTER) < self.dropped_until;
-        let is_upset = is_dropped || upsets.clone().count() > 0;
         let is_contended = bytes.contains(&self.contended.0) && request.at < self.contended.1;
-        let is_ignored = crate::guard!(IGNORED_END_SHOWS_ZEROS, is_upset) && !is_contended;
+        let is_ignored = crate::guard!(
+            IGNORED_END_SHOWS_ZEROS,
+            is_dropped || (upsets.clone().count() > 0 && !is_contended)
+        );
         let is_upset_soon = upsets.clone().any(|other| other.is_pending(now))
             || (is_dropped && self.dropping > 0 && now < self.dropped_until);
         // This end would be an upset for a smaller one.
@@ -281,6 +284,7 @@ impl Races {
             return Ending::Refuse;
         }
         self.ending.push((answer, 0..0));
+        self.contended = Default::default();
         // A thread may have several reads under way, so its other ones do not follow this answer.
         self.show(end, 0, now);
         self.taking.get_or_insert((answer, Taking::End));
@@ -292,6 +296,18 @@ impl Races {
     /// Whether the mount must cause no upset now, because the kernel must take the end of a read.
     pub fn is_quiet(&self, now: Mono) -> bool {
         now < self.tried_until || self.ending.iter().any(|(read, _)| read.is_pending(now))
+    }
+
+    /// Whether a write, a link or an unlink must wait for its answer.
+    pub fn holds_back(&self, now: Mono) -> bool {
+        self.is_quiet(now) && self.contended.1 <= now
+    }
+
+    /// Whether the kernel is about to repeat a refused read, which any attributes would upset.
+    pub fn is_refusing(&self, now: Mono) -> bool {
+        self.ending
+            .last()
+            .is_some_and(|(read, refused)| read.is_pending(now) && !refused.is_empty())
     }
 
     /// The file is not open any more, so the kernel has applied the answers to all reads.
@@ -352,8 +368,12 @@ impl Races {
     /// Whether the pages of a write may have their old content. The kernel copies a write into cached pages and unlocks
     /// them before it sends the request. They may have been dropped since, and read by another thread (rule P2).
     pub fn may_miss(&self, written: &Range<u64>, write: Arrival) -> bool {
-        write.at < self.emptied_until
-            && self.reads.iter().flatten().any(|read| read.may_follow(write))
+        write.at < self.emptied_until && self.was_read(written, write)
+    }
+
+    /// Whether another thread may have read these bytes since the kernel sent their write.
+    pub fn was_read(&self, written: &Range<u64>, write: Arrival) -> bool {
+        self.reads.iter().flatten().any(|read| read.may_follow(write))
             && overlap(&self.read, written)
     }
 

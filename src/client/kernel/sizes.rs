@@ -1,6 +1,7 @@
 //! Makes the kernel take a size that another mount has given a file. The kernel may ignore the size in an answer
 //! ([`super::races`]), and would then end a read too early.
 
+use super::open_pages::TRIED_EVERY;
 use super::races::Races;
 use super::{Call, Frontend};
 use crate::client::Handle;
@@ -15,12 +16,17 @@ const LAST_BYTE_WITHIN: Duration = Duration::from_secs(1);
 const TRIES: usize = 4;
 
 impl Frontend {
-    /// Whether the kernel must drop pages before it gets these attributes; see [`Frontend::make_way`].
+    /// Whether the kernel must drop pages, or repeat a read, before it gets these attributes; see [`Frontend::make_way`].
     pub(super) fn is_too_early(&self, attr: &Attr) -> bool {
         let ino = InodeId(attr.inode);
-        self.view.has_pages(ino)
-            && (self.pages.are_outdated(ino) || self.view.outdated_tail(ino, attr.size).is_some())
-            && self.pages.is_open(ino)
+        let Some(is_refusing) = self.is_refusing(ino) else { return false };
+        let is_old =
+            || self.pages.are_outdated(ino) || self.view.outdated_tail(ino, attr.size).is_some();
+        is_refusing || (is_old() && self.pages.is_open(ino))
+    }
+
+    fn is_refusing(&self, ino: InodeId) -> Option<bool> {
+        self.view.races(ino, |races| races.is_refusing(now()))
     }
 
     /// Must be called before attributes go to the kernel that may show another mount's change. A program that has seen
@@ -32,6 +38,9 @@ impl Frontend {
             self.pages.drop_all(ino).await;
         }
         self.drop_tail(ino, attr.size).await;
+        while self.is_refusing(ino) == Some(true) {
+            tokio::time::sleep(TRIED_EVERY).await;
+        }
     }
 
     /// The open file for whose read the kernel asks for the size, if it may have a smaller one than `size`.
