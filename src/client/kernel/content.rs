@@ -89,6 +89,8 @@ impl Frontend {
         len: usize,
     ) -> Option<Vec<Bytes>> {
         let before = self.begin_read(call.ino)?;
+        // A write that this read misses must know of it.
+        self.view.sends_pages(call.ino, off..off + len as u64, call.caller.thread);
         let pages = self.client.read_pages_cached(handle, off, len, call.caller.thread)?;
         let is_cut = self.is_cut(call.ino, off + pages.bytes(), off + len as u64);
         if is_cut || self.ends_too_early(call, &pages, (off, len), before) {

@@ -32,7 +32,7 @@ impl Frontend {
     /// Finds a name in a directory.
     pub async fn lookup(&self, call: Call, name: &[u8]) -> Result<Cacheable, Errno> {
         let (parent, _locked) = (call.ino, self.revoker.lock(call.ino, false));
-        let found = if export::is_dots(name) {
+        let mut found = if export::is_dots(name) {
             export::lookup(&self.client, parent, name).await
         } else if call.attempt == Attempt::Second {
             // In the first attempt, cached names led this call to a removed file or directory. So the masters are
@@ -45,7 +45,7 @@ impl Frontend {
         } else {
             self.client.lookup(parent, name).await
         };
-        self.make_way(found.as_ref().ok()).await;
+        self.make_way(found.as_mut().ok()).await;
         self.entry(call, (parent, name), found)
     }
 
@@ -61,11 +61,12 @@ impl Frontend {
 
     /// The attributes of an inode.
     pub async fn getattr(&self, call: Call) -> Result<Cacheable, Errno> {
+        let _doubt = self.revoker.keep_doubt(call.ino);
         if let Some(handle) = self.reader_of_appends(call) {
             self.client.land(handle).await;
         }
         let mut found = self.client.getattr(call.ino).await;
-        self.make_way(found.as_ref().ok()).await;
+        self.make_way(found.as_mut().ok()).await;
         if let Ok(attr) = &mut found
             && self.reader_behind(call, attr.size).is_some()
         {
@@ -92,9 +93,9 @@ impl Frontend {
         let _locked = self.revoker.lock(call.ino, true);
         let resizing = set.size.map(|_| self.pages.waits(call.ino, 0..0, true));
         let changed = self.client.setattr_by(call.ino, set, call.caller.thread).await;
-        let attr = self.settle(call, changed)?;
+        let mut attr = self.settle(call, changed)?;
         if set.size.is_none() {
-            self.make_way(Some(&attr)).await;
+            self.make_way(Some(&mut attr)).await;
         } else {
             self.drop_old_bytes(call.ino, attr.size).await;
         }
@@ -150,8 +151,8 @@ impl Frontend {
     pub async fn link(&self, call: Call, parent: InodeId, name: &[u8]) -> Result<Cacheable, Errno> {
         let _locked = self.revoker.lock(parent, true);
         self.pages.drop_listing(parent).await;
-        let made = self.client.link(call.ino, parent, name).await;
-        self.make_way(made.as_ref().ok()).await;
+        let mut made = self.client.link(call.ino, parent, name).await;
+        self.make_way(made.as_mut().ok()).await;
         self.pages.upset(call.ino, call.caller.thread).await;
         self.entry(call, (parent, name), made)
     }

@@ -118,9 +118,9 @@ impl Frontend {
         let _locked = self.revoker.lock(call.ino, false);
         self.pages.drop_overtaken(call).await;
         let listed = self.client.list(dir, offset, ENTRIES, call.lists_attrs()).await;
-        let entries = listed.map_err(|error| self.failed(call, error))?;
-        for attr in entries.iter().filter_map(|entry| entry.attr) {
-            self.make_way(Some(&attr)).await;
+        let mut entries = listed.map_err(|error| self.failed(call, error))?;
+        for entry in &mut entries {
+            self.make_way(entry.attr.as_mut()).await;
         }
         Ok(entries)
     }

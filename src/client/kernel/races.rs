@@ -61,7 +61,7 @@ struct Waiting {
     bytes: Range<u64>,
     /// It is a write or a change of size, not a read.
     changes: bool,
-    /// A drop has left out its pages.
+    /// A drop has left out its pages, or a write has passed it.
     is_skipped: bool,
 }
 
@@ -366,8 +366,12 @@ impl Races {
     }
 
     /// Whether the pages of a write may have their old content. The kernel copies a write into cached pages and unlocks
-    /// them before it sends the request. They may have been dropped since, and read by another thread (rule P2).
-    pub fn may_miss(&self, written: &Range<u64>, write: Arrival) -> bool {
+    /// them before it sends the request. They may have been dropped since, and read by another thread (rule P2). Such a
+    /// read that still waits is repeated.
+    pub fn may_miss(&mut self, written: &Range<u64>, write: Arrival) -> bool {
+        for read in self.waiting.iter_mut().filter(|request| !request.changes) {
+            read.is_skipped |= overlap(&read.bytes, written);
+        }
         write.at < self.emptied_until && self.was_read(written, write)
     }
 

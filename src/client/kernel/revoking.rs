@@ -39,8 +39,8 @@ pub(super) struct Revoker {
     pages: Arc<OpenPages>,
     /// Requests under way for which the kernel has locked a directory.
     locks: Mutex<Vec<DirLock>>,
-    /// Inodes that the kernel may reach by a name that is gone, with the number of revocations that doubt each.
-    doubtful: Mutex<BTreeMap<InodeId, u32>>,
+    /// Inodes that the kernel may reach by a name that is gone, each with its number of [`Doubt`]s and the end of the last.
+    doubtful: Mutex<BTreeMap<InodeId, (u32, Mono)>>,
     /// Length of `doubtful`, which is nearly always 0. Requests read it without taking the lock.
     doubts: AtomicUsize,
 }
@@ -60,6 +60,30 @@ impl Drop for Locked<'_> {
     fn drop(&mut self) {
         let mut locks = self.0.locks.lock();
         locks.iter().position(|lock| *lock == self.1).map(|at| locks.swap_remove(at));
+    }
+}
+
+/// These inodes are doubtful until a moment after this is dropped, because a call that has just passed their names has yet
+/// to reach the mount.
+pub(super) struct Doubt(Arc<Revoker>, Vec<InodeId>);
+
+impl Doubt {
+    fn new(revoker: &Arc<Revoker>, inodes: Vec<InodeId>) -> Doubt {
+        let mut doubtful = revoker.doubtful.lock();
+        inodes.iter().for_each(|ino| doubtful.entry(*ino).or_default().0 += 1);
+        revoker.doubts.store(doubtful.len(), Ordering::Release);
+        Doubt(revoker.clone(), inodes)
+    }
+}
+
+impl Drop for Doubt {
+    fn drop(&mut self) {
+        let mut doubtful = self.0.doubtful.lock();
+        for ino in &self.1 {
+            doubtful.entry(*ino).and_modify(|(count, until)| {
+                (*count, *until) = (*count - 1, now() + APPLIED_AFTER)
+            });
+        }
     }
 }
 
@@ -157,7 +181,21 @@ impl Revoker {
 
     /// Whether the kernel may have reached the inode by a name that is gone.
     pub fn is_doubtful(&self, ino: InodeId) -> bool {
-        self.doubts.load(Ordering::Acquire) > 0 && self.doubtful.lock().contains_key(&ino)
+        if self.doubts.load(Ordering::Acquire) == 0 {
+            return false;
+        }
+        let (mut doubtful, now) = (self.doubtful.lock(), now());
+        let lasts = |(count, until): &(u32, Mono)| *count > 0 || now < *until;
+        if doubtful.first_key_value().is_some_and(|(_, doubt)| !lasts(doubt)) {
+            doubtful.retain(|_, doubt| lasts(doubt));
+            self.doubts.store(doubtful.len(), Ordering::Release);
+        }
+        doubtful.get(&ino).is_some_and(lasts)
+    }
+
+    /// Must be called for a request that may wait between a call's use of a name and its open.
+    pub fn keep_doubt(self: &Arc<Revoker>, ino: InodeId) -> Option<Doubt> {
+        self.is_doubtful(ino).then(|| Doubt::new(self, vec![ino]))
     }
 
     fn expiry(&self) -> Option<NameChange> {
@@ -268,25 +306,15 @@ impl Revoker {
                 continue;
             }
             crate::mark!("notice acknowledged while a directory is locked");
-            self.change_doubts(&named, 1);
+            let doubt = Doubt::new(self, named);
             self.drop_attributes(&young).await;
-            self.drop_attributes(&named).await;
-            let me = self.clone();
+            self.drop_attributes(&doubt.1).await;
             seam::spawn(async move {
                 let _ = task.await;
-                me.change_doubts(&named, -1);
+                drop(doubt);
             });
             return;
         }
-    }
-
-    fn change_doubts(&self, inodes: &[InodeId], by: i32) {
-        let mut doubtful = self.doubtful.lock();
-        for ino in inodes {
-            let count = doubtful.remove(ino).unwrap_or(0).saturating_add_signed(by);
-            doubtful.extend((count > 0).then_some((*ino, count)));
-        }
-        self.doubts.store(doubtful.len(), Ordering::Release);
     }
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Longest wait for the last byte of a file. Without it the kernel still takes the size, except in a race.
 const LAST_BYTE_WITHIN: Duration = Duration::from_secs(1);
-/// How often the mount tries to raise the size of a file that is truncated meanwhile.
+/// How often the mount prepares the kernel for the size of a file that changes meanwhile.
 const TRIES: usize = 4;
 
 impl Frontend {
@@ -30,16 +30,22 @@ impl Frontend {
     }
 
     /// Must be called before attributes go to the kernel that may show another mount's change. A program that has seen
-    /// them must not read older pages, nor the zeros behind an old end.
-    pub(super) async fn make_way(&self, attr: Option<&Attr>) {
-        let Some(attr) = attr.filter(|attr| self.is_too_early(attr)) else { return };
+    /// them must not read older pages, nor the zeros behind an old end. If this waits, the attributes become the newest.
+    pub(super) async fn make_way(&self, attr: Option<&mut Attr>) {
+        let Some(attr) = attr else { return };
         let ino = InodeId(attr.inode);
-        if self.pages.are_outdated(ino) {
-            self.pages.drop_all(ino).await;
-        }
-        self.drop_tail(ino, attr.size).await;
-        while self.is_refusing(ino) == Some(true) {
-            tokio::time::sleep(TRIED_EVERY).await;
+        for _ in 0..TRIES {
+            if !self.is_too_early(attr) {
+                return;
+            }
+            if self.pages.are_outdated(ino) {
+                self.pages.drop_all(ino).await;
+            }
+            self.drop_tail(ino, attr.size).await;
+            while self.is_refusing(ino) == Some(true) {
+                tokio::time::sleep(TRIED_EVERY).await;
+            }
+            *attr = self.client.known_attr(ino).unwrap_or(*attr);
         }
     }
 
