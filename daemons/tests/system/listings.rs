@@ -2,10 +2,9 @@
 //! masters shows whether it uses its cache.
 
 use crate::common::cluster::{Cluster, Mount, Options};
-use crate::common::{need_fuse, pause, turn, until, xattr};
+use crate::common::{need_fuse, pause, turn, until};
 use rustix::fs::{RawDir, SeekFrom};
 use rustix::io::Errno;
-use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;

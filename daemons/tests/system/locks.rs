@@ -4,7 +4,6 @@ use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::forked::{Forked, is_apart};
 use crate::common::{knob, need_fuse, ok, pause, turn, until, xattr};
 use rustix::process::Signal;
-use serde_json::Value;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;

@@ -2,7 +2,7 @@
 
 use super::{is_installed, script};
 use crate::common::cluster::{Cluster, Mount, Options};
-use crate::common::{Turn, json, pause, turn, xattr};
+use crate::common::{Turn, json, pause, turn};
 use serde_json::Value;
 use std::fs::{self, File};
 use std::io;
