@@ -14,6 +14,8 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+/// Longest time for which readers can make an append drop their pages again.
+const DROPPED_WITHIN: Duration = Duration::from_secs(5);
 /// Longest wait of a read for the mount's next shares.
 const SHARES_BACK_WITHIN: Duration = Duration::from_secs(3);
 
@@ -51,6 +53,8 @@ pub struct Written {
     /// The kernel must drop the page with this tail before it gets the outcome.
     tail: Option<Tail>,
     outdated: Outdated,
+    /// The size that an append gives the file in the kernel. After another mount's truncation that is too large.
+    appended_to: Option<u64>,
 }
 
 /// Further pages that the kernel must drop before it gets the outcome of a write.
@@ -311,6 +315,19 @@ impl Frontend {
             }
         }
         self.pages.upset(ino, thread).await;
+        // A read may have lowered the kernel's size meanwhile. The append raises it again, over the zeros of that read.
+        while let Some(size) = written.appended_to
+            && self.view.extends(ino, size, || false)
+            && let Some(tail) = self.view.outdated_tail(ino, size)
+            && crate::guard!(
+                APPEND_UNCOVERS_ZEROS,
+                now() < written.call.arrival().at + DROPPED_WITHIN
+            )
+        {
+            self.pages.drop_written(ino, tail.end..u64::MAX).await;
+            self.view.tail_dropped(ino, tail);
+            self.pages.upset(ino, thread).await;
+        }
         written.outcome
     }
 
@@ -319,7 +336,8 @@ impl Frontend {
     fn outdated(&self, writing: Writing, off: u64, len: u64) -> (Option<Tail>, Outdated) {
         let (ino, appends) = (writing.call.ino, writing.manner.appends);
         let written_to = off.saturating_add(len);
-        if !self.view.extends(ino, written_to) {
+        let locks = || self.client.handles.get(writing.handle).is_ok_and(|open| open.uses_pages());
+        if !self.view.extends(ino, written_to, locks) {
             return Default::default();
         }
         let Ok(open) = self.client.handles.get(writing.handle) else { return Default::default() };
@@ -418,7 +436,9 @@ impl Frontend {
         // The kernel takes no notice of the answer to the write-back of a page.
         let is_held_back =
             !writing.from_cache && !self.pages.try_upset(call.ino, call.caller.thread);
-        Written { outcome, call, is_held_back, tail, outdated }
+        let appended_to =
+            outcome.ok().filter(|_| writing.manner.appends).map(|len| off + len as u64);
+        Written { outcome, call, is_held_back, tail, outdated, appended_to }
     }
 
     /// fallocate(2) with `mode` 0 or FALLOC_FL_KEEP_SIZE. `clears_setid` tells whether it clears setuid and setgid.
@@ -435,7 +455,7 @@ impl Frontend {
         if outcome.is_ok() && mode == 0 {
             self.drop_old_bytes(call.ino, off.saturating_add(len)).await;
             self.view.moves_tail(call.ino, off.saturating_add(len));
-            self.view.extends(call.ino, off.saturating_add(len));
+            self.view.extends(call.ino, off.saturating_add(len), || false);
             self.pages.upset(call.ino, call.caller.thread).await;
         }
         self.mode_changed(changed);

@@ -225,16 +225,17 @@ impl Races {
     }
 
     /// The kernel makes the file at least this long by itself. It has applied every change of size before.
-    pub fn extends(&mut self, size: u64, now: Mono) {
+    pub fn extends(&mut self, size: u64, locks: impl Fn() -> bool, now: Mono) {
         let is_locked = |(read, refused): &(Answer, Range<u64>)| {
             read.is_pending(now) && refused.start < size && size <= refused.end
         };
-        if self.ending.iter().any(is_locked) {
+        if self.ending.iter().any(is_locked) && locks() {
             self.contended = (size - 1, now + APPLIED_AFTER * 2);
         }
         if self.taking.take_if(|(_, how)| *how == Taking::Change).is_some() {
             (self.least, self.most) = (self.shown, self.shown);
         }
+        self.sizes(now);
         if size > self.least {
             self.unextended = (self.least_applied(now), now + APPLIED_AFTER * 3);
         }
@@ -460,7 +461,7 @@ mod tests {
         races.upset(8, ms(1));
         assert_eq!(races.sizes(ms(999)), (50, 100));
         races.answers_change(20, 7, ms(1_000));
-        races.extends(30, ms(1_001));
+        races.extends(30, || false, ms(1_001));
         races.upset(8, ms(1_001));
         assert_eq!(races.sizes(ms(1_001)), (30, 30));
     }

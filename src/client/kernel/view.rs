@@ -161,12 +161,13 @@ impl KernelView {
         known.tail.take_if(|tail| tail.end < attr.size);
     }
 
-    /// The kernel makes the file at least this long by itself. Returns [`KernelView::has_pages`].
-    pub fn extends(&self, ino: InodeId, size: u64) -> bool {
+    /// The kernel makes the file at least this long by itself. `locks` tells whether it may have locked the last page for
+    /// that. Returns [`KernelView::has_pages`].
+    pub fn extends(&self, ino: InodeId, size: u64, locks: impl Fn() -> bool) -> bool {
         let mut shard = self.shard(ino);
         let Some(known) = shard.records.get_mut(&ino) else { return false };
         known.sizes = known.sizes.map(|(least, most)| (least.max(size), most.max(size)));
-        known.races.as_mut().map(|races| races.extends(size, now())).is_some()
+        known.races.as_mut().map(|races| races.extends(size, locks, now())).is_some()
     }
 
     /// Records that the kernel is told to drop the inode's attributes, so that it ignores the answers under way.

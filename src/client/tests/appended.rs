@@ -7,16 +7,18 @@ use crate::client::kernel::{
     Call, Caller, Dropping, Frontend, KernelCache, NameChange, Request, WriteRequest,
 };
 use crate::limits::Limits;
-use crate::seam::now;
+use crate::seam::Mutex;
 use std::time::Duration;
 
-/// A fake kernel whose cache invalidations complete at once.
-struct Kernel;
+/// A fake kernel whose cache invalidations complete at once. It records from which offsets on it has dropped pages.
+#[derive(Default)]
+struct Kernel(Mutex<Vec<u64>>);
 
 impl KernelCache for Kernel {
     fn drop_attributes(&self, _: InodeId) {}
 
-    fn drop_pages(&self, _: InodeId, _: std::ops::Range<u64>) -> Dropping {
+    fn drop_pages(&self, _: InodeId, bytes: std::ops::Range<u64>) -> Dropping {
+        self.0.lock().push(bytes.start);
         Box::pin(std::future::ready(()))
     }
 
@@ -38,7 +40,8 @@ pub fn cluster(name: &str) -> Cluster {
 }
 
 pub fn frontend(client: &Arc<Client>) -> Frontend {
-    let frontend = Frontend::new(client.clone(), Duration::from_secs(1), Arc::new(Kernel));
+    let frontend =
+        Frontend::new(client.clone(), Duration::from_secs(1), Arc::new(Kernel::default()));
     frontend.allow_direct_io();
     frontend
 }
@@ -58,11 +61,12 @@ pub fn size_now(frontend: &Frontend, call: Call) -> Option<u64> {
 }
 
 #[test]
-fn only_what_other_mounts_append_must_wait_for_readers_of_the_old_end() {
+fn only_what_other_mounts_append_costs_the_page_with_the_old_end() {
     let cluster = cluster("grown");
     let (a, b) = (cluster.mount(), cluster.mount());
     cluster.block_on(async {
-        let frontend = frontend(&a);
+        let kernel = Arc::new(Kernel::default());
+        let frontend = Frontend::new(a.clone(), Duration::from_secs(1), kernel.clone());
         let (ino, ours) = create(&a, "f").await;
         write(&a, ours, 0, b"old").await.unwrap();
         let (call, handle) = read_page(&frontend, ino, b"old").await;
@@ -74,13 +78,12 @@ fn only_what_other_mounts_append_must_wait_for_readers_of_the_old_end() {
 
         a.fsync(ours, false).await.unwrap();
         let (_, theirs) = open(&b, "f", libc::O_RDWR).await;
-        let read_at = now();
         read_page(&frontend, ino, b"old and new").await;
         write(&b, theirs, 11, b"er").await.unwrap();
         b.fsync(theirs, false).await.unwrap();
+        assert_eq!(*kernel.0.lock(), [0; 0]);
         let mode = SetAttr { mode: Some(0o600), ..SetAttr::default() };
         assert_eq!(frontend.setattr(call, mode).await.unwrap().attr.size, 13);
-        let waited = now().since(read_at);
-        assert!(waited >= Duration::from_millis(200), "the kernel got the size after {waited:?}");
+        assert!(kernel.0.lock().iter().any(|from| *from <= 11), "before the kernel has the size");
     });
 }

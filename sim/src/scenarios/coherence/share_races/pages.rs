@@ -1,7 +1,7 @@
 //! Stories about the pages and the size of a file that stays open (rules P).
 
 use super::{B, Mount, Stage, pause};
-use crate::kernel::Fd;
+use crate::kernel::{Fd, O_APPEND, O_WRONLY};
 use crate::scenarios::support::calm_day::silence;
 use crate::scenarios::support::files::calm;
 use crate::world::Role;
@@ -13,6 +13,7 @@ const TIMES: u8 = 12;
 
 pub(super) async fn play(s: &mut Stage) {
     resized_beside_writes(s).await;
+    emptied_beside_appends(s).await;
     written_without_share(s).await;
     written_beside_reads(s).await;
     read_slowly(s).await;
@@ -54,6 +55,31 @@ async fn resized_beside_writes(s: &mut Stage) {
         s.a(async |a| calm(a.p.ftruncate(p, 100).await)).await;
         s.b(async |b| finds(b, off, None).await).await;
     }
+}
+
+/// A empties a log that B appends to and reads. Each append adds to the old size in B's kernel.
+async fn emptied_beside_appends(s: &mut Stage) {
+    let (p, q) = s.begin_with_file("emptied beside appends", 3_000).await;
+    let empties = async |a: &mut Mount| {
+        for _ in 0..TIMES {
+            pause(a.rng.range(100, 300)).await;
+            calm(a.p.ftruncate(p, 0).await);
+        }
+    };
+    let appends = async |b: &mut Mount| {
+        let log = calm(b.p.open("f", O_WRONLY | O_APPEND).await);
+        let appends = async || {
+            calm(b.p.write(log, &[1; 100]).await);
+            pause(10).await;
+        };
+        let reads = async || b.sees(calm(b.q.pread(q, 0, 50).await).contains(&0), false);
+        let reads_all = async || {
+            reads().await;
+            b.sees(calm(b.q.pread(q, 0, 1 << 16).await).contains(&0), false);
+        };
+        tokio::join!(beside(pause(3_000), appends), beside(pause(3_000), reads_all));
+    };
+    s.both(empties, appends).await;
 }
 
 async fn written_without_share(s: &mut Stage) {
