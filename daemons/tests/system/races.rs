@@ -200,7 +200,9 @@ fn programs_hear_only_errors_that_ext4_gives() {
     let time = Duration::from_secs(knob("MOOSENG_RACES_SECONDS", 12));
     let cluster = Cluster::start("races", Options::new(1, 2));
     let (a, b) = (cluster.mount("a"), cluster.mount("b"));
-    for tops in [vec![a.dir.clone()], vec![a.dir.clone(), b.dir.clone()]] {
+    // A run may leave all its directories full, and mkdir would never succeed in the next one.
+    for tops in [vec![a.path("one")], vec![a.path("two"), b.path("two")]] {
+        fs::create_dir(&tops[0]).unwrap();
         let strange = strange_errors(&tops, time);
         assert!(strange.is_empty(), "by {} mounts: {strange:#?}", tops.len());
     }

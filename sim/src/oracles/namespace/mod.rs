@@ -181,7 +181,8 @@ impl State {
             Some(Asked::Queries(invoked, pb::QueryRequest { session, queries, .. })) => {
                 let Ok(reply) = pb::QueryReply::decode(body) else { return };
                 let invoked = self.before(invoked, reply.age_ms);
-                if reply.results.len() != queries.len() {
+                // A full reply answers only the first queries, and the client sends the others again.
+                if !(queries.len().min(1)..=queries.len()).contains(&reply.results.len()) {
                     let results = reply.results.len();
                     violation("O1", format!("a reply holds {results} results for {queries:?}"));
                 }
