@@ -11,7 +11,7 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 /// The general scenarios, which look for all kinds of mistakes.
-pub const SCENARIOS: [&str; 21] = [
+pub const SCENARIOS: [&str; 22] = [
     "wal_faults",
     "wal_model",
     "store_model",
@@ -33,6 +33,7 @@ pub const SCENARIOS: [&str; 21] = [
     "region_names",
     "exact_caches",
     "shared_log",
+    "appends_meet",
 ];
 
 /// Most seeds of each other scenario.

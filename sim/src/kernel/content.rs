@@ -6,7 +6,7 @@
 use super::inode::{Found, Group, Inode, PAGE};
 use super::opening::{OpenFile, Target};
 use super::requests::Reading;
-use super::{Kernel, O_ACCMODE, O_APPEND, O_RDONLY, O_WRONLY};
+use super::{Kernel, O_ACCMODE, O_APPEND, O_DSYNC, O_RDONLY, O_WRONLY};
 use bytes::Bytes;
 use mooseng::client::Handle;
 use mooseng::client::kernel::Opened;
@@ -181,10 +181,13 @@ impl Kernel {
             return Ok(off);
         }
         if opened.direct {
-            self.write_directly(file, opened, thread, off, data).await
-        } else {
-            self.write_pages(file, opened, thread, off, data).await
+            return self.write_directly(file, opened, thread, off, data).await;
         }
+        let end = self.write_pages(file, opened, thread, off, data).await?;
+        if file.flags & O_DSYNC != 0 {
+            self.fsync(file, thread).await?;
+        }
+        Ok(end)
     }
 
     async fn write_directly(

@@ -49,7 +49,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "the masters give a lock on a file that another session holds";
     LOCKED_FILE_HELD_BY_ANOTHER in [locks 20]:
         "a session gets the lease of a file that another one has locked";
-    CLOSED_FLOCK_REFUSES_OTHERS in [flock_after_close 30]:
+    CLOSED_FLOCK_REFUSES_OTHERS in [flock_after_close 6]:
         "a flock still refuses other mounts after close(2) has returned";
     LOCK_GRANT_SENT_ONCE in [locks 20]:
         "a client is told only once that it has got a lock, and the answer may be lost";
@@ -109,7 +109,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "writes bypass the pages of a kernel that then keeps the outdated ones";
     ANY_FORGET_ENDS_INODE in [programs 12]:
         "a mount takes each FORGET for the end of the kernel's inode";
-    GROWN_FILE_KEEPS_LAST_PAGE in [growing_file 100]:
+    GROWN_FILE_KEEPS_LAST_PAGE in [share_races 8]:
         "the kernel keeps the page with the old end of a file that has grown";
     LEASE_RETURNED_WHILE_DIRTY in [holder_cut_off 4]:
         "a mount gives a file back before it has written back what the file holds";
@@ -153,11 +153,11 @@ pub(super) const ALL: &[Planted] = planted! {
         "the kernel keeps its caches on a mount that reaches no leader";
     NOTICE_ACKNOWLEDGED_BEFORE_KERNEL in [exact_caches 20]:
         "a mount acknowledges a notice before the kernel has dropped names and pages";
-    NOTICE_OVERTAKES_LOOKUP in [exact_caches 300]:
+    NOTICE_OVERTAKES_LOOKUP in [share_races 8]:
         "the kernel applies the answer to a lookup after it was told to drop the inode";
     NOTICE_WAITS_FOR_LOCKED_DIR in [share_races 8]:
         "two mounts wait for each other's notices while calls keep a directory locked";
-    DROPPED_NAME_STILL_USED in [exact_caches 300]:
+    DROPPED_NAME_STILL_USED in [share_races 8]:
         "an open uses a removed name that the kernel has not dropped yet";
     RENAME_LOSES_PROMISE in [share_races 8]:
         "a mount forgets that the kernel has cached a name that it has renamed";
@@ -181,12 +181,12 @@ pub(super) const ALL: &[Planted] = planted! {
         "a page keeps what was read into it between a drop and the arrival of a write";
     UNSHARED_WRITE_STAYS_IN_PAGES in [share_races 8]:
         "the kernel keeps written pages of a file whose next change brings no notice";
-    LATE_ENTRIES_STAY_LISTED in [exact_caches 300]:
+    LATE_ENTRIES_STAY_LISTED in [share_races 8]:
         "the kernel keeps entries that it has added to a listing after its drop";
     OLD_LISTING_KEPT in [share_races 8]:
         "the kernel keeps its cached listing of a directory that has changed";
     CUT_BYTES_REAPPEAR in [share_races 8]:
         "a write behind the end of a file uncovers bytes that were cut off";
-    MAPPING_STALE_WITHOUT_NOTICE in [programs 300]:
+    MAPPING_STALE_WITHOUT_NOTICE in [programs 60]:
         "a mapping never shows another mount's writes on a mount without shares";
 };

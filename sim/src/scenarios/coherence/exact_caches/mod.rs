@@ -118,6 +118,8 @@ struct Work {
     loads: Ratio,
     /// How many opens leave their descriptor open.
     keeps: Ratio,
+    /// How many writes by a path use O_DSYNC.
+    synchronous: Ratio,
     /// Longest pause between two steps.
     pause_ms_max: u64,
     block_bytes: u64,
@@ -129,6 +131,7 @@ impl Work {
     fn draw(rng: &mut Rng) -> Work {
         let work = Work {
             keeps: Ratio::one_in(4),
+            synchronous: *rng.fork("synchronous").pick(&[Ratio::NEVER, Ratio::one_in(2)]),
             kinds: changes::swarm(rng),
             changes_one_in: *rng.pick(&[2, 3, 6]),
             bursts: *rng.pick(&[Ratio::NEVER, Ratio::one_in(20), Ratio::one_in(4)]),

@@ -3,7 +3,9 @@
 use super::changes::{BLOCKS, Calls, Fill, Kind, Planned, Planner};
 use super::{Cue, Mount, OVER, Round};
 use crate::failure::violation;
-use crate::kernel::{Fd, O_CREAT, O_EXCL, O_NOFOLLOW, O_RDONLY, O_RDWR, O_WRONLY, Process};
+use crate::kernel::{
+    Fd, O_CREAT, O_DSYNC, O_EXCL, O_NOFOLLOW, O_RDONLY, O_RDWR, O_WRONLY, Process,
+};
 use crate::oracles::exact::{Cell, Content, NAMES, Node, Path, Seen, Tree};
 use crate::rng::Rng;
 use crate::{stats, trace};
@@ -44,12 +46,20 @@ pub struct Program {
     rng: Rng,
     round: Arc<Round>,
     kept: Vec<Kept>,
+    unclosed: Vec<Fd>,
 }
 
 impl Program {
     pub fn new(mount: &Arc<Mount>, rng: Rng) -> Program {
         let (process, round) = (mount.kernel.process(), mount.shared.round());
-        Program { mount: mount.clone(), process, rng, round, kept: Vec::new() }
+        Program {
+            mount: mount.clone(),
+            process,
+            rng,
+            round,
+            kept: Vec::new(),
+            unclosed: Vec::new(),
+        }
     }
 
     /// Works until the scenario is over.
@@ -61,6 +71,9 @@ impl Program {
             let is_cued = tokio::time::timeout(pause, cues.changed()).await.is_ok();
             let cue = is_cued.then(|| cues.borrow_and_update().clone());
             tokio::time::sleep(shared.idle_for()).await;
+            while let Some(fd) = self.unclosed.pop() {
+                self.close(fd).await;
+            }
             self.follow_round().await;
             match cue {
                 Some(Cue::Changed(paths)) if self.rng.chance(1, 2) => self.look_after(&paths).await,
@@ -407,7 +420,7 @@ impl Program {
         }
     }
 
-    /// Opens a file, writes to it and closes it.
+    /// Opens a file, writes to it and closes it. After a synchronous write the close waits for the next step.
     async fn write_file(
         &mut self,
         path: &str,
@@ -415,11 +428,17 @@ impl Program {
         fill: Option<Fill>,
     ) -> Result<(), Errno> {
         let flags = flags | *self.rng.pick(&[O_WRONLY, O_RDWR]);
+        let syncs = fill.is_some() && self.rng.hit(self.mount.shared.work.synchronous);
+        let flags = if syncs { flags | O_DSYNC } else { flags };
         let fd = self.mount.by_path("open", self.process.open(path, flags)).await?;
         let written = match fill {
             Some(fill) => self.write(fd, fill).await,
             None => Ok(()),
         };
+        if syncs {
+            self.unclosed.push(fd);
+            return written;
+        }
         written.and(self.mount.timed("close", self.process.close(fd)).await)
     }
 

@@ -91,7 +91,7 @@ fn path(turn: u64) -> String {
     format!("file{}", turn / TURNS_OF_FILE)
 }
 
-/// One turn of each file only reads. The kernel reports the close of a read-only descriptor by RELEASE alone.
+/// One turn of each file adds nothing. The kernel reports the close of a read-only descriptor by RELEASE alone.
 fn writes(turn: u64) -> bool {
     turn % TURNS_OF_FILE != 2
 }
@@ -112,6 +112,10 @@ async fn uses(process: &mut Process, fd: Fd, turn: u64, rng: &mut Rng) {
     }
     if writes(turn) {
         calm(process.pwrite(fd, found.len() as u64, &[turn as u8]).await);
+    } else {
+        // The lock ends only after the commit of these bytes, for which the close of a read-only descriptor does not wait.
+        let writer = calm(process.open(&path(turn), O_RDWR).await);
+        calm(process.pwrite(writer, 0, &found).await);
     }
     tokio::time::sleep(Duration::from_millis(rng.below(20))).await;
     calm(process.close(fd).await);

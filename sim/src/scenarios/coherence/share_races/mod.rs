@@ -14,7 +14,7 @@ use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::calm;
 use crate::scenarios::support::strikes::masters_know_rules;
-use crate::world::World;
+use crate::world::{Role, World};
 use crate::{stats, trace};
 use mooseng::client::{Client, ClientConfig};
 use mooseng::limits::Limits;
@@ -94,6 +94,12 @@ impl Mount {
     async fn syncs(&self, fd: Fd, off: u64, data: &[u8]) {
         calm(self.p.pwrite(fd, off, data).await);
         calm(self.p.fsync(fd).await);
+    }
+
+    /// Makes frames between B and the chunkservers this late.
+    fn slow_servers(&self, late_ms: u64) {
+        let servers = self.world.names(Role::Chunkserver);
+        servers.iter().for_each(|server| self.world.slow_link(B, server, late_ms));
     }
 
     async fn mode(&self, path: &str) -> u32 {

@@ -2,6 +2,7 @@
 
 use super::{A, B, MASTER, Mount, Stage, pause};
 use crate::failure::stuck;
+use crate::kernel::{Fd, O_RDONLY, O_WRONLY};
 use crate::rng::Ratio;
 use crate::scenarios::support::calm_day::silence;
 use crate::scenarios::support::files::calm;
@@ -15,7 +16,10 @@ pub(super) async fn play(s: &mut Stage) {
     changed_during_answer(s).await;
     renamed_here_removed_there(s).await;
     listed_with_old_mtime(s).await;
+    listed_during_removal(s).await;
+    looked_up_during_change(s).await;
     removed_on_both(s).await;
+    opened_in_locked_directory(s).await;
     held_before_known(s).await;
     renamed_under_lease(s).await;
     cut_off(s).await;
@@ -24,13 +28,20 @@ pub(super) async fn play(s: &mut Stage) {
 }
 
 async fn list(mount: &mut Mount) -> Vec<String> {
-    let (fd, mut names) = (calm(mount.p.opendir(".").await), Vec::new());
+    let fd = calm(mount.p.opendir(".").await);
+    let names = list_open(mount, fd).await;
+    calm(mount.p.closedir(fd).await);
+    names
+}
+
+async fn list_open(mount: &Mount, fd: Fd) -> Vec<String> {
+    let mut names = Vec::new();
+    calm(mount.p.rewinddir(fd).await);
     while let found @ [_, ..] = &calm(mount.p.readdir(fd, usize::MAX).await)[..] {
         names.extend(
             found.iter().map(|entry| entry.name.clone()).filter(|name| !name.starts_with('.')),
         );
     }
-    calm(mount.p.closedir(fd).await);
     names
 }
 
@@ -106,6 +117,35 @@ async fn listed_with_old_mtime(s: &mut Stage) {
     .await;
 }
 
+/// A late thread adds its entries to the kernel's listing after the notice has dropped that.
+async fn listed_during_removal(s: &mut Stage) {
+    s.begin("listed during a removal").await;
+    let fd = calm(s.mount.p.opendir(".").await);
+    for _ in 0..30 {
+        s.a(async |a| calm(a.p.symlink("target", "link").await)).await;
+        let removes = async |a: &mut Mount| {
+            pause(a.rng.range(2, 16)).await;
+            calm(a.p.unlink("link").await);
+        };
+        s.both(removes, async |b| _ = list_open(b, fd).await).await;
+        s.b(async |b| b.sees(list_open(b, fd).await, Vec::new())).await;
+    }
+}
+
+/// A late thread adds an inode to the kernel after the notice has found none.
+async fn looked_up_during_change(s: &mut Stage) {
+    s.begin("looked up during a change").await;
+    for name in (0..30).map(|number| number.to_string()) {
+        s.a(async |a| a.put(&name, 1).await).await;
+        let changes = async |a: &mut Mount| {
+            pause(15).await;
+            calm(a.p.chmod(&name, 0o600).await);
+        };
+        s.both(changes, async |b| _ = b.mode(&name).await).await;
+        s.b(async |b| b.sees(b.mode(&name).await, 0o600)).await;
+    }
+}
+
 async fn removed_on_both(s: &mut Stage) {
     s.begin("removed on both").await;
     furnish(s).await;
@@ -118,6 +158,34 @@ async fn removed_on_both(s: &mut Stage) {
         }
     };
     s.both(async |a| removes(a, "a").await, async |b| removes(b, "b").await).await;
+}
+
+/// B's rename keeps the directory locked while it stores the file, so B cannot drop the name that A removes.
+async fn opened_in_locked_directory(s: &mut Stage) {
+    s.begin("opened in a locked directory").await;
+    furnish(s).await;
+    s.a(async |a| calm(a.p.link("a", "full/a").await)).await;
+    pause(CALM_MS).await;
+    s.b(async |b| {
+        b.mode("a").await;
+        let fd = calm(b.p.open("b", O_WRONLY).await);
+        calm(b.p.pwrite(fd, 0, &[1; 20_000]).await);
+        b.slow_servers(300);
+    })
+    .await;
+    let removes = async |a: &mut Mount| {
+        pause(50).await;
+        calm(a.p.unlink("a").await);
+    };
+    let opens = async |b: &mut Mount| {
+        let (renamed, opened) = tokio::join!(b.p.rename("b", "c"), async {
+            pause(400).await;
+            b.q.open("a", O_RDONLY).await
+        });
+        b.sees((renamed, opened.err()), (Ok(()), Some(Errno::ENOENT)));
+        b.slow_servers(0);
+    };
+    s.both(removes, opens).await;
 }
 
 async fn held_before_known(s: &mut Stage) {

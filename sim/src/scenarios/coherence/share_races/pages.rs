@@ -17,6 +17,7 @@ pub(super) async fn play(s: &mut Stage) {
     written_without_share(s).await;
     written_beside_reads(s).await;
     read_slowly(s).await;
+    read_hangs(s).await;
     cut_and_extended(s).await;
     cut_off(s).await;
     back_before_watch(s).await;
@@ -117,18 +118,38 @@ async fn written_beside_reads(s: &mut Stage) {
 /// The file changes while B fetches its old bytes.
 async fn read_slowly(s: &mut Stage) {
     let (p, q) = s.begin_with_file("read slowly", 8 * PAGE as usize).await;
-    let slows = |mount: &Mount, late_ms| {
-        let servers = mount.world.names(Role::Chunkserver);
-        servers.iter().for_each(|server| mount.world.slow_link(B, server, late_ms));
-    };
-    s.b(async |b| slows(b, 200)).await;
+    s.b(async |b| b.slow_servers(200)).await;
     let changes = async |a: &mut Mount| {
         pause(60).await;
         a.syncs(p, 0, &[2]).await;
     };
     s.both(changes, async |b| _ = byte(b, q, 0).await).await;
     s.b(async |b| b.sees(byte(b, q, 0).await, Some(2))).await;
-    s.b(async |b| slows(b, 0)).await;
+    s.b(async |b| b.slow_servers(0)).await;
+}
+
+/// B has one page, and waits for another one for longer than A waits for a notice.
+async fn read_hangs(s: &mut Stage) {
+    let (p, q) = s.begin_with_file("read hangs", 64 * PAGE as usize).await;
+    s.b(async |b| b.sees(byte(b, q, 63 * PAGE).await, Some(1))).await;
+    let servers = s.mount.world.names(Role::Chunkserver);
+    let changes = async |a: &mut Mount| {
+        pause(200).await;
+        a.syncs(p, 63 * PAGE, &[2]).await;
+    };
+    let reads = async |b: &mut Mount| {
+        b.world.hole(&[B.to_owned()], &servers);
+        let looks = async {
+            pause(3_500).await;
+            b.sees(calm(b.p.pread(p, 63 * PAGE, 1).await), vec![2]);
+        };
+        let heals = async {
+            pause(3_600).await;
+            b.world.no_holes();
+        };
+        tokio::join!(byte(b, q, 0), looks, heals);
+    };
+    s.both(changes, reads).await;
 }
 
 /// Right after a truncation another thread's read still fills its page with the old bytes.
