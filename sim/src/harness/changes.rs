@@ -182,8 +182,8 @@ mod tests {
     fn the_general_scenarios_take_turns_and_the_others_follow() {
         let runs = runs(SCENARIOS.len() + 1, &[scenario(SCENARIOS[0], 9), scenario("a story", 2)]);
         assert_eq!((&*runs[1].scenario, runs[1].seed), (SCENARIOS[1], 1));
-        assert_eq!((&*runs[19].scenario, runs[19].seed), (SCENARIOS[0], 2));
-        assert_eq!((&*runs[21].scenario, runs[21].seed, runs.len()), ("a story", 2, 22));
+        assert_eq!((&*runs[22].scenario, runs[22].seed), (SCENARIOS[0], 2));
+        assert_eq!((&*runs[24].scenario, runs[24].seed, runs.len()), ("a story", 2, 25));
     }
 
     #[test]
