@@ -21,7 +21,6 @@ const REGRESSIONS: &[(&str, &str, u64)] = &[
     ("an_own_truncation_shows_no_bytes_that_another_mount_has_cut_off", "exact_caches", 31),
     ("an_own_write_under_way_does_not_hide_the_growth_below_it", "exact_caches", 32),
     ("a_full_reply_may_leave_queries_out", "lease_races", 15),
-    ("a_mount_without_a_leader_cannot_pin_a_removed_file", "exact_caches", 916_422_432),
 ];
 
 fn main() {

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 /// Most descriptors that a program keeps open.
 const KEPT_MAX: usize = 2;
-/// A mount has pinned a file this long after its open: with a leader and all frames, and otherwise.
-const PINNED_NS: [u64; 2] = [1_000_000_000, 6_000_000_000];
+/// A mount has pinned a file this long after its open.
+const PINNED_NS: u64 = 1_000_000_000;
 /// How many changes are drawn until one is possible.
 const DRAWS: usize = 6;
 
@@ -232,10 +232,8 @@ impl Program {
     fn is_lost(&self, kept: Kept, tree: &Tree) -> bool {
         let struck =
             self.mount.shared.struck.lock().get(&self.mount.host).cloned().unwrap_or_default();
-        let faults = self.mount.shared.faults;
-        let pinned_ns = PINNED_NS[usize::from(faults.leaders > 0 || faults.frames)];
         let is_unpinned = |away: &Range<u64>| {
-            (away.start.saturating_sub(pinned_ns)..away.end).contains(&kept.opened_ns)
+            (away.start.saturating_sub(PINNED_NS)..away.end).contains(&kept.opened_ns)
         };
         tree.newest(Cell::Links(kept.node)) == 0 && struck.iter().any(is_unpinned)
     }
