@@ -131,7 +131,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a mount that cannot reach the masters relies on what it holds for minutes";
     CHANGE_RETURNS_BEFORE_NOTICE in [exact_caches 20]:
         "a changing call returns before the other mounts know the change";
-    SECOND_CHANGE_DOES_NOT_WAIT in [exact_caches 20]:
+    SECOND_CHANGE_DOES_NOT_WAIT in [share_races 8]:
         "a change does not wait for an earlier notice that is still open";
     NOTICE_OVERTAKES_ANSWER in [exact_caches 20]:
         "a mount caches an answer that comes after the notice of a later change";

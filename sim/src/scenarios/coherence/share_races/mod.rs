@@ -62,7 +62,7 @@ async fn plays(machine: Machine, turns: Arc<Barrier>) -> Arc<Client> {
     let mount = Mount { p, q, is_old: kernel.is_old(), world, rng, story: "" };
     let mut stage = Stage { is_a: machine.context.name == A, turns, mount };
     Box::pin(pages::play(&mut stage)).await;
-    Box::pin(names::play(&mut stage)).await;
+    Box::pin(names::play(&mut stage, &machine)).await;
     client
 }
 

@@ -2,9 +2,9 @@
 
 use super::{A, B, MASTER, Mount, Stage, pause};
 use crate::failure::stuck;
-use crate::kernel::{Fd, O_RDONLY, O_WRONLY};
+use crate::kernel::{Fd, Kernel, O_RDONLY, O_WRONLY};
 use crate::rng::Ratio;
-use crate::scenarios::support::calm_day::silence;
+use crate::scenarios::support::calm_day::{Machine, silence};
 use crate::scenarios::support::files::calm;
 use crate::{plan, trace};
 use mooseng::errno::Errno;
@@ -12,7 +12,7 @@ use mooseng::errno::Errno;
 /// After this time a mount no longer counts an inode as busy or contended, milliseconds.
 const CALM_MS: u64 = 2_100;
 
-pub(super) async fn play(s: &mut Stage) {
+pub(super) async fn play(s: &mut Stage, machine: &Machine) {
     changed_during_answer(s).await;
     renamed_here_removed_there(s).await;
     listed_with_old_mtime(s).await;
@@ -25,6 +25,7 @@ pub(super) async fn play(s: &mut Stage) {
     cut_off(s).await;
     repeated_late(s).await;
     taken_back(s).await;
+    changed_twice(s, machine).await;
 }
 
 async fn list(mount: &mut Mount) -> Vec<String> {
@@ -264,4 +265,22 @@ async fn taken_back(s: &mut Stage) {
     })
     .await;
     s.b(async |b| b.sees(b.mode("b").await, 0o600)).await;
+    s.a(async |a| a.world.slow_link(B, MASTER, 0)).await;
+}
+
+/// A third mount has changed the file, and B's notice of that is still on its way.
+async fn changed_twice(s: &mut Stage, machine: &Machine) {
+    s.begin("changed twice").await;
+    furnish(s).await;
+    s.a(async |a| {
+        let (client, ttl) = (machine.mount().await, machine.config.limits.attr_ttl);
+        let third = Kernel::new(client, ttl, a.rng.fork("third")).process();
+        calm(third.stat("/changed twice/a").await);
+        a.world.slow_link(B, MASTER, 300);
+        tokio::task::spawn_local(async move { calm(third.chmod("/changed twice/a", 0o640).await) });
+        pause(60).await;
+        calm(a.p.chmod("a", 0o600).await);
+    })
+    .await;
+    s.b(async |b| b.sees(b.mode("a").await, 0o600)).await;
 }
