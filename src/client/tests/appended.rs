@@ -71,7 +71,8 @@ fn only_what_other_mounts_append_costs_the_page_with_the_old_end() {
         write(&a, ours, 0, b"old").await.unwrap();
         let (call, handle) = read_page(&frontend, ino, b"old").await;
         let request = WriteRequest { flags: libc::O_RDWR, from_cache: false, clears_setid: false };
-        let writing = frontend.begin_write(call, handle, request);
+        let writes = frontend.begin(call.caller, Request::Write, ino);
+        let writing = frontend.begin_write(writes, handle, request);
         let written = frontend.write_buffered(writing, 3, b" and new").expect("there is room");
         assert_eq!(written.now(), Some(Ok(8)));
         assert_eq!(size_now(&frontend, call), Some(11), "the kernel has these bytes");
