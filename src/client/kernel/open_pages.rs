@@ -4,7 +4,8 @@
 //! So it drops them before a notice is acknowledged. A check every [`CHECKED_EVERY`] finds the changes of files for which
 //! no notice comes.
 //!
-//! Each drop of a file's attributes or pages passes through this file, because it is an upset ([`super::races`]).
+//! A drop of a file's attributes or pages is an upset ([`super::races`]), which this file records. A write counts as one
+//! itself, so [`super::content`] makes some of its drops directly.
 
 use super::races::Races;
 use super::view::KernelView;
