@@ -58,7 +58,13 @@ mod real {
                     .collect::<Vec<_>>();
                 let (session, first_seq) = (self.session, self.seq + 1);
                 self.seq += ops.len() as u64;
-                commands.push(pb::Batch { session, first_seq, acked_seq: first_seq - 1, ops });
+                commands.push(pb::Batch {
+                    session,
+                    first_seq,
+                    acked_seq: first_seq - 1,
+                    ops,
+                    settles: false,
+                });
             }
             let start = seam::now();
             for batch in commands {

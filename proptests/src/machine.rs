@@ -167,7 +167,7 @@ impl Machine {
         };
         let before = self.before(&op);
         let ops = vec![pb::Op { op: Some(op.clone()), at_ns: self.at_ns, ..Default::default() }];
-        let batch = pb::Batch { session, first_seq: seq, acked_seq: acked, ops };
+        let batch = pb::Batch { session, first_seq: seq, acked_seq: acked, ops, settles: false };
         let reply = batch_reply(self.propose(Proposal::Batch(batch)));
         assert_eq!((reply.errno, reply.last_seq, reply.results.len()), (0, seq, 1));
         self.check_touched(&op, &before);
@@ -564,7 +564,13 @@ impl Machine {
         let client = &self.clients[draw.below(CLIENTS as u64) as usize];
         let Some((first_seq, ops, reply)) = draw.pick(&client.sent).cloned() else { return };
         let ops = ops.into_iter().map(|op| pb::Op { op: Some(op), ..Default::default() }).collect();
-        let batch = pb::Batch { session: client.session, first_seq, acked_seq: client.acked, ops };
+        let batch = pb::Batch {
+            session: client.session,
+            first_seq,
+            acked_seq: client.acked,
+            ops,
+            settles: false,
+        };
         let in_window = client.seq - first_seq < self.limits.replies_kept as u64;
         let remembered = in_window && first_seq > client.acked;
         let again = batch_reply(self.propose(Proposal::Batch(batch)));
@@ -584,7 +590,13 @@ impl Machine {
         let first_seq = client.seq + 2 + draw.below(3);
         let more_ids = Op::AllocInodes(pb::AllocInodesOp { count: 1 });
         let ops = vec![pb::Op { op: Some(more_ids), ..Default::default() }];
-        let batch = pb::Batch { session: client.session, first_seq, acked_seq: client.acked, ops };
+        let batch = pb::Batch {
+            session: client.session,
+            first_seq,
+            acked_seq: client.acked,
+            ops,
+            settles: false,
+        };
         let (session, last_seq) = (SessionId(client.session), client.seq);
         let session_row =
             |ns: &Namespace| ns.db().get::<tables::Sessions>(&session).expect("tables");
@@ -628,7 +640,7 @@ impl Machine {
         let commit = pb::CommitOp { inode: *inode, extents, epochs, ..Default::default() };
         let ops = vec![pb::Op { op: Some(Op::Commit(commit)), ..Default::default() }];
         let (session, first_seq) = (old.session, old.seq + 1);
-        let batch = pb::Batch { session, first_seq, acked_seq: old.acked, ops };
+        let batch = pb::Batch { session, first_seq, acked_seq: old.acked, ops, settles: false };
         let reply = batch_reply(self.propose(Proposal::Batch(batch)));
         self.check();
         assert_eq!((reply.errno, reply.last_seq), (Errno::ESTALE.get(), first_seq - 1));

@@ -21,6 +21,20 @@ const REGRESSIONS: &[(&str, &str, u64)] = &[
     ("an_own_truncation_shows_no_bytes_that_another_mount_has_cut_off", "exact_caches", 31),
     ("an_own_write_under_way_does_not_hide_the_growth_below_it", "exact_caches", 32),
     ("a_full_reply_may_leave_queries_out", "lease_races", 15),
+    ("a_new_leader_does_not_delay_the_pin_of_an_open_file", "exact_caches", 916_422_432),
+    ("readers_beside_appends_tear_no_record_and_see_none_misplaced", "shared_log", 1),
+    ("a_waiting_read_makes_way_for_the_rest_of_a_record", "shared_log", 102),
+    (
+        "a_holder_that_ends_a_closed_flock_itself_refuses_no_other_mount",
+        "flock_after_close",
+        924_608_056,
+    ),
+    (
+        "a_flock_is_free_after_close_although_its_release_is_read_late",
+        "flock_after_close",
+        924_608_061,
+    ),
+    ("a_frozen_mount_loses_its_session_under_a_new_leader_too", "error_reporting", 924_608_049),
 ];
 
 fn main() {

@@ -132,7 +132,7 @@ impl Rig {
         let at_ns = self.at_ns;
         let op = |op| pb::Op { op: Some(op), at_ns, ..pb::Op::default() };
         let ops = ops.into_iter().map(op).collect();
-        let batch = pb::Batch { session: self.session, first_seq, acked_seq, ops };
+        let batch = pb::Batch { session: self.session, first_seq, acked_seq, ops, settles: false };
         match self.ask(Kind::Batch(batch)).kind {
             Some(outcome::Kind::Batch(mut reply)) => {
                 // A repeated batch gets the same reply again, only with the time of the later command.

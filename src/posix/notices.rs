@@ -76,12 +76,13 @@ impl RecentChanges {
     /// Records a change.
     pub fn add(&mut self, index: LogIndex, inode: InodeId) {
         let index = self.changes.back().map_or(index, |(last, _)| index.max(*last));
-        if self.changes.len() == RECENT_MAX
+        self.changes.push_back((index, inode));
+        let most = if crate::fault!("recent changes forgotten") { 0 } else { RECENT_MAX };
+        while self.changes.len() > most
             && let Some((oldest, _)) = self.changes.pop_front()
         {
             self.forgotten = self.forgotten.max(oldest);
         }
-        self.changes.push_back((index, inode));
     }
 
     /// Records that any inode may have changed up to this index.

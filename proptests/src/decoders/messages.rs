@@ -150,7 +150,7 @@ fn batch() -> pb::Batch {
     let at_ns = 1 << 60;
     let op = |op| pb::Op { op: Some(op), at_ns, early: true, needed: true, by_root: false };
     let ops = ops.into_iter().map(op).collect();
-    pb::Batch { session: 4, first_seq: 9, acked_seq: 8, ops }
+    pb::Batch { session: 4, first_seq: 9, acked_seq: 8, ops, settles: false }
 }
 
 fn membership() -> pb::RaftMembership {

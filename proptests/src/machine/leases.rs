@@ -93,7 +93,7 @@ impl Machine {
         let op = |op: &Op, early| pb::Op { op: Some(op.clone()), early, ..pb::Op::default() };
         let ops =
             vec![op(&more_ids, true), op(&chmod, true), op(&rmdir, true), op(&more_ids, true)];
-        let batch = pb::Batch { session, first_seq, acked_seq, ops };
+        let batch = pb::Batch { session, first_seq, acked_seq, ops, settles: false };
         let reply = batch_reply(self.propose(Proposal::Batch(batch)));
         self.check();
         let expected = (Errno::ESTALE.get(), first_seq + 1, 3);

@@ -104,7 +104,7 @@ impl OldMount {
         self.seq += 1;
         let ops = vec![pb::Op { op: Some(op), ..pb::Op::default() }];
         let (first_seq, acked_seq) = (self.seq, self.seq - 1);
-        let batch = pb::Batch { session: self.session, first_seq, acked_seq, ops };
+        let batch = pb::Batch { session: self.session, first_seq, acked_seq, ops, settles: false };
         let reply = self.masters.call::<SubmitBatch>(&batch).await;
         Errno::check(reply.errno)?;
         let result = reply.results.first().copied().ok_or(Errno::EIO)?;

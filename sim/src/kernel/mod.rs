@@ -72,8 +72,7 @@ pub struct Kernel {
     frontend: Frontend,
     cache: Arc<Cache>,
     /// Linux 5.14 keeps cached pages when a write bypasses them, sends FLUSH for every descriptor, cannot expire a name, and
-    /// takes the
-    /// attributes of a late answer for an inode that it has just dropped.
+    /// takes the attributes of a late answer for an inode that it has just dropped.
     is_old: bool,
     /// A rename from one directory to another holds this lock while it takes the locks of both. So two renames never
     /// wait for each other.
@@ -86,6 +85,8 @@ pub struct Kernel {
     /// System calls so far.
     calls: AtomicU64,
     watch: OnceLock<Watch>,
+    /// How long after a FLUSH the mount gets the RELEASE, milliseconds.
+    pub release_late_ms: AtomicU64,
 }
 
 impl Kernel {
@@ -112,6 +113,7 @@ impl Kernel {
             users: Mutex::default(),
             calls: AtomicU64::new(0),
             watch: OnceLock::new(),
+            release_late_ms: AtomicU64::new(0),
         })
     }
 

@@ -173,7 +173,13 @@ impl Kernel {
         match file.target {
             Target::File(opened) => {
                 let me = self.clone();
-                tokio::spawn(async move { me.tell_release(ino, opened.handle).await });
+                let late_ms = self.release_late_ms.load(Ordering::Relaxed);
+                tokio::spawn(async move {
+                    if opened.flushes && late_ms > 0 {
+                        tokio::time::sleep(std::time::Duration::from_millis(late_ms)).await;
+                    }
+                    me.tell_release(ino, opened.handle).await;
+                });
             }
             Target::Directory(opened) => self.tell_releasedir(ino, opened.handle),
         }

@@ -53,11 +53,24 @@ impl State {
         [&head, &self.bodies[id % BODY_MAX..][..self.records[id].len - HEAD_BYTES]].concat()
     }
 
-    /// The record that lies whole at the beginning of `rest`.
-    fn whole_at(&self, rest: &[u8]) -> Option<usize> {
+    /// The record whose head lies at the beginning of `rest`.
+    fn named_at(&self, rest: &[u8]) -> Option<usize> {
         let head = rest.get(..HEAD_BYTES)?;
         let id = head.iter().fold(0, |id, byte| id << 7 | usize::from(byte & 0x7f));
-        (id < self.records.len() && rest.starts_with(&self.bytes(id))).then_some(id)
+        (id < self.records.len()).then_some(id)
+    }
+
+    /// The record that lies whole at the beginning of `rest`.
+    fn whole_at(&self, rest: &[u8]) -> Option<usize> {
+        self.named_at(rest).filter(|id| rest.starts_with(&self.bytes(*id)))
+    }
+
+    fn describe_part(&self, rest: &[u8]) -> String {
+        let Some(id) = self.named_at(rest) else { return "there is no head".to_owned() };
+        let Record { mount, len, written, .. } = self.records[id];
+        let there = self.bytes(id).iter().zip(rest).take_while(|(own, found)| own == found).count();
+        let end = if written == u64::MAX { "failed" } else { "succeeded" };
+        format!("{there} of {len} bytes of record {id} of mount {mount}, whose write {end}")
     }
 }
 
@@ -110,7 +123,8 @@ impl Appended {
         let mut at = 0;
         while at < content.len() {
             let Some(id) = state.whole_at(&content[at..]) else {
-                violation("O19", format!("no whole record begins at offset {at} of the file"));
+                let what = state.describe_part(&content[at..]);
+                violation("O19", format!("no whole record begins at offset {at}: {what}"));
             };
             let Record { mount, len, began, written, synced } = state.records[id];
             let what = || format!("record {id} of mount {mount}, at offset {at},");

@@ -12,8 +12,12 @@ use std::collections::BTreeMap;
 const ONE_IN: [u32; 7] = [2, 3, 5, 10, 20, 50, 100];
 /// These points are active only in scenarios that choose them, because the oracles of the others allow no such error or
 /// delay without a fault that explains it.
-const ONLY_CHOSEN: [&str; 3] =
-    ["master: query overtaken", "client: write-back fails", "raft: entries applied late"];
+const ONLY_CHOSEN: [&str; 4] = [
+    "master: query overtaken",
+    "master: answer overtaken",
+    "client: write-back fails",
+    "raft: entries applied late",
+];
 
 /// The points of this run.
 #[derive(Default)]

@@ -5,18 +5,24 @@
 
 use crate::client::types::Handle;
 use crate::ids::{InodeId, NthSession};
-use crate::pb::{Lock, LockKind, LockOp, OpResult, UnlockOp, op};
+use crate::pb::{Lock, LockFamily, LockKind, LockOp, OpResult, UnlockOp, op};
 use crate::posix::locks::exclude_each_other;
-use crate::seam::Mutex;
+use crate::seam::{self, Mono, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::sync::Notify;
+
+/// On a busy machine the thread that gets the kernel's RELEASE may run this long after the FLUSH of the same close.
+const RELEASED_WITHIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
 struct Held {
     lock: Lock,
     /// The open file description through which the lock was taken is being closed, which releases the lock.
     closing: bool,
+    /// A descriptor of that description was closed. If it was the last one, the kernel says so before this time.
+    released_by: Mono,
     /// The masters may have less than this lock; see [`HeldLocks::granted`].
     doubtful: bool,
 }
@@ -71,6 +77,12 @@ impl FileLocks {
             let excluded = is_exclusive(lock) || is_exclusive(&held.lock);
             held.closing && excluded && is_named(&all, &held.lock)
         })
+    }
+
+    /// Until when a close may still end a flock that conflicts with `wanted`.
+    fn released_by(&self, wanted: &Lock) -> Mono {
+        let in_the_way = self.locks.iter().filter(|held| exclude_each_other(&held.lock, wanted));
+        in_the_way.map(|held| held.released_by).max().unwrap_or_default()
     }
 
     fn is_unused(&self) -> bool {
@@ -207,6 +219,30 @@ impl HeldLocks {
 
     // ---- closing ----
 
+    /// A descriptor is closed, which may be the last one of this open file description.
+    pub fn flushed(&self, inode: InodeId, handle: Handle) {
+        if self.count.load(Ordering::Acquire) > 0
+            && let Some(file) = self.files.lock().get_mut(&inode)
+        {
+            let is_meant =
+                |lock: &Lock| lock.handle == handle.0 && lock.family() != LockFamily::Fcntl;
+            let taken = file.locks.iter_mut().filter(|held| is_meant(&held.lock));
+            taken.for_each(|held| held.released_by = seam::now() + RELEASED_WITHIN);
+        }
+    }
+
+    /// If a close may be about to end a lock that conflicts with `lock`, returns the wait for that (rule F7).
+    pub fn closed_soon(&self, lock: Lock) -> Option<impl Future<Output = ()> + use<'_>> {
+        let inode = InodeId(lock.inode);
+        let until = self.ask(inode, |file| file.released_by(&lock))?;
+        let is_expected = crate::guard!(LATE_RELEASE_REFUSES_OTHERS, seam::now() < until);
+        (is_expected || self.is_closing(&lock)).then_some(async move {
+            let released = self.until(inode, |file| file.released_by(&lock) <= seam::now());
+            _ = tokio::time::timeout(seam::now().until(until), released).await;
+            self.closed(&lock).await;
+        })
+    }
+
     /// An open file description is being closed. If a lock was taken through it, the caller must call
     /// [`HeldLocks::end`] when the lock has ended.
     pub fn closing(&self, inode: InodeId, handle: Handle) {
@@ -264,7 +300,7 @@ fn add(locks: &mut Vec<Held>, mut new: Lock, mut doubtful: bool) {
         }
         !joins
     });
-    locks.push(Held { lock: new, closing: false, doubtful });
+    locks.push(Held { lock: new, closing: false, released_by: Mono(0), doubtful });
 }
 
 /// Removes the parts of locks that `op` ends.

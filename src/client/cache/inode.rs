@@ -65,7 +65,7 @@ impl InodeState {
 
     /// Records the time of a write that happens at `now_ns` by the leader's clock, for the file's mtime. The recorded
     /// time is later than every earlier change of the file. It also differs from the mtime that stat has shown so far,
-    /// even if a program has set that mtime, because the kernel drops its cached pages of a file only when mtime
+    /// even if a program has set that mtime, because programs such as make and rsync notice a change only when mtime
     /// changes.
     pub fn modified(&mut self, now_ns: i64) {
         let Some(shown) = self.view() else {
@@ -342,7 +342,7 @@ mod tests {
         assert!(state.view().unwrap().allocated < 40, "a hole takes no space");
     }
 
-    /// The clock goes back between the writes, but mtime must still rise: the kernel drops its cached pages of a file
+    /// The clock goes back between the writes, but mtime must still rise: programs such as rsync notice a change
     /// only when mtime changes.
     #[test]
     fn every_write_raises_mtime() {

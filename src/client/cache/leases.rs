@@ -300,6 +300,13 @@ impl Leases {
         }
     }
 
+    /// Takes the directory for one that another mount is reading.
+    pub fn pause(&self, dir: InodeId, now: Mono) {
+        let mut backoff = self.backoff.lock();
+        let history = backoff.of(dir, now);
+        (history.told, history.not_before) = (now, history.not_before.max(now + WATCHED_FOR));
+    }
+
     /// Whether a change of the directory has had to tell other mounts a moment ago.
     pub fn is_watched(&self, dir: InodeId, now: Mono) -> bool {
         let told = self.backoff.lock().dirs.get(&dir).map(|history| history.told);

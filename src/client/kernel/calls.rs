@@ -61,6 +61,7 @@ impl Frontend {
     /// Counts a request about this inode, and finds out which attempt of a system call it belongs to.
     pub fn begin(&self, caller: Caller, kind: Kind, ino: InodeId) -> Call {
         self.counters.count(kind);
+        self.revoker.unapplied.sees(caller.thread, kind);
         let attempt = match caller.thread {
             0 => self.callers.unnumbered.attempt(kind, ino),
             thread => self.callers.attempt(thread, kind, ino),

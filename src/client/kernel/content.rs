@@ -121,7 +121,11 @@ impl Frontend {
                 Some(before) => before,
                 None => self.reload(call, off).await?,
             };
-            let pages = self.client.read_pages(handle, off, len, call.caller.thread).await;
+            let pages = tokio::select! {
+                biased;
+                () = self.blocks_record(call, &bytes), if uses_pages => Err(Errno::EINTR),
+                pages = self.client.read_pages(handle, off, len, call.caller.thread) => pages,
+            };
             let pages = pages.map_err(|error| self.failed(call, error))?;
             let end = off + pages.bytes();
             let is_cut = uses_pages && self.is_cut(call.ino, end, bytes.end);
@@ -147,6 +151,26 @@ impl Frontend {
                 }
             }
         }
+    }
+
+    /// Returns when the rest of an appended record waits for a page that this read has locked (rule K5).
+    async fn blocks_record(&self, call: Call, bytes: &Range<u64>) {
+        let is_unfinished = || {
+            self.client.cache.table.peek(call.ino).is_some_and(|inode| {
+                let mut state = inode.lock();
+                state.floats() && state.file().uncommitted.is_unfinished()
+            })
+        };
+        let makes_way = |races: &mut Races| races.makes_way(bytes, call.caller.thread);
+        // Only the reads of a file whose appends the kernel splits pay for a timer.
+        let is_split = self.view.races(call.ino, |races| races.has_split()) == Some(true);
+        if !crate::guard!(READ_TEARS_RECORD, is_split) {
+            return std::future::pending().await;
+        }
+        while !(is_unfinished() && self.view.races(call.ino, makes_way) == Some(true)) {
+            tokio::time::sleep(TRIED_EVERY * 20).await;
+        }
+        crate::mark!("read refused for the rest of a record");
     }
 
     /// Must be called before each read for the kernel. Returns the file's size; `None` if another mount may have changed it.
@@ -281,6 +305,9 @@ impl Frontend {
         let unfinished = crate::guard!(APPEND_SPLIT_AT_PAGE, writing.manner.appends && fills_page)
             && is_paged()
             && self.client.masters_append();
+        if unfinished {
+            self.view.races(writing.call.ino, |races| races.continues(off + len as u64));
+        }
         // The kernel's FSYNC follows a synchronous write through its pages.
         let synchronous = writing.manner.synchronous && !unfinished;
         (Manner { synchronous, ..writing.manner }, unfinished)
@@ -301,9 +328,14 @@ impl Frontend {
             Outdated::Bypassed { off, len } => self.cache.drop_pages(ino, off..off + len).await,
             Outdated::Misplaced { off, end } => {
                 crate::mark!("append at another end than the kernel's");
-                self.pages.drop_written(ino, off..end).await;
+                // A later append must not go into a page that this drop has not reached.
+                let behind = written.appended_to.unwrap_or(off).next_multiple_of(PAGE_BYTES);
+                if behind < end && !self.pages.drop_written(ino, behind..end).await {
+                    self.view.keeps_pages(ino, end);
+                }
+                self.pages.drop_written(ino, off..end.min(behind)).await;
             }
-            Outdated::Unsure { off, end } => self.pages.drop_written(ino, off..end).await,
+            Outdated::Unsure { off, end } => _ = self.pages.drop_written(ino, off..end).await,
             Outdated::Uncovered { tail, end } => {
                 crate::mark!("write uncovers bytes that were cut off");
                 let last_page = (end - 1) / PAGE_BYTES * PAGE_BYTES;

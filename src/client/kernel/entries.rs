@@ -243,6 +243,6 @@ impl Frontend {
             self.names(ino);
         }
         self.view.answers_question(ino, &attr, call.asked, call.arrival());
-        Cacheable { attr, ttl: self.ttl_of(name, &attr) }
+        Cacheable { attr, ttl: self.ttl_of(call, name, &attr) }
     }
 }

@@ -141,7 +141,7 @@ impl Frontend {
         let mut add_or_full = |entry: &ListedEntry| {
             let lasting = entry.attr.filter(|_| with_attrs);
             let name = Some((call.ino, &entry.name[..]));
-            let ttl = lasting.map_or(Duration::ZERO, |attr| self.ttl_of(name, &attr));
+            let ttl = lasting.map_or(Duration::ZERO, |attr| self.ttl_of(call, name, &attr));
             let full = add(entry, ttl);
             if let Some(attr) = entry.attr.filter(|_| !full) {
                 self.names(entry.inode);

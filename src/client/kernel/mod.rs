@@ -20,6 +20,7 @@ mod races;
 mod requests;
 mod revoking;
 mod sizes;
+mod unapplied;
 mod view;
 pub mod xattrs;
 

@@ -230,10 +230,11 @@ impl OpenPages {
         self.view.races(ino, |races| races.empties(now()));
     }
 
-    /// Drops the pages with these bytes, of which a write that is not answered yet may have locked one.
-    pub async fn drop_written(&self, ino: InodeId, bytes: Range<u64>) {
+    /// Drops the pages with these bytes, of which a write that is not answered yet may have locked one. Returns
+    /// `false` if the drop still waits for a page; the kernel then has the later ones too.
+    pub async fn drop_written(&self, ino: InodeId, bytes: Range<u64>) -> bool {
         let dropping = self.client.runtime.spawn(self.cache.drop_pages(ino, bytes));
-        let _ = timeout(WRITTEN_WAIT, dropping).await;
+        timeout(WRITTEN_WAIT, dropping).await.is_ok()
     }
 
     /// Gives the kernel a size by storing the file's last byte. A write may have replaced that, so its page goes again.

@@ -1,7 +1,7 @@
 //! What the kernel may cache under shares, and for how long. The kernel does not ask again in that time, so the client
 //! records each such promise, and [`super::revoking`] takes it back when a notice comes.
 
-use super::Frontend;
+use super::{Call, Frontend};
 use crate::client::cache::truncated_tail::APPLIED_AFTER;
 use crate::ids::InodeId;
 use crate::pb::Attr;
@@ -120,7 +120,12 @@ enum Standing {
 
 impl Frontend {
     /// How long the kernel may cache these attributes, and with `name` also that name. Records the promise.
-    pub(super) fn ttl_of(&self, name: Option<(InodeId, &[u8])>, attr: &Attr) -> Duration {
+    pub(super) fn ttl_of(
+        &self,
+        call: Call,
+        name: Option<(InodeId, &[u8])>,
+        attr: &Attr,
+    ) -> Duration {
         let (ino, dir) = (InodeId(attr.inode), name.map(|(dir, _)| dir));
         let is_judged = |dir| {
             self.client.judges_each_lookup(dir) || self.callers.unnumbered.is_uncacheable(ino)
@@ -149,6 +154,9 @@ impl Frontend {
             }
         };
         promises.add(ino, name, now, ttl);
+        if name.is_some() {
+            self.revoker.unapplied.answers(call.caller.thread, now);
+        }
         ttl
     }
 

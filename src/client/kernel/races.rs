@@ -103,6 +103,8 @@ pub struct Races {
     /// The last byte of a write that has locked a refused page. Until this time writes neither wait nor make a read of
     /// that page fail, because the writer would always come first.
     contended: (u64, Mono),
+    /// Where the kernel goes on with an append that it has split at a page, and the threads whose reads have made way.
+    continued: (u64, Vec<u32>),
     waiting: Vec<Waiting>,
     waited: u64,
     /// A write that arrives before this time may have lost the pages into which the kernel had copied it.
@@ -376,10 +378,31 @@ impl Races {
         write.at < self.emptied_until && self.was_read(written, write)
     }
 
-    /// Whether another thread may have read these bytes since the kernel sent their write.
+    /// Whether another thread may have read these bytes since the kernel copied their write, which was after the writer's
+    /// previous answer. A page is locked until the kernel has applied its read, so earlier reads come before the copy.
     pub fn was_read(&self, written: &Range<u64>, write: Arrival) -> bool {
-        self.reads.iter().flatten().any(|read| read.may_follow(write))
+        let earlier = self.answers.iter().filter(|answer| answer.is_earlier_of(write));
+        let copied = earlier.map(|answer| answer.at).max().unwrap_or_default();
+        self.reads.iter().flatten().any(|read| read.at >= copied && read.may_follow(write))
             && overlap(&self.read, written)
+    }
+
+    /// The rest of an append may follow at this offset (rule K5).
+    pub fn continues(&mut self, off: u64) {
+        self.continued = (off, Vec::new());
+    }
+
+    /// Whether the kernel has split an append to this file.
+    pub fn has_split(&self) -> bool {
+        self.continued.0 > 0
+    }
+
+    /// Whether a read must fail because it has locked the page for the rest of an append. The kernel repeats it only once.
+    pub fn makes_way(&mut self, bytes: &Range<u64>, thread: u32) -> bool {
+        let (off, refused) = &mut self.continued;
+        let is_first = bytes.contains(off) && !refused.contains(&thread);
+        refused.extend(is_first.then_some(thread));
+        is_first
     }
 
     /// A request for these bytes begins to wait. Returns its number.

@@ -7,11 +7,12 @@
 //!
 //! The kernel applies an answer only when the thread that asked runs again, which may be after a revocation. The thread
 //! holds the directory's lock until it has added a new inode, and the kernel ignores late attributes of an inode that it
-//! has. A name that was dropped stays so, but an expired one would be renewed: so names expire only after
-//! [`APPLIED_AFTER`].
+//! has. A name that was dropped stays so, but an expired one would be renewed: so names expire only when the
+//! kernel has applied them ([`super::unapplied`]).
 
 use super::open_pages::OpenPages;
 use super::promises::{Name, Promise, Promises};
+use super::unapplied::Unapplied;
 use super::{KernelCache, NameChange};
 use crate::client::cache::shares::{Revoke, Revoked};
 use crate::client::cache::truncated_tail::APPLIED_AFTER;
@@ -33,6 +34,7 @@ const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The promises of one mount, and the means to take them back.
 pub(super) struct Revoker {
     pub promises: Mutex<Promises>,
+    pub unapplied: Unapplied,
     /// Whether the kernel can expire a name without detaching what is mounted below it.
     pub can_expire: AtomicBool,
     cache: Arc<dyn KernelCache>,
@@ -95,8 +97,10 @@ struct InDir {
     named: Vec<InodeId>,
     /// Inodes that the kernel may be about to add from an answer about this directory.
     young: Vec<InodeId>,
-    /// No name expires before this time.
+    /// When the names that the kernel cannot expire have run out.
     not_before: Mono,
+    /// When the kernel got the latest of the names that it must expire.
+    answered: Mono,
 }
 
 /// One revocation.
@@ -128,11 +132,11 @@ impl Plan {
         }
         promise.revoked_by = self.number;
         let dir = self.dirs.entry(*dir).or_default();
-        dir.not_before = dir.not_before.max(match change {
-            Some(NameChange::Gone) => Mono(0),
-            Some(NameChange::Expired) => promise.at + APPLIED_AFTER,
-            None => promise.until,
-        });
+        match change {
+            Some(NameChange::Gone) => {}
+            Some(NameChange::Expired) => dir.answered = dir.answered.max(promise.at),
+            None => dir.not_before = dir.not_before.max(promise.until),
+        }
         dir.names.extend(change.map(|change| (name.clone(), change)));
         dir.named.push(promise.other);
     }
@@ -161,8 +165,8 @@ impl Plan {
 impl Revoker {
     pub fn new(cache: Arc<dyn KernelCache>, pages: Arc<OpenPages>) -> Revoker {
         let (promises, locks, doubtful) = Default::default();
-        let (can_expire, doubts) = Default::default();
-        Revoker { promises, can_expire, cache, pages, locks, doubtful, doubts }
+        let (can_expire, doubts, unapplied) = Default::default();
+        Revoker { promises, unapplied, can_expire, cache, pages, locks, doubtful, doubts }
     }
 
     /// The promises, all in their maps.
@@ -281,9 +285,14 @@ impl Revoker {
 
     /// Does the work in one directory. If its lock is not to be had soon, the work goes on after this has returned.
     async fn in_directory(self: &Arc<Revoker>, number: u64, dir: InodeId, work: InDir) {
-        let InDir { names, named, young, not_before } = work;
+        let InDir { names, named, young, not_before, answered } = work;
         if now() < not_before {
             tokio::time::sleep(now().until(not_before)).await;
+        }
+        while crate::guard!(LATE_ANSWER_RENEWS_NAME, now() < answered + APPLIED_AFTER)
+            && self.unapplied.any(answered, now())
+        {
+            tokio::time::sleep(CHECKED_EVERY).await;
         }
         if names.is_empty() && young.is_empty() {
             return;

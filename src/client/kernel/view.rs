@@ -194,6 +194,12 @@ impl KernelView {
         Some(std::mem::take(&mut known.read_to))
     }
 
+    /// Undoes [`KernelView::take_pages_behind`], because the kernel may still have pages up to `end`.
+    pub fn keeps_pages(&self, ino: InodeId, end: u64) {
+        let records = &mut self.shard(ino).records;
+        records.entry(ino).and_modify(|known| known.read_to = known.read_to.max(end));
+    }
+
     /// Records that a read of a file found its end. That matters only if the kernel may keep the page.
     pub fn sends_end(&self, ino: InodeId, end: u64) {
         self.sends_tail(ino, end, false);

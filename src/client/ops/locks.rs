@@ -334,7 +334,9 @@ impl Client {
             return flushed;
         }
         let all = UnlockOp { owner, ..unlock_all(&inode) };
-        flushed.and(self.end_locks(&inode, all).await)
+        let ended = self.end_locks(&inode, all).await;
+        self.cache.locks.flushed(inode.id, handle);
+        flushed.and(ended)
     }
 
     /// Ends the locks that were taken through an open file description which is closed now.

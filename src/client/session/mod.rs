@@ -251,7 +251,7 @@ impl Session {
         let settles = settling::waits(&op.op);
         match self.masters.pool.clock().timeout(deadline, self.clone().carry_out(op)).await {
             Some(Ok(result)) if settles && result.errno == 0 => {
-                self.settled().await;
+                self.settle(&result).await;
                 Ok(result)
             }
             Some(outcome) => outcome,
@@ -638,7 +638,8 @@ impl Session {
         let first_seq = state.next_seq;
         state.next_seq += entries.len() as u64;
         let session = state.current.id.get();
-        let request = pb::Batch { session, first_seq, acked_seq: first_seq - 1, ops };
+        let request =
+            pb::Batch { session, first_seq, acked_seq: first_seq - 1, ops, settles: true };
         Next::Batch(Batch { request, nth: state.current.nth, entries })
     }
 

@@ -82,9 +82,13 @@ impl Notices {
 /// If a close is about to end locks on the file, returns the wait for that (rule F7).
 fn closing(cache: &Arc<Cache>, inode: InodeId) -> Option<BoxFuture<'static, ()>> {
     let (cache, all) = (cache.clone(), whole(inode));
-    let is_closing = crate::guard!(CLOSED_FLOCK_REFUSES_OTHERS, cache.locks.is_closing(&all));
-    let closed =
-        async move { _ = tokio::time::timeout(CLOSED_WITHIN, cache.locks.closed(&all)).await };
+    let is_closing =
+        crate::guard!(CLOSED_FLOCK_REFUSES_OTHERS, cache.locks.closed_soon(all).is_some());
+    let closed = async move {
+        if let Some(closed) = cache.locks.closed_soon(all) {
+            _ = tokio::time::timeout(CLOSED_WITHIN, closed).await;
+        }
+    };
     is_closing.then(|| closed.boxed())
 }
 

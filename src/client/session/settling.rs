@@ -2,6 +2,8 @@
 //! mount delays neither write-backs nor the return of leases.
 
 use super::Session;
+use crate::client::cache::truncated_tail::APPLIED_AFTER;
+use crate::ids::InodeId;
 use crate::limits::NOTICE_WAIT_MAX;
 use crate::pb::{self, op::Op};
 use crate::posix::{Touch, touched};
@@ -43,9 +45,13 @@ impl Session {
         *count
     }
 
-    /// The masters have refused this lock. Lets the other mounts end the locks of descriptors that their programs have
+    /// This lock was refused. Lets this mount or the others end the locks of descriptors that their programs have
     /// closed (rule F7), and returns whether the lock is free then.
     pub async fn is_free_after_closes(&self, lock: pb::Lock) -> bool {
+        if let Some(closed) = self.cache.locks.closed_soon(lock) {
+            closed.await;
+            return !self.cache.locks.is_in_the_way(&lock);
+        }
         if !self.cache.shares.are_granted() || self.cache.locks.is_in_the_way(&lock) {
             return false;
         }
@@ -53,6 +59,20 @@ impl Session {
         let request = pb::SettledRequest { session, index: 0, refused: Some(lock) };
         let call = self.masters.call::<calls::Settled>(&request, seam::now() + NOTICE_WAIT_MAX);
         call.await.is_ok_and(|reply| reply.settled)
+    }
+
+    /// [`Session::settled`] after a change. A long wait most likely comes from the lease of a directory in which another mount
+    /// has just looked up names, and that would happen again with each new lease.
+    pub(super) async fn settle(&self, result: &pb::OpResult) {
+        if self.settling.0.lock().1.is_none() {
+            return;
+        }
+        let began = seam::now();
+        self.settled().await;
+        let dir = result.new_parent.or(result.parent);
+        if let Some(dir) = dir.filter(|_| seam::now().since(began) > APPLIED_AFTER / 2) {
+            self.leases.pause(InodeId(dir.inode), seam::now());
+        }
     }
 
     /// Waits until the other mounts know all changes of this one that the masters have applied so far. That takes

@@ -166,6 +166,7 @@ async fn in_session(shared: &Shared, session: SessionId, op: pb::op::Op) -> Resu
             first_seq: seq,
             acked_seq: seq - 1,
             ops: vec![pb::Op { op: Some(op.clone()), ..pb::Op::default() }],
+            settles: false,
         };
         let (_, _, outcome) = shared.propose(proposal::Kind::Batch(batch)).await?;
         let Some(outcome::Kind::Batch(reply)) = outcome.kind else {

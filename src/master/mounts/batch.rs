@@ -24,7 +24,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
     }
     space::refuse_growth(shared, &mut batch);
     refuse_unknown(shared, &mut batch);
-    let session = SessionId(batch.session);
+    let (session, settles) = (SessionId(batch.session), std::mem::take(&mut batch.settles));
     let sealing: Vec<ChunkId> = batch.ops.iter().filter_map(sealed_by).collect();
     seals::expect_seals(shared, &sealing);
     let (wanted, locks) = (directory_readers::wanted(&batch.ops), lock_waits::wanted(&batch.ops));
@@ -49,7 +49,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
     lock_waits::note(shared, &locks, &reply.results);
     let held = reply.results.iter().map(|result| result.held).filter(|inode| *inode != 0);
     recall::begin(shared, session, &held.collect::<Vec<_>>())?;
-    settle::finish(shared, session, index, &mut reply).await?;
+    settle::finish(shared, (session, settles), index, &mut reply).await?;
     Ok(Outgoing::new::<calls::SubmitBatch>(&reply))
 }
 

@@ -62,6 +62,9 @@ pub(crate) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryReques
     }
     settle::grant(shared, session, &mut reply)?;
     recall::begin(shared, session, &held)?;
+    if crate::fault!("master: answer overtaken") {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     Ok(dated(reply, term, age))
 }
 

@@ -1,7 +1,7 @@
 //! Lets the calls of mounts use the leader's [`Shares`], and the call Settled wait for acknowledgements.
 
 use super::shares::{ONCE, Shares};
-use crate::ids::{LogIndex, SessionId};
+use crate::ids::{InodeId, LogIndex, SessionId};
 use crate::master::Shared;
 use crate::master::leadership::{Answer, must_lead};
 use crate::namespace::{self, tables::Sessions};
@@ -138,22 +138,21 @@ fn attrs_in(result: &pb::QueryResult) -> impl Iterator<Item = &Attr> {
     result.dir.iter().chain(attr).chain(entries.iter().filter_map(|entry| entry.attr.as_ref()))
 }
 
-/// Completes the reply to a batch that was applied, or repeated, at `index`. If notices are open and the client does not
-/// know the call Settled, the reply itself waits for them (rule S7).
+/// Completes the reply to a batch that was applied, or repeated, at `index`. If notices are open, and unless the client
+/// `settles` by itself, the reply waits for them (rule S7).
 pub(super) async fn finish(
     shared: &Shared,
-    session: SessionId,
+    (session, settles): (SessionId, bool),
     index: LogIndex,
     reply: &mut pb::BatchReply,
 ) -> Result<(), Refusal> {
-    let settles = with(shared, |shares, now| {
+    with(shared, |shares, now| {
         // The results of a repeated batch are old.
         let is_old = crate::guard!(REPEATED_BATCH_GRANTS_SHARES, reply.index != index.get());
         reply.shares = if is_old { ONCE } else { shares.generation_at(session, index) };
         reply.unsettled = shares.unsettled(session, &mut shares.awaited(session), now).is_some();
-        shares.settles(session)
     })?;
-    if reply.unsettled && settles == Some(false) {
+    if reply.unsettled && !settles {
         crate::mark!("reply to a batch waited for notices");
         reply.unsettled = !wait(shared, session, Mono(u64::MAX)).await?;
     }
@@ -184,7 +183,12 @@ pub(crate) async fn closed(shared: &Shared, session: SessionId, lock: pb::Lock) 
     let mut asked = asked.unwrap_or_default();
     let open = |shares: &mut Shares, now| shares.still_open(&mut asked, now);
     acknowledged(shared, seam::now() + WAIT_MAX, open).await?;
-    Ok(Outgoing::new::<calls::Settled>(&pb::SettledReply { settled: others()?.is_empty() }))
+    // A holder may have ended its lock by itself. The repeated request then recalls the file.
+    let holder = namespace::holder(&shared.raft.view(), InodeId(lock.inode));
+    let is_held = holder.map_err(|error| shared.broken(&error))?.is_some_and(|it| it != session);
+    Ok(Outgoing::new::<calls::Settled>(&pb::SettledReply {
+        settled: is_held || others()?.is_empty(),
+    }))
 }
 
 /// Waits for the notices that the session's changes have caused so far. Returns `false` if `until` comes first.

@@ -336,11 +336,6 @@ impl Shares {
         unknown.map(|(_, until)| *until).chain(self.still_open(awaited, now)).min()
     }
 
-    /// Whether the session's client knows the call Settled.
-    pub fn settles(&self, session: SessionId) -> bool {
-        self.sharers.get(&session).is_some_and(|sharer| sharer.has_watched)
-    }
-
     // ---- Watch ----
 
     /// The session's record for a Watch that arrived at `arrived`.

@@ -497,8 +497,13 @@ mod lock_tests {
             let first_seq = self.next_seq;
             self.next_seq += 1;
             let ops = vec![pb::Op { op: Some(op), ..Default::default() }];
-            let batch =
-                pb::Batch { session: self.session, first_seq, acked_seq: first_seq - 1, ops };
+            let batch = pb::Batch {
+                session: self.session,
+                first_seq,
+                acked_seq: first_seq - 1,
+                ops,
+                settles: false,
+            };
             self.call::<calls::SubmitBatch>(&batch).await.results[0].errno
         }
 

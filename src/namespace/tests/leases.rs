@@ -72,7 +72,7 @@ impl Rig {
 
     fn send(&mut self, ops: Vec<pb::Op>) -> pb::BatchReply {
         let (session, first_seq) = (self.session, self.seq + 1);
-        let batch = pb::Batch { session, first_seq, acked_seq: first_seq - 1, ops };
+        let batch = pb::Batch { session, first_seq, acked_seq: first_seq - 1, ops, settles: false };
         match self.ask(Kind::Batch(batch)).kind {
             Some(outcome::Kind::Batch(reply)) => reply,
             other => panic!("{other:?}"),

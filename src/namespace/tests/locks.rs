@@ -44,7 +44,13 @@ impl Mounts {
         let (session, seq) = &mut self.sessions[mount];
         *seq += 1;
         let ops = vec![pb::Op { op: Some(op), ..Default::default() }];
-        let batch = pb::Batch { session: *session, first_seq: *seq, acked_seq: *seq - 1, ops };
+        let batch = pb::Batch {
+            session: *session,
+            first_seq: *seq,
+            acked_seq: *seq - 1,
+            ops,
+            settles: false,
+        };
         let outcome = self.rig.ask(Kind::Batch(batch));
         let Some(outcome::Kind::Batch(reply)) = &outcome.kind else { panic!("{outcome:?}") };
         assert_eq!((reply.errno, reply.results.len()), (0, 1));
@@ -421,7 +427,7 @@ fn a_repeated_batch_grants_nothing_again() {
     let (session, seq) = m.sessions[0];
     let unlock = UnlockOp { inode: m.f, last: u64::MAX, ..UnlockOp::default() };
     let ops = vec![pb::Op { op: Some(Op::Unlock(unlock)), ..Default::default() }];
-    let batch = pb::Batch { session, first_seq: seq + 1, acked_seq: seq, ops };
+    let batch = pb::Batch { session, first_seq: seq + 1, acked_seq: seq, ops, settles: false };
     let first = m.rig.ask(Kind::Batch(batch.clone()));
     let again = m.rig.ask(Kind::Batch(batch));
     assert_eq!((m.requests(&first), m.requests(&again)), (vec![11], vec![]));
@@ -628,7 +634,8 @@ fn a_session_ends_if_its_locks_cannot_be_set() {
     m.lock(B, Shared, WHOLE).unwrap();
     let op = Some(m.set_locks(vec![m.claim(A, Exclusive, WHOLE)]));
     let ops = vec![pb::Op { op, ..Default::default() }];
-    let batch = pb::Batch { session: m.sessions[0].0, first_seq: 2, acked_seq: 1, ops };
+    let batch =
+        pb::Batch { session: m.sessions[0].0, first_seq: 2, acked_seq: 1, ops, settles: false };
     let outcome = m.rig.ask(Kind::Batch(batch));
     let Some(outcome::Kind::Batch(reply)) = &outcome.kind else { panic!("{outcome:?}") };
     assert_eq!(reply.errno, Errno::ESTALE.get());

@@ -70,7 +70,8 @@ fn nothing_lingers_while_the_leaders_disk_is_nearly_full() {
     let op = Op::Unlink(pb::UnlinkOp { parent: ROOT, name, pin: false });
     rig.seq += 1;
     let ops = vec![pb::Op { op: Some(op), ..pb::Op::default() }];
-    let batch = pb::Batch { session: rig.session, first_seq: rig.seq, acked_seq: 0, ops };
+    let batch =
+        pb::Batch { session: rig.session, first_seq: rig.seq, acked_seq: 0, ops, settles: false };
     let proposals = vec![pb::Proposal { kind: Some(Kind::Batch(batch)) }];
     let command = pb::Command { time_ns: rig.time, proposals, rules: 1, frugal: true };
     rig.index += 1;

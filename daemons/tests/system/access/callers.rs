@@ -154,6 +154,7 @@ fn truncation(session: u64, inode: u64) -> pb::Batch {
         first_seq: 1,
         acked_seq: 0,
         ops: vec![pb::Op { op, ..Default::default() }],
+        settles: false,
     }
 }
 

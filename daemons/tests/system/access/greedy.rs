@@ -41,7 +41,8 @@ impl Greedy {
         let first_seq = self.next_seq;
         self.next_seq += ops.len() as u64;
         let ops = ops.into_iter().map(|op| pb::Op { op: Some(op), ..pb::Op::default() }).collect();
-        let batch = pb::Batch { session: self.session, first_seq, acked_seq: 0, ops };
+        let batch =
+            pb::Batch { session: self.session, first_seq, acked_seq: 0, ops, settles: false };
         let wait = Duration::from_secs(30);
         let done = self.pool.call::<calls::SubmitBatch>(&self.master, &batch, vec![], wait).await;
         done.expect("the master answers").0

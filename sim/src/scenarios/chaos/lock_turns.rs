@@ -1,5 +1,5 @@
 //! Processes on two mounts take turns with random calls on a new file: they lock its first three bytes, wait until a
-//! signal comes, write, sync, and close copies of their descriptor. Only one call is under way at a time, so a small
+//! signal comes, write, sync, and close their descriptor or a copy. Only one call is under way at a time, so a small
 //! model knows each result. In half of the runs write-backs fail. Once a mount stands still for some seconds while no
 //! program wants its locks.
 //!
@@ -75,7 +75,9 @@ impl Model {
 
     fn set(&mut self, who: Who, places: RangeInclusive<u64>, kind: Option<LockKind>) {
         self.locks.retain(|(owner, place), _| *owner != who || !places.contains(place));
-        self.locks.extend(places.filter_map(|place| Some(((who, place), kind?))));
+        if let Some(kind) = kind {
+            self.locks.extend(places.map(|place| ((who, place), kind)));
+        }
     }
 }
 
@@ -187,6 +189,7 @@ impl Player {
             }
             12 => while self.has_failed(self.process.fsync(fd).await) {},
             13 if !is_alone && !model.has_paused => self.stops_other_mount(fd, model).await,
+            14 if self.rng.chance(1, 2) => self.closes(fd, model).await,
             _ => self.closes_copy(fd, model).await,
         }
     }
@@ -264,6 +267,16 @@ impl Player {
                 stats::add(FAILED, has_failed.into());
                 return model.set(self.who, 0..=BYTES, None);
             }
+        }
+    }
+
+    /// Closes the only descriptor, which also ends the lock of flock(2).
+    async fn closes(&mut self, fd: Fd, model: &mut Model) {
+        // A flock stays until its file is written back, for which other mounts wait only a moment (rule F7).
+        if !self.write_backs_fail && model.turns % TURNS_PER_FILE < TURNS_PER_FILE / 2 {
+            calm(self.process.close(fd).await);
+            self.open = None;
+            model.set(self.who, 0..=FLOCK, None);
         }
     }
 

@@ -247,6 +247,7 @@ impl Client {
             first_seq: session.next_seq,
             acked_seq: session.next_seq - 1,
             ops: ops.iter().map(timeless).collect(),
+            settles: false,
         };
         let reply = self.call::<SubmitBatch>(&batch).await;
         if reply.errno != 0 {

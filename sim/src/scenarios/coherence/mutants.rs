@@ -51,6 +51,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "a session gets the lease of a file that another one has locked";
     CLOSED_FLOCK_REFUSES_OTHERS in [flock_after_close 6]:
         "a flock still refuses other mounts after close(2) has returned";
+    LATE_RELEASE_REFUSES_OTHERS in [flock_after_close 6]:
+        "a flock refuses other mounts if its mount has heard only of the FLUSH of the last close";
+    READ_TEARS_RECORD in [shared_log 300]:
+        "a read keeps the page locked that the rest of an appended record needs, and commits the first part";
     LOCK_GRANT_SENT_ONCE in [locks 20]:
         "a client is told only once that it has got a lock, and the answer may be lost";
     ENDED_SESSION_KEEPS_LEASES in [leases 20, namespace_model 20]:
@@ -133,7 +137,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a changing call returns before the other mounts know the change";
     SECOND_CHANGE_DOES_NOT_WAIT in [share_races 8]:
         "a change does not wait for an earlier notice that is still open";
-    NOTICE_OVERTAKES_ANSWER in [exact_caches 20]:
+    NOTICE_OVERTAKES_ANSWER in [share_races 8]:
         "a mount caches an answer that comes after the notice of a later change";
     SHARE_OF_CHANGED_INODE in [share_races 8]:
         "the leader grants a share of an inode that changed while it answered";
@@ -143,6 +147,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "other mounts get no notice of the file that a rename has replaced";
     HOLD_KEEPS_NAMES_INSIDE in [share_races 8]:
         "other mounts keep the names in a directory whose lease a mount takes";
+    LATE_ANSWER_RENEWS_NAME in [share_races 100]:
+        "a name expires in the kernel before a late thread has applied the answer that renews it";
     EARLY_ANSWER_BEFORE_HOLD_SETTLED in [share_races 8]:
         "a mount answers early before the others know that it holds the directory";
     NEW_LEADER_FORGETS_SHARES in [exact_caches 300]:

@@ -330,6 +330,7 @@ impl Client {
             first_seq: self.seq,
             acked_seq: self.seq - 1,
             ops: vec![pb::Op { op: Some(create), ..pb::Op::default() }],
+            settles: false,
         };
         let reply = self.call::<SubmitBatch>(&batch).await;
         if reply.errno != 0 || reply.results.iter().any(|result| result.errno != 0) {

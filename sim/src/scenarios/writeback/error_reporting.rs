@@ -100,7 +100,13 @@ async fn run(seed: u64, loss: Loss) {
         match request.load(Ordering::Relaxed) {
             FREEZE => {
                 world.pause("c1");
-                tokio::time::sleep(ttl + Duration::from_secs(2)).await;
+                // A new leader starts the time to live anew, and one with a wrong clock hands over.
+                let term = || day.cluster.leader(world).map(|leader| leader.term());
+                let mut before = None;
+                while before.is_none() || before != term() {
+                    before = term();
+                    tokio::time::sleep(ttl + Duration::from_secs(2)).await;
+                }
                 request.store(NOTHING, Ordering::Relaxed);
                 world.resume("c1");
             }

@@ -318,7 +318,13 @@ impl Intruder {
         let ops = vec![pb::Op { op: Some(op), by_root, ..Default::default() }];
         let (since, batch) = (
             trace::now_ns(),
-            pb::Batch { session: opened.session, first_seq: done + 1, acked_seq: done, ops },
+            pb::Batch {
+                session: opened.session,
+                first_seq: done + 1,
+                acked_seq: done,
+                ops,
+                settles: false,
+            },
         );
         let reply =
             self.call::<calls::SubmitBatch>(&batch).await.filter(|reply| reply.errno == 0)?;

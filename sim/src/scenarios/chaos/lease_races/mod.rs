@@ -5,7 +5,7 @@
 //! Checked: the masters' answers (O1, O16) and the early ones (O14); what `promises` says about closed, renamed and
 //! removed files (O3); each error has a cause, and no session ends (O7).
 //!
-//! Not checked: the kernel's caches and lost mounts (`leases`); truncations; how often an error is reported
+//! Not checked: the kernel's caches and lost mounts (`leases`); truncations of closed bytes; how often an error is reported
 //! (`error_reporting`).
 
 mod orders;

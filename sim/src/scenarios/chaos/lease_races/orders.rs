@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 pub(super) async fn run(track: &Track) {
     lease_meets_old_name(track).await;
+    renamed_home_loses_file(track).await;
     if !track.write_backs_fail {
         calm(track.racing[0].run(&track.day, unlink_meets_truncation).await);
     }
@@ -33,6 +34,25 @@ async fn lease_meets_old_name(track: &Track) {
         try_join(renames, client.setattr(inner, set)).await
     };
     calm(owner.run(day, changes).await);
+}
+
+/// A mount renames a directory that it has made, in one that another mount reads. That mount then removes a held file
+/// in it, without a lookup that would recall the file. O3: the holder sees that the file has no name.
+async fn renamed_home_loses_file(track: &Track) {
+    let Track { day, racing: [owner, _], bystander, .. } = track;
+    let (dir, _) = bystander.run(day, |client| make_directory(client, RACES + 2, 0)).await;
+    let makes = async move |client: Arc<Client>| {
+        let home = InodeId(client.mkdir(dir, NAMES[0], FILE).await?.inode);
+        let file = InodeId(client.mknod(home, NAMES[0], FILE).await?.inode);
+        client.rename(dir, NAMES[0], dir, NAMES[1], 0).await.map(|()| (home, file))
+    };
+    let (home, file) = calm(owner.run(day, makes).await);
+    calm(bystander.run(day, async move |client| client.unlink(home, NAMES[0]).await).await);
+    let set = SetAttr { mode: Some(0o700), ..SetAttr::default() };
+    let changed = owner.run(day, async move |client| client.setattr(file, set).await).await;
+    if changed.is_ok_and(|attr| attr.nlink > 0) {
+        violation("O3", "a held file still has the name that another mount has removed");
+    }
 }
 
 /// A held file loses one of two names while its truncation is under way. O3: the bytes that were cut off stay away.

@@ -67,6 +67,7 @@ enum Step {
     Close,
     Chmod,
     Sync,
+    Resize,
     Rename,
     Unlink,
     Link,
@@ -108,13 +109,16 @@ pub struct Racer {
 impl Racer {
     /// The racer that `leads` the race writes files in any case.
     pub fn new(mount: Mount, race: Arc<Race>, leads: bool, mut rng: Rng) -> Racer {
-        use Step::{Chmod, Close, Link, Mistake, Read, Rename, Sync, Unlink, Write};
+        use Step::{Chmod, Close, Link, Mistake, Read, Rename, Resize, Sync, Unlink, Write};
         let mut habits = vec![Rename, Unlink, Chmod, Read, Write, Close, Link, Sync, Mistake];
         habits.retain(|step| match step {
             Write | Close | Rename if leads => true,
             Link | Sync | Mistake => rng.chance(1, 6),
             _ => rng.chance(if leads { 2 } else { 1 }, 4),
         });
+        if !race.write_backs_fail && rng.fork("resize").chance(1, 3) {
+            habits.push(Resize);
+        }
         if !leads {
             habits.push(*rng.pick(&[Read, Read, Close, Unlink]));
         }
@@ -151,7 +155,7 @@ impl Racer {
         let usual = usual.filter(|_| self.rng.chance(1, 2));
         self.last = usual.unwrap_or_else(|| *self.rng.pick(&self.habits));
         match (self.last, self.open) {
-            (Step::Write | Step::Close | Step::Chmod | Step::Sync, None) => {
+            (Step::Write | Step::Close | Step::Chmod | Step::Sync | Step::Resize, None) => {
                 self.last = Step::Write;
                 self.opens().await
             }
@@ -162,6 +166,7 @@ impl Racer {
             }
             (Step::Chmod, Some(open)) => self.changes_mode(open.inode).await,
             (Step::Sync, Some(open)) => self.mount.client.fsync(open.handle, false).await,
+            (Step::Resize, Some(open)) => self.resizes(open).await,
             (Step::Rename, _) => self.renames().await,
             (Step::Unlink, _) => self.unlinks().await,
             (Step::Link, _) => self.links().await,
@@ -232,6 +237,19 @@ impl Racer {
         self.race.promises.wrote(&self.mount.host, open.inode, end);
         self.open = Some(Open { end, ..open });
         Ok(())
+    }
+
+    /// Appends to the open file and cuts that off again. Other threads meanwhile sync the file and rename it.
+    async fn resizes(&mut self, open: Open) -> Result<(), Errno> {
+        let client = self.mount.client.clone();
+        let others = async {
+            client.write(open.handle, open.end, vec![byte_at(open.inode, open.end)].into()).await?;
+            let set = SetAttr { size: Some(open.end), ..SetAttr::default() };
+            let (resized, renamed) = tokio::join!(client.setattr(open.inode, set), self.renames());
+            resized.and(renamed)
+        };
+        let (synced, others) = tokio::join!(client.fsync(open.handle, false), others);
+        synced.and(others)
     }
 
     /// Closes the open file. After an error the racer mostly syncs the file until that succeeds.

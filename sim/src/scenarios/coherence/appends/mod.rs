@@ -10,6 +10,7 @@ mod meeting;
 
 pub use meeting::SCENARIO as MEETING;
 
+use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::kernel::{Fd, Kernel, O_APPEND, O_CREAT, O_RDONLY, O_RDWR, O_WRONLY, Process};
 use crate::oracles::appends::{Appended, HEAD_BYTES, RecordId};
@@ -23,6 +24,7 @@ use crate::world::inject::{Budget, chaos};
 use crate::world::{FaultKind, Options, Role};
 use futures_util::future::join_all;
 use mooseng::client::Client;
+use mooseng::ids::InodeId;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -159,7 +161,7 @@ struct Mount {
     log: Appended,
 }
 
-/// One or two programs append to the file on this mount, and mostly another one reads it.
+/// One or two programs append to the file on this mount, and mostly others read it.
 async fn use_log(
     machine: Machine,
     number: u32,
@@ -176,11 +178,9 @@ async fn use_log(
         let makes = (number, writer) == (1, 0);
         Writer { mount: &mount, process, rng, unsynced: Vec::new(), bytes: 0 }.run(makes)
     });
-    tokio::join!(join_all(writers), async {
-        if reads {
-            mount.follow(rng.fork("reader")).await;
-        }
-    });
+    let readers = if reads { rng.fork("readers").range(1, 4) } else { 0 };
+    let readers = (0..readers).map(|reader| mount.follow(rng.fork(&format!("reader {reader}"))));
+    tokio::join!(join_all(writers), join_all(readers));
     mount
 }
 
@@ -195,15 +195,31 @@ impl Mount {
         }
     }
 
+    /// O3: a program that calls the client itself gets from its caches no content that ends before their size.
+    async fn check_cached_end(&self, ino: InodeId) {
+        let Ok(handle) = self.client.open(ino, O_RDONLY).await else { return };
+        if let Some(attr) = self.client.getattr_cached(ino).filter(|attr| attr.size > 0)
+            && self.client.read_cached(handle, attr.size - 1, 1).is_some_and(|end| end.is_empty())
+        {
+            violation("O3", format!("c{}: the cached file ends before {}", self.number, attr.size));
+        }
+        self.client.release(handle).await;
+    }
+
     /// Reads the end of the file again and again, through the kernel's pages or past them.
     async fn follow(&self, mut rng: Rng) {
         self.steps.wait_for(MADE).await;
         let (mut process, flags) = (self.kernel.process(), [O_RDONLY, O_RDONLY, O_RDWR | O_APPEND]);
         let fd = self.open(&mut process, *rng.pick(&flags)).await;
         while !self.steps.is_reached(OVER) {
-            sleep(Duration::from_millis(rng.below(600))).await;
+            // The readers of a mount wake up at nearly the same times.
+            let beat_us = 300_000 - crate::trace::now_ns() / 1_000 % 300_000;
+            sleep(Duration::from_micros(beat_us + rng.below(4_000))).await;
             let Ok(attr) = process.fstat(fd).await else { continue };
             let off = attr.size.saturating_sub(rng.below(6_000));
+            if rng.chance(1, 4) {
+                self.check_cached_end(InodeId(attr.inode)).await;
+            }
             if let Ok(found) = process.pread(fd, off, 12_000).await
                 && !found.is_empty()
                 && self.client.losses() == 0

@@ -248,6 +248,11 @@ async fn run(seed: u64) {
         stops: (1..=mounts).map(|number| (format!("c{number}"), Stops::default())).collect(),
         all_mounts: Barrier::new(mounts as usize),
     });
+    if rng.fork("recent").chance(1, 4) {
+        plan::choose_point("recent changes forgotten", Ratio::one_in(2));
+        plan::choose_point("master: query overtaken", Ratio::one_in(2));
+        plan::choose_point("master: answer overtaken", Ratio::one_in(2));
+    }
     day.form().await;
     masters_know_rules(&day).await;
     let programs = (1..=mounts).map(|number| {

@@ -18,6 +18,7 @@ use crate::stats;
 use mooseng::client::Client;
 use mooseng::pb::LockKind;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -70,6 +71,7 @@ async fn takes_turns(machine: Machine, first: u64, turn: watch::Sender<u64>) -> 
                 let flags = if writes(nth + 2) { O_RDWR } else { O_RDONLY };
                 next = Some(calm(process.open(&path(nth), flags).await));
             }
+            kernel.release_late_ms.store(*rng.pick(&[0, 0, 45]), Relaxed);
             uses(&mut process, fd, nth, &mut rng).await;
             turn.send_replace(nth + 1);
         }

@@ -13,7 +13,8 @@ use mooseng::errno::Errno;
 const CALM_MS: u64 = 2_100;
 
 pub(super) async fn play(s: &mut Stage, machine: &Machine) {
-    changed_during_answer(s).await;
+    changed_during_answer(s, "master: query overtaken").await;
+    changed_during_answer(s, "master: answer overtaken").await;
     renamed_here_removed_there(s).await;
     listed_with_old_mtime(s).await;
     listed_during_removal(s).await;
@@ -22,6 +23,7 @@ pub(super) async fn play(s: &mut Stage, machine: &Machine) {
     opened_in_locked_directory(s).await;
     held_before_known(s).await;
     renamed_under_lease(s).await;
+    looked_up_during_lease(s).await;
     cut_off(s).await;
     repeated_late(s).await;
     taken_back(s).await;
@@ -80,17 +82,17 @@ async fn furnish(s: &mut Stage) {
     pause(1_100).await;
 }
 
-async fn changed_during_answer(s: &mut Stage) {
-    s.begin("changed during answer").await;
+async fn changed_during_answer(s: &mut Stage, point: &'static str) {
+    s.begin(point).await;
     s.a(async |a| a.put("f", 1).await).await;
-    plan::choose_point("master: query overtaken", Ratio::ALWAYS);
+    plan::choose_point(point, Ratio::ALWAYS);
     for mode in (0o600..0o610).step_by(2) {
         s.a(async |a| calm(a.p.chmod("f", mode).await)).await;
         s.both(async |a| calm(a.p.chmod("f", mode + 1).await), async |b| _ = b.mode("f").await)
             .await;
         s.b(async |b| b.sees(b.mode("f").await, mode + 1)).await;
     }
-    plan::choose_point("master: query overtaken", Ratio::NEVER);
+    plan::choose_point(point, Ratio::NEVER);
 }
 
 async fn renamed_here_removed_there(s: &mut Stage) {
@@ -200,6 +202,34 @@ async fn held_before_known(s: &mut Stage) {
     .await;
     s.b(async |b| b.sees(b.p.stat("new").await.err(), None)).await;
     s.a(async |a| a.world.slow_link(B, MASTER, 0)).await;
+}
+
+/// A late thread renews a name after the notice of a lease has expired it.
+async fn looked_up_during_lease(s: &mut Stage) {
+    s.begin("looked up during a lease").await;
+    let names: Vec<String> = (0..24).map(|number| number.to_string()).collect();
+    for name in &names {
+        s.a(async |a| calm(a.p.symlink("target", name).await)).await;
+    }
+    furnish(s).await;
+    s.a(async |a| asks_for_lease(a).await).await;
+    for name in &names {
+        s.b(async |b| _ = b.p.lstat("absent").await).await;
+        pause(250).await;
+        let holds = async |a: &mut Mount| {
+            pause(a.rng.range(4, 24)).await;
+            asks_for_lease(a).await;
+        };
+        s.both(holds, async |b| _ = calm(b.p.lstat(name).await)).await;
+        pause(250).await;
+    }
+    for name in &names {
+        s.a(async |a| calm(a.p.rename(name, &format!("new {name}")).await)).await;
+    }
+    pause(if s.mount.is_old { 1_100 } else { 0 }).await;
+    for name in &names {
+        s.b(async |b| b.sees(b.p.lstat(name).await.err(), Some(Errno::ENOENT))).await;
+    }
 }
 
 /// An earlier change has ended B's share of the directory's state, but not of its names.
