@@ -125,7 +125,7 @@ mod tests {
             let inode = table.get_or_new(InodeId(id));
             write(&inode, 300);
             if id == 2 {
-                inode.lock().file().opens.open(crate::seam::Mono(0), false);
+                inode.lock().file().opens.open(crate::seam::Mono(0), libc::O_WRONLY);
             }
             kept.closed(&inode);
             kept.closed(&inode);
@@ -137,7 +137,7 @@ mod tests {
         );
         assert_eq!([inline(1), inline(2), inline(10)], [0, 300, 300]);
         let open = table.get_or_new(InodeId(2));
-        open.lock().file().opens.close(false);
+        open.lock().file().opens.close(libc::O_WRONLY);
         kept.closed(&open);
         assert_eq!([inline(2), inline(8)], [300, 0]);
     }

@@ -176,12 +176,22 @@ pub struct Opens {
     count: u32,
     /// Those of them that read through the kernel's page cache on every kernel.
     page_readers: u32,
+    /// Those of them that append through the page cache on old kernels.
+    page_appenders: u32,
     /// Since when the file has been open on this mount without a break.
     since: Mono,
     /// This mount's pin on the file.
     pin: Pin,
     /// Whether a notice has told of another mount's change since the file was opened or locked here.
     changed_elsewhere: bool,
+}
+
+fn reads_pages(flags: i32) -> bool {
+    flags & libc::O_ACCMODE != libc::O_WRONLY && flags & (libc::O_APPEND | libc::O_DIRECT) == 0
+}
+
+fn appends_to_pages(flags: i32) -> bool {
+    flags & (libc::O_ACCMODE | libc::O_APPEND | libc::O_DIRECT) == libc::O_RDWR | libc::O_APPEND
 }
 
 impl Opens {
@@ -198,6 +208,11 @@ impl Opens {
     /// Whether an open file description reads through the kernel's page cache on every kernel.
     pub fn any_page_reader(&self) -> bool {
         self.page_readers > 0
+    }
+
+    /// Whether an open file description appends through the page cache on old kernels.
+    pub fn any_page_appender(&self) -> bool {
+        self.page_appenders > 0
     }
 
     /// Since when the inode has been open without a break.
@@ -220,19 +235,21 @@ impl Opens {
         self.changed_elsewhere = changed;
     }
 
-    /// Counts an open file description that was opened at this time.
-    pub fn open(&mut self, at: Mono, reads_pages: bool) {
+    /// Counts an open file description that was opened at this time, with these flags of open(2).
+    pub fn open(&mut self, at: Mono, flags: i32) {
         if self.count == 0 {
             (self.since, self.changed_elsewhere) = (at, false);
         }
         self.count += 1;
-        self.page_readers += u32::from(reads_pages);
+        self.page_readers += u32::from(reads_pages(flags));
+        self.page_appenders += u32::from(appends_to_pages(flags));
     }
 
     /// Undoes one [`Opens::open`].
-    pub fn close(&mut self, reads_pages: bool) {
+    pub fn close(&mut self, flags: i32) {
         self.count -= 1;
-        self.page_readers -= u32::from(reads_pages);
+        self.page_readers -= u32::from(reads_pages(flags));
+        self.page_appenders -= u32::from(appends_to_pages(flags));
     }
 
     /// Whether the client must ask the masters for a pin now, because the file is open. Returns true once for each

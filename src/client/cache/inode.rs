@@ -271,7 +271,7 @@ mod tests {
     fn the_table_stays_bounded_and_keeps_what_is_in_use() {
         let table = Table::new(16);
         let open = table.get_or_new(InodeId(5));
-        open.lock().file().opens.open(Mono(0), false);
+        open.lock().file().opens.open(Mono(0), libc::O_WRONLY);
         drop(open);
         let held = table.get_or_new(InodeId(6));
         for id in 100..1000 {
@@ -287,12 +287,12 @@ mod tests {
     #[test]
     fn a_released_pin_is_requested_again() {
         let mut file = FileData::default();
-        file.opens.open(Mono(0), false);
+        file.opens.open(Mono(0), libc::O_WRONLY);
         assert!(file.opens.request_pin() && !file.opens.request_pin());
-        file.opens.close(false);
+        file.opens.close(libc::O_WRONLY);
         assert!(file.opens.release_pin() && !file.opens.release_pin());
         file.opens.pinned();
-        file.opens.open(Mono(0), false);
+        file.opens.open(Mono(0), libc::O_WRONLY);
         assert!(!file.opens.request_pin(), "the release is still under way");
         file.opens.unpinned();
         assert!(file.opens.request_pin());

@@ -202,7 +202,7 @@ mod tests {
         let committed = Some(Source::Inline(vec![b'r'; 54].into()));
         file.extents.load(4, 0, u64::MAX, &[Extent { file_off: 0, len: 54, source: committed }]);
         file.uncommitted.write(54, &[b'r'; 10], Mono(0));
-        file.opens.open(Mono(0), false);
+        file.opens.open(Mono(0), libc::O_WRONLY);
         state
     }
 

@@ -43,10 +43,6 @@ pub fn bypasses_pages(flags: i32) -> bool {
     flags & (libc::O_APPEND | libc::O_DIRECT) != 0
 }
 
-fn reads_pages(flags: i32) -> bool {
-    flags & libc::O_ACCMODE != libc::O_WRONLY && !bypasses_pages(flags)
-}
-
 impl OpenFile {
     /// Whether reads are allowed.
     pub fn readable(&self) -> bool {
@@ -137,7 +133,7 @@ impl Handles {
         let reported = {
             let mut state = inode.lock();
             let file = state.file();
-            file.opens.open(now, reads_pages(flags));
+            file.opens.open(now, flags);
             file.failures.opened()
         };
         let handle = self.next.fetch_add(1, Ordering::Relaxed) + 1;
@@ -164,7 +160,7 @@ impl Handles {
         let last = {
             let mut state = file.inode.lock();
             let opens = &mut state.file().opens;
-            opens.close(reads_pages(file.flags));
+            opens.close(file.flags);
             !opens.any()
         };
         Some((file, last))

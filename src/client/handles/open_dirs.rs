@@ -24,10 +24,10 @@ impl Opened {
     fn recount(&mut self, before: Mono) -> bool {
         let is_open = self.open.strong_count() > 0;
         if is_open && !self.counted && self.since <= before {
-            self.inode.lock().file().opens.open(self.since, false);
+            self.inode.lock().file().opens.open(self.since, libc::O_WRONLY);
             self.counted = true;
         } else if !is_open && self.counted {
-            self.inode.lock().file().opens.close(false);
+            self.inode.lock().file().opens.close(libc::O_WRONLY);
         }
         is_open
     }

@@ -8,6 +8,7 @@ use crate::client::Handle;
 use crate::ids::InodeId;
 use crate::pb::Attr;
 use crate::seam::now;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Longest wait for the last byte of a file. Without it the kernel still takes the size, except in a race.
@@ -57,6 +58,11 @@ impl Frontend {
         let open = self.client.handles.get(handle).ok()?;
         // A read may miss a write that has not returned, but not another mount's write below that one.
         if least >= size && open.inode.lock().last_notice().is_none() {
+            return None;
+        }
+        // The kernel may have chosen the old end for an append already. A larger size would show the record there.
+        let is_old = !self.direct_io.load(Ordering::Relaxed);
+        if is_old && self.opens(call.ino).any_page_appender() {
             return None;
         }
         crate::guard!(DROP_HIDES_NEW_SIZE, open.uses_pages() && open.readable()).then_some(handle)
