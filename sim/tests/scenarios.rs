@@ -35,6 +35,9 @@ const REGRESSIONS: &[(&str, &str, u64)] = &[
         924_608_061,
     ),
     ("a_frozen_mount_loses_its_session_under_a_new_leader_too", "error_reporting", 924_608_049),
+    ("a_raised_size_shows_no_record_at_the_old_end", "shared_log", 10),
+    ("a_read_beside_a_longer_overwrite_may_end_at_the_old_size", "leases", 33),
+    ("a_read_that_hangs_may_lose_a_file_that_was_not_pinned", "exact_caches", 21),
 ];
 
 fn main() {

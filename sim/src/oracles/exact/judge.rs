@@ -57,6 +57,12 @@ impl Tree {
         }
     }
 
+    /// Whether an open of this path may have found a node that has no name any more.
+    pub fn may_open_removed(&self, path: &[usize], sight: Sight) -> bool {
+        let possible = self.resolve(path, sight, true);
+        possible.iter().flatten().any(|node| self.newest(Cell::Links(*node)) == 0)
+    }
+
     /// Whether a look at a path with this end may fail so: by open with O_NOFOLLOW, by open for writing, or by readlink.
     fn gives(&self, end: Result<Node, Errno>, errno: Errno) -> bool {
         match end.map(|node| self.kind(node)) {

@@ -307,7 +307,9 @@ impl Journal {
 
     /// Whether a file may have these bytes for a program that opened it when its newest closed version was `closed`.
     pub fn may_have(&self, file: Number, closed: usize, bytes: &[u8]) -> bool {
-        self.state().contents.find(file, closed, bytes).is_some()
+        let contents = &self.state().contents;
+        // As on ext4, a read takes the size and the bytes in two steps. Only a write after that close can come between.
+        contents.find(file, closed, bytes).is_some() || contents.may_be_cut(file, closed, bytes)
     }
 }
 

@@ -314,6 +314,14 @@ impl Contents {
         })
     }
 
+    /// Whether a read may return these bytes because a write has made the file longer meanwhile: they are as many as
+    /// one version from `least` on has, and a later one begins with them.
+    pub fn may_be_cut(&self, file: Number, least: usize, bytes: &[u8]) -> bool {
+        let Some(Content { versions, .. }) = self.0.get(&file) else { return false };
+        let sized = (least..versions.len()).find(|at| versions[*at].len() == bytes.len());
+        sized.is_some_and(|at| versions.iter().skip(at).any(|new| new.starts_with(bytes)))
+    }
+
     /// The newest version from `least` on that has these bytes.
     pub fn find(&self, file: Number, least: usize, bytes: &[u8]) -> Option<usize> {
         let Some(content) = self.0.get(&file) else { return bytes.is_empty().then_some(0) };

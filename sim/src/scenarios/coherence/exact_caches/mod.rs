@@ -28,6 +28,7 @@ use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, Steps, silence};
 use crate::scenarios::support::strikes::{disturb, masters_know_rules, strike_leaders};
+use crate::world::Role;
 use crate::{stats, trace};
 use futures_util::future::join_all;
 use mooseng::client::{Client, ClientConfig};
@@ -322,6 +323,12 @@ async fn strike_mount(day: &Day, shared: &Shared, rng: &mut Rng) {
             FaultClass::ClientFrozen => {
                 stops.add(time_ms);
                 world.pause(host);
+            }
+            // Reads hang then, while notices still come.
+            _ if rng.fork(&format!("servers {time_ms}")).chance(1, 3) => {
+                let (servers, mount) = (world.names(Role::Chunkserver), [host.clone()]);
+                world.hole(&mount, &servers);
+                world.hole(&servers, &mount);
             }
             _ => silence(world, host),
         }

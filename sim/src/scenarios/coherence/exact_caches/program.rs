@@ -184,6 +184,13 @@ impl Program {
             (format!("{look:?} of {text}"), outcome.as_ref().map_err(|errno| *errno));
         let inode = seen.map(|seen| seen.attr.map(|attr| attr.inode));
         trace::operation(&mount.host, began_ns, &format!("{what}: {inode:?}"));
+        if let (Some(fd), Err(Errno::EIO)) = (opened, seen)
+            && self.round.tree.lock().may_open_removed(path, sight)
+            && self.was_unpinned(began_ns)
+        {
+            stats::count("files purged before their mount could pin them");
+            return self.close(fd).await;
+        }
         let verdict =
             self.round.tree.lock().judge_path((path, matches!(look, Look::Open(_))), sight, seen);
         let node = self.enforce(&what, seen.err(), verdict).flatten();
@@ -218,6 +225,9 @@ impl Program {
         let outcome = self.read(fd, with_attr).await;
         let what = format!("a look at the open node {node}");
         trace::operation(&self.mount.host, began_ns, &what);
+        if outcome.is_err() && self.is_lost(self.kept[at], &self.round.tree.lock()) {
+            return self.close_kept(at).await;
+        }
         let verdict = match &outcome {
             Ok(seen) => self.round.tree.lock().judge(node, sight, seen),
             Err(errno) => Err(format!("{errno:?}")),
@@ -230,12 +240,17 @@ impl Program {
 
     /// Whether the masters may have purged an open file, because its mount was struck before it could pin the file.
     fn is_lost(&self, kept: Kept, tree: &Tree) -> bool {
+        tree.newest(Cell::Links(kept.node)) == 0 && self.was_unpinned(kept.opened_ns)
+    }
+
+    /// Whether the mount was struck before it could pin a file that it has opened at this time.
+    fn was_unpinned(&self, opened_ns: u64) -> bool {
         let struck =
             self.mount.shared.struck.lock().get(&self.mount.host).cloned().unwrap_or_default();
         let is_unpinned = |away: &Range<u64>| {
-            (away.start.saturating_sub(PINNED_NS)..away.end).contains(&kept.opened_ns)
+            (away.start.saturating_sub(PINNED_NS)..away.end).contains(&opened_ns)
         };
-        tree.newest(Cell::Links(kept.node)) == 0 && struck.iter().any(is_unpinned)
+        struck.iter().any(is_unpinned)
     }
 
     /// Reads a byte through a mapping.
