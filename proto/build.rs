@@ -4,7 +4,8 @@
 use prost::Message;
 use std::path::PathBuf;
 
-const FILES: [&str; 8] = [
+const FILES: [&str; 9] = [
+    "proto/monitor.proto",
     "proto/trust.proto",
     "proto/fs.proto",
     "proto/raft.proto",

@@ -16,6 +16,7 @@ extern crate madsim_tonic as tonic;
 
 pub mod errno;
 pub mod ids;
+pub mod latency;
 pub mod limits;
 pub mod marks;
 pub mod pb;

@@ -56,7 +56,9 @@ pub const NOTICE_WAIT_MAX: Duration = Duration::from_millis(2500);
 
 /// Number of the newest apply rules that this program knows (rule V1). docs/internals/rules.md lists what each number
 /// changed. Version 0.1.0 of the program has no such number and counts as 0.
-pub const RULES: u32 = 5;
+pub const RULES: u32 = 6;
+/// The version of this program.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 const _: () = assert!(CELL_BYTES.is_multiple_of(BLOCK_BYTES));
 const _: () = assert!(CHUNK_BYTES_MAX.is_multiple_of(CELL_BYTES));
@@ -84,6 +86,9 @@ pub struct Limits {
     pub append_deadline: Duration,
     /// A master whose wall clock is further than this from the masters' median should not lead (rule B3).
     pub clock_off_max: Duration,
+    /// Time between two checks of the cluster's health by a master. With 0 there are no events, samples and metrics of
+    /// the cluster.
+    pub check_period: Duration,
     /// Most bytes of proposals packed into one log entry.
     pub entry_bytes_max: usize,
     /// Most proposals that wait to be packed into a log entry. The leader refuses more as busy, and clients retry them.
@@ -294,6 +299,7 @@ impl Limits {
             leader_lease: true,
             append_deadline: Duration::from_secs(2),
             clock_off_max: Duration::from_secs(5),
+            check_period: Duration::from_secs(2),
             entry_bytes_max: 1 << 20,
             proposals_waiting_max: 16 << 10,
             log_cache_bytes: 16 << 20,

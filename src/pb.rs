@@ -50,3 +50,46 @@ pub fn region_of(labels: &[String]) -> &str {
     let mut pairs = labels.iter().filter_map(|label| label.split_once('='));
     pairs.find(|(name, _)| name.trim() == "region").map_or("", |(_, region)| region.trim())
 }
+
+/// The beginning of a text, at most `bytes_max` bytes long.
+pub fn clip(text: &str, bytes_max: usize) -> String {
+    text[..text.floor_char_boundary(bytes_max)].to_owned()
+}
+
+/// The version that a daemon has named, as administrators see it. The first versions name none.
+pub fn named_version(version: &str) -> String {
+    if version.is_empty() { "older".to_owned() } else { clip(version, 32) }
+}
+
+impl DiskStatus {
+    /// The disk's id in hexadecimal digits.
+    pub fn id(&self) -> String {
+        self.disk.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+}
+
+impl Load {
+    fn with(&self, other: &Load, both: impl Fn(u64, u64) -> u64) -> Load {
+        Load {
+            operations: both(self.operations, other.operations),
+            queries: both(self.queries, other.queries),
+            read_bytes: both(self.read_bytes, other.read_bytes),
+            written_bytes: both(self.written_bytes, other.written_bytes),
+        }
+    }
+
+    /// Adds another load to this one.
+    pub fn add(&mut self, other: &Load) {
+        *self = self.with(other, u64::saturating_add);
+    }
+
+    /// What came after an earlier count.
+    pub fn since(&self, earlier: &Load) -> Load {
+        self.with(earlier, u64::saturating_sub)
+    }
+
+    /// The rate of a load that took this time.
+    pub fn per_second(&self, time: std::time::Duration) -> Load {
+        self.with(self, |count, _| count.saturating_mul(1000) / (time.as_millis() as u64).max(1))
+    }
+}

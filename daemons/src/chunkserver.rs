@@ -2,7 +2,8 @@
 
 use crate::config::{Config, address};
 use crate::fail::{self, Fail};
-use crate::signals::Stop;
+use crate::metrics::chunkserver::{METRICS, Sample};
+use crate::signals::{self, Stop};
 use crate::{credentials, files, logging, metrics, nodes};
 use clap::Parser;
 use mooseng::chunkserver::ChunkserverConfig;
@@ -80,7 +81,10 @@ fn run(cli: Cli) -> Result<(), Fail> {
         forget_disks: disk_ids("--forget-disk", &cli.forget_disk)?,
         adopt_disks: disk_ids("--adopt-disk", &cli.adopt_disk)?,
     };
-    let metrics = nodes::metrics_address(&config)?;
+    let metrics = match config.node.chunkserver_metrics.as_deref() {
+        None => nodes::metrics_address(config.node.metrics.as_deref(), address::METRICS_PORT)?,
+        own => nodes::metrics_address(own, address::CHUNKSERVER_METRICS_PORT)?,
+    };
     // The network gets half of the cores, because the threads of the disks need the others. Fewer network threads also
     // pass fewer requests to each other; each such request waits for a core to wake up.
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
@@ -89,7 +93,10 @@ fn run(cli: Cli) -> Result<(), Fail> {
         .enable_all()
         .build();
     let runtime = runtime.map_err(Fail::runtime)?;
-    let outcome = runtime.block_on(serve(plan, &dirs, metrics.as_deref()));
+    let outcome = runtime.block_on(async {
+        signals::reopen_log_at_hangup(cli.config.as_deref())?;
+        serve(plan, &dirs, metrics.as_deref()).await
+    });
     runtime.shutdown_timeout(std::time::Duration::from_secs(5));
     outcome
 }
@@ -110,12 +117,14 @@ async fn serve(
         signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} while starting"))),
         server = nodes::start_chunkserver(plan, dirs) => server?,
     };
+    let listener = metrics::listen(metrics, "`chunkserver_metrics` in [node], or set it").await?;
+    signals::notify_ready();
     nodes::warn_if_open(server.trust());
     tracing::info!(address = %server.local_addr(), disks = dirs.len(), "chunkserver started");
     let signal = tokio::select! {
         biased;
         signal = stop.wait() => signal,
-        failed = metrics::serve(metrics, || metrics::of_chunkserver(&server)) => return failed,
+        never = metrics::serve(listener, METRICS, || Sample::of(&server)) => match never {},
         why = server.refused() => {
             server.stop().await;
             return Err(Fail::new(why));

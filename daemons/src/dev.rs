@@ -3,10 +3,11 @@
 //! Every node has its own thread and runtime, and talks to the others on loopback, as separate daemons do. A
 //! later start with the same data directory continues the same cluster on the same ports.
 
-use crate::api::Masters;
+use crate::api::{Locator, Masters};
 use crate::fail::Fail;
 use crate::nodes::{self, MasterPlan, RunningMaster};
 use crate::signals::Stop;
+use crate::ui::Pages;
 use crate::{config, files, logging};
 use clap::Args;
 use mooseng::admission::Admission;
@@ -41,8 +42,9 @@ pub(crate) struct DevArgs {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Number of masters [default: 1]
-    #[arg(long, value_name = "N")]
-    masters: Option<u16>,
+    // clap gives this value to the global flag of the same name too, so the two must have one type.
+    #[arg(long, value_name = "N", value_parser = |text: &str| text.parse::<u16>().map(|n| n.to_string()))]
+    masters: Option<String>,
     /// Number of chunkservers [default: 3]
     #[arg(long, value_name = "N")]
     chunkservers: Option<u16>,
@@ -56,6 +58,12 @@ pub(crate) struct DevArgs {
     /// is told to stop
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
+}
+
+impl DevArgs {
+    fn masters(&self) -> Option<u16> {
+        self.masters.as_ref()?.parse().ok()
+    }
 }
 
 /// The cluster in a data directory, as [`FILE`] describes it.
@@ -141,7 +149,7 @@ fn load_or_make(args: &DevArgs, data: &Path) -> Result<Plan, Fail> {
     };
     let mut plan: Plan = serde_json::from_str(&text).map_err(|e| failed(&e))?;
     let kept = [
-        ("--masters", args.masters, plan.masters),
+        ("--masters", args.masters(), plan.masters),
         ("--copies", args.copies, plan.copies),
         ("--chunkservers", args.chunkservers, plan.chunkservers),
     ];
@@ -170,7 +178,7 @@ fn make(args: &DevArgs, data: &Path) -> Result<Plan, Fail> {
     let cluster = seam::rng::random_uuid();
     let plan = Plan {
         cluster: cluster.to_string(),
-        masters: args.masters.unwrap_or(1),
+        masters: args.masters().unwrap_or(1),
         chunkservers: args.chunkservers.unwrap_or(3),
         copies: args.copies.unwrap_or(2),
         port: args.port.unwrap_or(9420),
@@ -228,7 +236,11 @@ async fn serve(
         wait_for_chunkservers(&plan).await?;
         save(&Plan { ready: true, ..plan.clone() }, data)?;
         let (mut mounted, client) = mount_cluster(&plan, mount).await?;
-        print_summary(&plan, data, mounted.dir());
+        let locator =
+            Locator { masters: plan.addresses(), grpc: Vec::new(), config: None, credential: None };
+        let pages = Pages::open(&locator, 0).await?;
+        print_summary(&plan, data, mounted.dir(), &pages.url);
+        tokio::spawn(pages.serve());
         nodes::warn_if_open(client.trust());
         let outcome = serve_mount(args, open_files, &mut mounted, &mut stop, &mut failed).await;
         if let Err(error) = mounted.unmount(PATIENCE).await {
@@ -410,7 +422,7 @@ async fn mount_cluster(
     Ok((mounted.map_err(Fail::new)?, client))
 }
 
-fn print_summary(plan: &Plan, data: &Path, mount: &Path) {
+fn print_summary(plan: &Plan, data: &Path, mount: &Path, url: &str) {
     let plural = |n: u16, one: &str, many: &str| format!("{n} {}", if n == 1 { one } else { many });
     println!(
         "MooseNG: {}, {}, {}",
@@ -424,6 +436,7 @@ fn print_summary(plan: &Plan, data: &Path, mount: &Path) {
     let servers = (0..plan.chunkservers).map(|index| plan.chunkserver(index));
     println!("  chunks      {}", servers.collect::<Vec<_>>().join(" "));
     println!("  look at it  mooseng --masters {} status", plan.master(0));
+    println!("  or open     {url}");
     println!("  stop it     Ctrl-C, or kill {}", std::process::id());
 }
 

@@ -37,6 +37,7 @@ fn one_line(text: &str) -> String {
     text.split(['\n', '\r'])
         .map(str::trim)
         .filter(|part| !part.is_empty())
+        .map(crate::cli::out::plain)
         .collect::<Vec<_>>()
         .join(": ")
 }

@@ -24,11 +24,13 @@ pub mod fail;
 #[cfg(not(feature = "sim"))]
 mod files;
 #[cfg(not(feature = "sim"))]
+mod http;
+#[cfg(not(feature = "sim"))]
 pub mod logging;
 #[cfg(not(feature = "sim"))]
 pub mod master;
 #[cfg(not(feature = "sim"))]
-pub mod metrics;
+mod metrics;
 #[cfg(not(feature = "sim"))]
 pub mod mount;
 #[cfg(not(feature = "sim"))]
@@ -37,6 +39,10 @@ pub mod nodes;
 mod reference;
 #[cfg(not(feature = "sim"))]
 pub mod signals;
+#[cfg(not(feature = "sim"))]
+mod ui;
+#[cfg(not(feature = "sim"))]
+mod units;
 
 /// Ends a program that was built with the feature `sim`, because it has no real network and no real disks.
 pub fn refuse_simulated_build() -> ! {

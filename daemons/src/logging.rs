@@ -1,23 +1,70 @@
-//! Log lines on standard error or in a file, as text or JSON.
+//! Log lines on standard error, in a file or in the system's log, as text or JSON.
 
 use crate::config::{Log, LogFormat};
 use crate::fail::Fail;
+use mooseng::seam::Mutex;
 use std::fmt::Display;
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::net::UnixDatagram;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use tracing::{Level, Metadata};
 use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{Layer, fmt};
+use tracing_subscriber::{Layer, Registry, fmt, reload};
 
 /// MooseNG logs from level info on, other crates only errors. fuser logs nothing: it would log an error whenever the
 /// kernel no longer waits for an answer, for example after a signal. It returns the errors that end a mount.
 /// openraft's replication would log one for each append to a far master.
 const DEFAULT_LEVEL: &str =
     "info,openraft=error,openraft::replication=off,fuser=off,h2=error,tonic=error";
+/// The socket of syslog, which the journal serves too.
+const SYSLOG: &str = "/dev/log";
 
-/// Starts logging for the whole process; a second call changes nothing.
+/// Where lines go.
+struct Sink {
+    file: Option<File>,
+    /// Takes the lines if there is no file. Without it they go to standard error.
+    syslog: Option<UnixDatagram>,
+}
+
+static SINK: Mutex<Sink> = Mutex::new(Sink { file: None, syslog: None });
+/// Changes the level. Also the directory in which the program has started, from which a relative file is found.
+static STARTED: OnceLock<(reload::Handle<Targets, Registry>, PathBuf)> = OnceLock::new();
+
+/// Starts logging for the whole process. A second call opens the file anew and sets the level; the format stays.
 pub fn start(log: &Log) -> Result<(), Fail> {
+    let targets = targets(log)?;
+    let open = |path: &PathBuf| {
+        let found = STARTED.get().map_or(path.clone(), |(_, dir)| dir.join(path));
+        let file = OpenOptions::new().append(true).create(true).open(found);
+        file.map_err(|e| Fail::usage(format!("[log] file {}: {e}", path.display())))
+    };
+    SINK.lock().file = log.file.as_ref().map(open).transpose()?;
+    if let Some((level, _)) = STARTED.get() {
+        return level.reload(targets).map_err(Fail::new);
+    }
+    let (filter, level) = reload::Layer::new(targets);
+    let layer = fmt::layer().with_writer(Lines).with_ansi(false);
+    let layer = match log.format {
+        LogFormat::Text => layer.boxed(),
+        LogFormat::Json => layer.json().boxed(),
+    };
+    let _ = STARTED.set((level, std::env::current_dir().unwrap_or_default()));
+    let _ = tracing_subscriber::registry().with(filter).with(layer).try_init();
+    Ok(())
+}
+
+/// Sends later lines to the system's log instead of standard error.
+pub fn use_syslog() {
+    // A log daemon that hangs must not stop a mount.
+    let socket = UnixDatagram::unbound().and_then(|it| it.set_nonblocking(true).map(|()| it));
+    SINK.lock().syslog = socket.ok();
+}
+
+fn targets(log: &Log) -> Result<Targets, Fail> {
     let wrong =
         |level: &str, why: &dyn Display| Fail::usage(format!("[log] level `{level}`: {why}"));
     let level = match log.level.as_deref() {
@@ -30,28 +77,49 @@ pub fn start(log: &Log) -> Result<(), Fail> {
         Some(level) => format!("{DEFAULT_LEVEL},{level}"),
         None => DEFAULT_LEVEL.to_owned(),
     };
-    let given = log.level.as_deref().unwrap_or_default();
-    let targets: Targets = level.parse().map_err(|e| wrong(given, &e))?;
-    let writer = match &log.file {
-        None => BoxMakeWriter::new(std::io::stderr),
-        Some(path) => {
-            let file = OpenOptions::new().append(true).create(true).open(path);
-            let file =
-                file.map_err(|e| Fail::usage(format!("[log] file {}: {e}", path.display())))?;
-            #[expect(
-                clippy::disallowed_types,
-                reason = "tracing writes to a file behind std's lock only"
-            )]
-            BoxMakeWriter::new(std::sync::Mutex::new(file))
+    level.parse().map_err(|e| wrong(log.level.as_deref().unwrap_or_default(), &e))
+}
+
+struct Lines;
+
+/// Writes one line of this level.
+struct Line(Level);
+
+impl fmt::MakeWriter<'_> for Lines {
+    type Writer = Line;
+
+    fn make_writer(&self) -> Line {
+        Line(Level::INFO)
+    }
+
+    fn make_writer_for(&self, about: &Metadata<'_>) -> Line {
+        Line(*about.level())
+    }
+}
+
+impl Write for Line {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        match &mut *SINK.lock() {
+            Sink { file: Some(file), .. } => file.write_all(line)?,
+            Sink { syslog: Some(socket), .. } => {
+                // The facility `daemon`, with the severity of the level.
+                let priority = match self.0 {
+                    Level::ERROR => 27,
+                    Level::WARN => 28,
+                    Level::INFO => 30,
+                    _ => 31,
+                };
+                let head = format!("<{priority}>mooseng-mount[{}]: ", std::process::id());
+                _ = socket.send_to(&[head.as_bytes(), line.trim_ascii_end()].concat(), SYSLOG);
+            }
+            _ => io::stderr().write_all(line)?,
         }
-    };
-    let layer = fmt::layer().with_writer(writer).with_ansi(false);
-    let layer = match log.format {
-        LogFormat::Text => layer.boxed(),
-        LogFormat::Json => layer.json().boxed(),
-    };
-    let _ = tracing_subscriber::registry().with(layer.with_filter(targets)).try_init();
-    Ok(())
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[cfg(test)]

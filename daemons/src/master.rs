@@ -2,8 +2,9 @@
 
 use crate::config::{Config, address};
 use crate::fail::{self, Fail};
+use crate::metrics::master::{METRICS, Sample};
 use crate::nodes::{self, MasterPlan, RunningMaster};
-use crate::signals::Stop;
+use crate::signals::{self, Stop};
 use crate::{alone, credentials, files, logging, metrics};
 use clap::Parser;
 use mooseng::master::MasterConfig;
@@ -71,7 +72,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
     let Some(dir) = cli.data.or(config.node.data_dir.clone()) else {
         return Err(Fail::usage("no data directory: use --data DIR, or set data_dir in [node]"));
     };
-    let metrics = nodes::metrics_address(&config)?;
+    let metrics = nodes::metrics_address(config.node.metrics.as_deref(), address::METRICS_PORT)?;
     let (admission, mut join) = credentials::joining("mooseng-master", &cli.join, &config)?;
     let named = config.masters_or(&cli.masters)?;
     // These addresses alone make no new master of an empty directory. A token has only the masters' first addresses,
@@ -105,7 +106,10 @@ fn run(cli: Cli) -> Result<(), Fail> {
     if let Some(lost) = cli.alone {
         alone::go(&plan, lost)?;
     }
-    runtime.block_on(serve(plan, metrics.as_deref(), failed))
+    runtime.block_on(async {
+        signals::reopen_log_at_hangup(cli.config.as_deref())?;
+        serve(plan, metrics.as_deref(), failed).await
+    })
 }
 
 async fn serve(
@@ -120,7 +124,9 @@ async fn serve(
         signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} while starting"))),
         running = RunningMaster::start(plan) => running?,
     };
-    let master = running.master();
+    let (master, listener) =
+        (running.master(), metrics::listen(metrics, "`metrics` in [node]").await?);
+    signals::notify_ready();
     nodes::warn_if_open(master.trust());
     tracing::info!(
         node = %master.node(),
@@ -132,7 +138,7 @@ async fn serve(
     tokio::select! {
         biased;
         signal = stop.wait() => tracing::info!(signal, "signal received: the master stops"),
-        failed = metrics::serve(metrics, || metrics::of_master(master)) => return failed,
+        never = metrics::serve(listener, METRICS, || Sample::of(master)) => match never {},
         // The log or the tables failed. The process ends at once, so that it writes no more to them.
         reason = failed.recv() => return Err(Fail::new(reason.unwrap_or_default())),
     }

@@ -5,10 +5,11 @@ mod predecessors;
 pub(crate) mod unmounting;
 mod waiting;
 
-use crate::config::Config;
+use crate::config::{Config, address};
 use crate::fail::{self, Fail};
-use crate::signals::Stop;
-use crate::{credentials, files, logging, nodes};
+use crate::metrics::mount::{METRICS, Sample};
+use crate::signals::{self, Stop};
+use crate::{credentials, files, logging, metrics, nodes};
 use clap::Parser;
 use mooseng::admission::Admission;
 use mooseng::client::{Client, ClientConfig};
@@ -35,8 +36,8 @@ pub(crate) struct Cli {
     #[arg(value_name = "[FILE|MASTERS] DIR", num_args = 1..=2, required = true)]
     places: Vec<String>,
     /// Mount options as for mount(8), separated by commas: ro, noexec, suid, dev, noatime, allow_other, noallow_other,
-    /// nolock, sync_close, exact, open_age=SECONDS, remount, ...; also config=FILE, threads=N, credential=FILE, and export=NAME for an open
-    /// export
+    /// nolock, sync_close, exact, open_age=SECONDS, remount, ...; also config=FILE, threads=N, credential=FILE, subdir=PATH,
+    /// region=NAME, metrics=ADDR, and export=NAME for an open export
     #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// Stay in the foreground, for systemd services and containers
@@ -103,11 +104,11 @@ struct Plan {
     masters: Vec<String>,
     mount: PathBuf,
     options: Vec<String>,
-    threads: usize,
+    flags: OptionFlags,
     detach: Detach,
 }
 
-/// When the process detaches from the terminal. Later log lines are not shown there.
+/// When the process detaches from the terminal. Later log lines go to syslog.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Detach {
     /// Never: the process stays in the foreground.
@@ -142,10 +143,10 @@ fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
         [] => return Err(Fail::usage("no directory to mount on")),
     };
     let mut admission = Admission {
-        export: flags.export,
+        export: flags.export.clone(),
         ..credentials::admission(NAME, &config.cluster.survivor)
     };
-    if let Some(file) = flags.credential.or(config
+    if let Some(file) = flags.credential.take().or(config
         .cluster
         .credential
         .clone()
@@ -162,6 +163,7 @@ fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
             "no masters: use mooseng-mount MASTERS DIR, or set masters in [cluster]",
         ));
     }
+    flags.metrics = nodes::metrics_address(flags.metrics.as_deref(), address::MOUNT_METRICS_PORT)?;
     mooseng_fuse::check_options(&options).map_err(Fail::usage)?;
     let mount = mooseng_fuse::check_mount_point(dir.as_ref()).map_err(Fail::new)?;
     let detach = if !cli.background_child {
@@ -171,7 +173,7 @@ fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
     } else {
         Detach::AfterLogging
     };
-    Ok((config, Plan { admission, masters, mount, options, threads: flags.threads, detach }))
+    Ok((config, Plan { admission, masters, mount, options, flags, detach }))
 }
 
 /// Flags of this program that are mount options too, because a line of fstab can only have options.
@@ -181,6 +183,9 @@ struct OptionFlags {
     export: String,
     config: Option<PathBuf>,
     threads: usize,
+    subdir: String,
+    region: Option<String>,
+    metrics: Option<String>,
 }
 
 impl OptionFlags {
@@ -190,6 +195,9 @@ impl OptionFlags {
             Some(("config", file)) => self.config = Some(file.into()),
             Some(("credential", file)) => self.credential = Some(file.into()),
             Some(("export", name)) => self.export = name.to_owned(),
+            Some(("subdir", path)) => self.subdir = path.trim_matches('"').to_owned(),
+            Some(("region", name)) => self.region = Some(name.to_owned()),
+            Some(("metrics", address)) => self.metrics = Some(address.to_owned()),
             Some(("threads", number)) => match number.parse() {
                 Ok(number) => self.threads = number,
                 Err(_) => return false,
@@ -228,8 +236,9 @@ fn is_known(option: &str) -> bool {
 
 async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
     let mut stop = Stop::catch()?;
+    signals::reopen_log_at_hangup(plan.flags.config.as_deref())?;
+    let listener = metrics::listen(plan.flags.metrics.as_deref(), "the option metrics=").await?;
     let limits = Arc::new(config.limits.limits()?);
-    let names_export = !plan.admission.export.is_empty();
     let (admission, report) = waiting::watched(plan.admission, &plan.masters);
     let settings = ClientConfig {
         masters: plan.masters.clone(),
@@ -244,12 +253,9 @@ async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
         client = client => client.map_err(Fail::new)?,
         never = report => match never {},
     };
-    let export = client.trust().credential().export.clone();
-    if !names_export && !export.is_empty() {
-        tracing::info!("this mount uses the open export {export}; -o export=NAME chooses another");
-    }
-    if let Some(line) = client.unreachable_servers().await {
-        tracing::warn!("{line}");
+    if let Err(fail) = prepare(&client, &plan.flags).await {
+        let _ = client.end().await;
+        return Err(fail);
     }
     let ending = tokio::spawn(predecessors::end(client.clone()));
     let _ = tokio::time::timeout(Client::DEAD_SESSION_WAIT, ending).await;
@@ -260,7 +266,7 @@ async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
         ttl: limits.attr_ttl,
         allow_other: None,
         options: plan.options,
-        threads: plan.threads,
+        threads: plan.flags.threads,
     };
     let mounted = mooseng_fuse::mount(client.clone(), &mount, tokio::runtime::Handle::current())
         .map_err(Fail::new)?;
@@ -272,12 +278,38 @@ async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
     if plan.detach == Detach::AfterLogging {
         detach_from_terminal()?;
     }
-    serve_until_unmounted(mounted, &mut stop).await;
+    signals::notify_ready();
+    let requests = mounted.requests();
+    let sample =
+        || Sample { client: client.stats(), open_files: client.open_files(), requests: requests() };
+    tokio::select! {
+        () = serve_until_unmounted(mounted, &mut stop) => {}
+        never = metrics::serve(listener, METRICS, sample) => match never {},
+    }
     let outcome = client.end().await;
     remembering.abort();
     // The file of this mount is removed by then.
     let _ = remembering.await;
     outcome.map_err(|e| Fail::new(format!("not all changes reached the cluster: {e}")))
+}
+
+/// Gives a new client its region and its root, and logs what its user should know.
+async fn prepare(client: &Client, flags: &OptionFlags) -> Result<(), Fail> {
+    let export = client.trust().credential().export.clone();
+    if flags.export.is_empty() && !export.is_empty() {
+        tracing::info!("this mount uses the open export {export}; -o export=NAME chooses another");
+    }
+    if let Some(region) = &flags.region {
+        client.set_region(region).await;
+    }
+    let failed = |errno| {
+        Fail::new(format!("subdir={}: {errno}; name a directory of the export", flags.subdir))
+    };
+    client.enter(flags.subdir.as_bytes()).await.map_err(failed)?;
+    if let Some(line) = client.unreachable_servers().await {
+        tracing::warn!("{line}");
+    }
+    Ok(())
 }
 
 /// Serves the mount until umount(8) has removed it, or a signal makes this process unmount.
@@ -346,6 +378,7 @@ fn detach_from_terminal() -> Result<(), Fail> {
     let null =
         std::fs::OpenOptions::new().read(true).write(true).open("/dev/null").map_err(failed)?;
     let _ = rustix::process::setsid();
+    logging::use_syslog();
     rustix::stdio::dup2_stdout(&null).map_err(|e| failed(e.into()))?;
     rustix::stdio::dup2_stderr(&null).map_err(|e| failed(e.into()))?;
     std::env::set_current_dir("/").map_err(failed)

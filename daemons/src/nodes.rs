@@ -142,10 +142,9 @@ pub fn advertised(
     typed.map(|typed| address::advertised(&typed, address::port_of(listen))).transpose()
 }
 
-/// Where this daemon serves its counters; `None` if it does not serve them.
-pub fn metrics_address(config: &Config) -> Result<Option<String>, Fail> {
-    let typed = config.node.metrics.as_deref();
-    typed.map(|typed| address::parse(typed, address::METRICS_PORT)).transpose()
+/// Where a daemon serves its metrics, at `port` unless the setting names another; `None` if it does not serve them.
+pub fn metrics_address(typed: Option<&str>, port: u16) -> Result<Option<String>, Fail> {
+    typed.map(|typed| address::parse(typed, port)).transpose()
 }
 
 /// The production limits with the changes of the configuration.

@@ -1,6 +1,12 @@
-//! SIGTERM and SIGINT ask a program to end cleanly.
+//! SIGTERM and SIGINT ask a program to end cleanly, and SIGHUP to reopen its log. A daemon tells systemd when it serves.
 
+use crate::config::Config;
 use crate::fail::Fail;
+use crate::logging;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::Path;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Receives SIGTERM and SIGINT. While the program is ending, more of them have no effect; only SIGKILL ends it at once.
@@ -12,8 +18,7 @@ pub struct Stop {
 impl Stop {
     /// Catches the signals, so that they do not kill the process. Needs a tokio runtime.
     pub fn catch() -> Result<Stop, Fail> {
-        let kind = |kind| signal(kind).map_err(|e| Fail::new(format!("cannot catch signals: {e}")));
-        Ok(Stop { term: kind(SignalKind::terminate())?, int: kind(SignalKind::interrupt())? })
+        Ok(Stop { term: catch(SignalKind::terminate())?, int: catch(SignalKind::interrupt())? })
     }
 
     /// Waits for one of the two signals, and returns its name.
@@ -23,5 +28,38 @@ impl Stop {
             _ = self.term.recv() => "SIGTERM",
             _ = self.int.recv() => "SIGINT",
         }
+    }
+}
+
+/// From now on SIGHUP reads this configuration again, and applies its `[log]`. Needs a tokio runtime.
+pub fn reopen_log_at_hangup(file: Option<&Path>) -> Result<(), Fail> {
+    let mut hangups = catch(SignalKind::hangup())?;
+    // A mount leaves its directory later.
+    let file = file.map(|file| std::path::absolute(file).unwrap_or(file.to_owned()));
+    tokio::spawn(async move {
+        while hangups.recv().await.is_some() {
+            match Config::load(file.as_deref()).and_then(|config| logging::start(&config.log)) {
+                Ok(()) => tracing::info!("SIGHUP received: the log is reopened"),
+                Err(fail) => tracing::error!("SIGHUP received, but the log stays as it is: {fail}"),
+            }
+        }
+    });
+    Ok(())
+}
+
+fn catch(kind: SignalKind) -> Result<Signal, Fail> {
+    signal(kind).map_err(|e| Fail::new(format!("cannot catch signals: {e}")))
+}
+
+/// Tells systemd that the daemon serves, if a unit of `Type=notify` has started it.
+pub fn notify_ready() {
+    let Some(place) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    let address = match place.as_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name),
+        None => SocketAddr::from_pathname(&place),
+    };
+    let sent = address.and_then(|to| UnixDatagram::unbound()?.send_to_addr(b"READY=1", &to));
+    if let Err(error) = sent {
+        tracing::warn!(%error, "cannot tell systemd that the daemon has started");
     }
 }

@@ -159,11 +159,14 @@ impl MooseFilesystem {
             // A panic ends the request, not this thread.
             None => return,
         }
-        let shared = self.shared.clone();
+        let (shared, since) = (self.shared.clone(), seam::now());
         let answer = async move {
             tokio::select! {
                 biased;
-                outcome = &mut work => return send(reply, outcome),
+                outcome = &mut work => {
+                    send(reply, outcome);
+                    return shared.frontend.counters.waited(call.kind, since);
+                }
                 () = shared.orphans.killed(call), if call.caller.thread != 0 => {}
             }
             let number = shared.orphans.add(call);

@@ -77,6 +77,7 @@ pub enum MountError {
 /// A mount that this process serves. Dropping it unmounts without waiting for open files. Another mount that has
 /// replaced it at the mount point stays.
 pub struct Mounted {
+    shared: std::sync::Weak<Shared>,
     place: Place,
     /// The thread that runs fuser's session. It ends with the mount.
     thread: Option<JoinHandle<()>>,
@@ -85,6 +86,16 @@ pub struct Mounted {
 }
 
 impl Mounted {
+    /// Returns a function that lists the kinds of the kernel's requests so far, each with its count and its waits.
+    pub fn requests(
+        &self,
+    ) -> impl Fn() -> Vec<(&'static str, u64, mooseng::latency::Histogram)> + use<> {
+        let shared = self.shared.clone();
+        move || {
+            shared.upgrade().map(|shared| shared.frontend.counters.with_waits()).unwrap_or_default()
+        }
+    }
+
     /// The mount point, without symbolic links.
     pub fn dir(&self) -> &Path {
         &self.place.point
@@ -162,6 +173,7 @@ pub fn mount(
     if !locks && !options.local_locks {
         tracing::info!("the masters keep no locks on files yet: they hold only within this mount");
     }
+    client.set_mount_point(&dir.to_string_lossy());
     client.set_sync_close(options.sync_close);
     client.set_open_age(options.open_age);
     if options.exact {
@@ -188,7 +200,7 @@ pub fn mount(
     drop(reserved);
     let _ = shared.place.set(place.clone());
     // If a later step fails, dropping this value unmounts.
-    let mut mounted = Mounted { place, thread: None, ended: None };
+    let mut mounted = Mounted { place, thread: None, ended: None, shared: Arc::downgrade(&shared) };
     // The kernel already checks which users may access the mount. With another value, fuser would check the user of
     // each request too, and so refuse a process that got an open file from an allowed user.
     let access = SessionACL::All;

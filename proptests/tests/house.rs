@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// own floor.
 const FLOORS: [&[&str]; 6] = [
     &["errno", "ids", "limits", "marks", "pb"],
-    &["checksum", "seam", "codec", "erasure", "posix", "trust"],
+    &["checksum", "seam", "latency", "codec", "erasure", "posix", "trust"],
     &["tables", "namespace", "placement"],
     &["wal", "wire", "admission"],
     &["raft", "store"],

@@ -49,7 +49,12 @@ impl Keeper {
                 decided => return decided,
             }
         }
-        Err(refused.filter(|_| last == no_master()).unwrap_or(last))
+        Err(match refused {
+            Some(refused) if last == no_master() => refused,
+            // The other address may still admit the process, but the refusal is more likely what the user must know.
+            Some(refused) => NotAdmitted::Unreachable(format!("{refused} (and {last})")),
+            None => last,
+        })
     }
 
     /// A pool for a few calls that shows another credential than the process's own pool.

@@ -15,6 +15,9 @@ use std::time::Duration;
 
 /// How long a process that starts waits for an administrator.
 const ADMINISTRATOR_DEADLINE: Duration = Duration::from_secs(3600);
+/// When a process that cannot call the masters first logs why, and how often it does so again.
+const WARNED_AFTER: Duration = Duration::from_secs(5);
+const WARNED_EVERY: Duration = Duration::from_secs(60);
 
 /// The process that a [`Keeper`] works for.
 pub struct Process {
@@ -163,6 +166,7 @@ impl Keeper {
     async fn run(mut self, refused: impl Fn(String)) {
         let (limits, trust) = (self.process.limits.clone(), self.trust().clone());
         let (mut pause, mut last) = (limits.retry_pause, String::new());
+        let mut warning_due = seam::now() + WARNED_AFTER;
         loop {
             match self.step().await {
                 Ok(()) => {
@@ -178,6 +182,11 @@ impl Keeper {
                     tokio::time::sleep(limits.vouch_period).await;
                 }
                 Err(error) => {
+                    // The process's own calls only say that no majority has answered, and this error has the remedy.
+                    if !trust.is_usable() && seam::now() >= warning_due {
+                        tracing::warn!("this process cannot call the masters yet: {error}");
+                        warning_due = seam::now() + WARNED_EVERY;
+                    }
                     tracing::debug!(%error, "the credential is not up to date; trying again");
                     tokio::time::sleep(pause).await;
                     pause = (pause * 3 / 2).min(limits.retry_pause_max);

@@ -35,10 +35,17 @@ impl Handler for Answers {
     fn handle(self: Arc<Answers>, peer: Arc<Peer>, request: Incoming) -> Answer {
         let shared = self.0.clone();
         Box::pin(async move {
+            let (began, [appends, syncs, reads]) = (seam::now(), &shared.counters.latencies);
             match request.method {
-                calls::Append::METHOD => append(&shared, &peer, request).await,
-                calls::Sync::METHOD => sync(&shared, &peer, &request).await,
-                calls::Read::METHOD => read(&shared, &peer, &request).await,
+                calls::Append::METHOD => {
+                    append(&shared, &peer, request).await.inspect(|_| appends.ended(began))
+                }
+                calls::Sync::METHOD => {
+                    sync(&shared, &peer, &request).await.inspect(|_| syncs.ended(began))
+                }
+                calls::Read::METHOD => {
+                    read(&shared, &peer, &request).await.inspect(|_| reads.ended(began))
+                }
                 _ if guard!(
                     SERVER_OBEYS_UNLISTED_KEY,
                     !shared.pool.trust().is_master(peer.proof.as_ref(), None)

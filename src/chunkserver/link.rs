@@ -238,6 +238,8 @@ impl Link {
             roster_version: self.shared.pool.trust().credential().roster().version,
             ticket_epoch: self.shared.tickets.epoch(),
             addresses: self.addresses.clone(),
+            version: crate::limits::VERSION.to_owned(),
+            clock_ms: seam::wall_ns() / 1_000_000,
         };
         let reply = self.masters.ask::<calls::Heartbeat>(&request, self.heartbeat_deadline()).await;
         match &reply {

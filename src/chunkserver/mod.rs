@@ -21,6 +21,7 @@ pub use link::REFUSED_PAUSE;
 
 use crate::admission::{Admission, Keeper, Keeping, NotAdmitted, Process};
 use crate::ids::{Incarnation, ServerId, Uuid};
+use crate::latency::{Histogram, Latency};
 use crate::limits::Limits;
 use crate::pb;
 use crate::seam::{self, Disk, rng, work::JoinHandle};
@@ -125,6 +126,8 @@ struct Shared {
     /// One permit for each further rebuild that may run.
     rebuilds: Semaphore,
     paused: paused::Paused,
+    /// One for each disk.
+    scrubs: Vec<Mutex<scrub::Progress>>,
     counters: Counters,
 }
 
@@ -144,6 +147,9 @@ struct Counters {
     /// Reads answered from memory, on the connection's task.
     resident_reads: AtomicU64,
     rebuilds: AtomicU64,
+    scrubbed_bytes: AtomicU64,
+    /// Of appends, syncs and reads.
+    latencies: [Latency; 3],
 }
 
 /// Counters since the start.
@@ -165,6 +171,10 @@ pub struct Metrics {
     pub syncs: u64,
     /// Requests waiting for a disk.
     pub pending: u64,
+    /// Bytes that scrubs have checked.
+    pub scrubbed_bytes: u64,
+    /// How long appends, syncs and reads have taken.
+    pub latencies: [Histogram; 3],
 }
 
 fn add(counter: &AtomicU64, by: usize) {
@@ -203,6 +213,7 @@ impl Chunkserver {
             uuid,
             terms: Terms::load(writers[0].store()),
             tickets: tickets::Tickets::default(),
+            scrubs: writers.iter().map(|_| Mutex::default()).collect(),
             writers,
             placing: Mutex::default(),
             pool,
@@ -218,8 +229,8 @@ impl Chunkserver {
         let (stop, stopped) = watch::channel(false);
         let link = link::Link::new(shared.clone(), &config, server.clone(), masters);
         let mut tasks = vec![seam::spawn(until(stopped.clone(), link.run()))];
-        for writer in &shared.writers {
-            let scrub = scrub::run(shared.clone(), writer.store().clone());
+        for disk in 0..shared.writers.len() {
+            let scrub = scrub::run(shared.clone(), disk);
             tasks.push(seam::spawn(until(stopped.clone(), scrub)));
         }
         Ok(Chunkserver { shared, server, stop, refused, tasks, keeping })
@@ -272,7 +283,14 @@ impl Chunkserver {
             rebuilds: value(&counters.rebuilds),
             syncs: self.shared.writers.iter().map(|writer| writer.store().syncs()).sum(),
             pending: self.shared.pending(),
+            scrubbed_bytes: value(&counters.scrubbed_bytes),
+            latencies: counters.latencies.each_ref().map(Latency::histogram),
         }
+    }
+
+    /// The state of each disk.
+    pub fn disks(&self) -> Vec<pb::DiskStatus> {
+        self.shared.disks()
     }
 
     /// Answers the requests under way, makes everything durable, and releases the disks.
@@ -475,16 +493,21 @@ impl Shared {
     }
 
     fn disks(&self) -> Vec<pb::DiskStatus> {
-        let loads = self.writers.iter().map(|writer| writer.store().load());
-        loads
-            .map(|load| pb::DiskStatus {
+        let status = |(writer, scrub): (&Arc<Writer>, &Mutex<scrub::Progress>)| {
+            let (load, scrub) = (writer.store().load(), *scrub.lock());
+            pb::DiskStatus {
                 disk: load.disk.0.to_vec().into(),
                 total_bytes: load.total,
                 free_bytes: load.free,
                 failed: load.failed,
                 replicas: load.replicas,
-            })
-            .collect()
+                path: writer.store().describe(),
+                scrubbed: scrub.checked.unwrap_or(0),
+                scrubbing: scrub.checked.is_some(),
+                scrub_age_ms: scrub.ended.map(|at| seam::now().since(at).as_millis() as u64),
+            }
+        };
+        self.writers.iter().zip(&self.scrubs).map(status).collect()
     }
 
     fn pending(&self) -> u64 {

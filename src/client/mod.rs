@@ -80,6 +80,10 @@ pub struct Client {
     classes: Arc<Classes>,
     /// Whether close(2) waits for the commit in any case.
     sync_close: AtomicBool,
+    /// Where the client is mounted.
+    dir: OnceLock<String>,
+    /// The directory that takes the place of the export's root.
+    subdir: OnceLock<crate::ids::InodeId>,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
     keeping: Mutex<Option<Keeping>>,
     cluster: Uuid,
@@ -189,6 +193,8 @@ impl Client {
             found_dirs: FoundDirs::default(),
             classes,
             sync_close: AtomicBool::new(false),
+            dir: OnceLock::new(),
+            subdir: OnceLock::new(),
             tasks: Mutex::default(),
             keeping: Mutex::new(keeping),
             cluster,
@@ -196,7 +202,10 @@ impl Client {
     }
 
     fn start(self: &Arc<Client>) {
-        let watching = seam::spawn(session::watch::run(self.masters.clone(), self.session.clone()));
+        let me = self.me.clone();
+        let report = move || me.upgrade().map(|client| client.report());
+        let watching =
+            seam::spawn(session::watch::run(self.masters.clone(), self.session.clone(), report));
         let giving_back = seam::spawn(ops::return_leases::run(self.me.clone()));
         let housekeeping = seam::spawn(housekeeping(self.me.clone(), self.tick_interval()));
         let locating = seam::spawn(masters::nearest::run(self.masters.clone()));
@@ -262,6 +271,38 @@ impl Client {
     /// How often written bytes were lost before their commit. The kernel's page cache may still hold the lost bytes.
     pub fn losses(&self) -> u64 {
         self.cache.dirty.losses()
+    }
+
+    /// Names the directory on which this client is mounted, for `mooseng mounts`.
+    pub fn set_mount_point(&self, dir: &str) {
+        self.dir.get_or_init(|| dir.to_owned());
+    }
+
+    /// Fixes the client's region. By default it is that of the master that answers fastest.
+    pub async fn set_region(&self, region: &str) {
+        self.masters.nearest.fix(region);
+        masters::nearest::locate(&self.masters).await;
+    }
+
+    /// Number of open files.
+    pub fn open_files(&self) -> usize {
+        self.handles.inodes().len()
+    }
+
+    /// What the leader is told about this mount.
+    fn report(&self) -> crate::pb::MountReport {
+        let Stats {
+            operations, queries, read_bytes, written_bytes, dirty_bytes, lost_bytes, ..
+        } = self.stats();
+        crate::pb::MountReport {
+            version: crate::limits::VERSION.to_owned(),
+            dir: self.dir.get().cloned().unwrap_or_default(),
+            open_files: self.open_files() as u64,
+            dirty_bytes,
+            lost_bytes,
+            load: Some(crate::pb::Load { operations, queries, read_bytes, written_bytes }),
+            waits: self.writers.counts.waits.take(),
+        }
     }
 
     /// Counters since the start.

@@ -33,6 +33,7 @@ pub use node::superblock::{IdentityError, format, found};
 
 use crate::admission::{Admission, Keeper, Keeping, Process};
 use crate::ids::{NodeId, Term, Uuid};
+use crate::latency::Latency;
 use crate::limits::Limits;
 use crate::namespace::Namespace;
 use crate::pb;
@@ -107,6 +108,7 @@ pub struct Master {
     shared: Arc<Shared>,
     server: Server,
     leading: JoinHandle<()>,
+    checking: JoinHandle<()>,
     following: JoinHandle<()>,
     _keeping: Option<Keeping>,
     _lock: Box<dyn seam::DiskLock>,
@@ -128,6 +130,18 @@ pub(crate) struct Shared {
     sharing: Arc<Sharing>,
     readers: Arc<DirectoryReaders>,
     refused_locks: Refused,
+    monitor: admin::monitor::Monitor,
+    outage: Mutex<node::survey::Outage>,
+    latencies: Latencies,
+}
+
+/// How long this master has taken to answer mounts.
+#[derive(Debug, Default)]
+pub struct Latencies {
+    /// Batches of operations, until they were applied.
+    pub batches: Latency,
+    /// Calls with queries.
+    pub queries: Latency,
 }
 
 /// What the leader knows beyond the log: when it last heard from each chunkserver and session, and what its jobs have
@@ -153,6 +167,7 @@ struct LeaderState {
     sessions: mounts::sessions::LiveSessions,
     cleared: mounts::recall::Cleared,
     room: mounts::space::Room,
+    loads: mounts::loads::Loads,
     /// As of the last audit.
     lag: jobs::audit::Lag,
     repair: jobs::repair::RepairState,
@@ -160,6 +175,7 @@ struct LeaderState {
     garbage: jobs::garbage::GarbageState,
     punch: jobs::punch::PunchState,
     waiting: admin::Waiting,
+    counting: admin::monitor::census::Counting,
 }
 
 impl LeaderState {
@@ -237,6 +253,9 @@ impl Shared {
             sharing,
             readers,
             refused_locks: Refused::default(),
+            monitor: Default::default(),
+            outage: Default::default(),
+            latencies: Latencies::default(),
         }))
     }
 
@@ -309,7 +328,8 @@ impl Master {
         router.open(shared.clone());
         let leading = seam::spawn(jobs::run(shared.clone()));
         let following = seam::spawn(moves::Follower::new(shared.clone(), own, config.join).run());
-        Ok(Master { shared, server, leading, following, _keeping: keeping, _lock: lock })
+        let checking = seam::spawn(admin::monitor::run(shared.clone()));
+        Ok(Master { shared, server, leading, checking, following, _keeping: keeping, _lock: lock })
     }
 
     /// The address that clients and chunkservers use; the first one if there are several.
@@ -343,6 +363,11 @@ impl Master {
         self.shared.leader_state().lag.regions()
     }
 
+    /// How long this master has taken to answer mounts.
+    pub fn latencies(&self) -> &Latencies {
+        &self.shared.latencies
+    }
+
     /// The administration of the cluster through this master.
     pub fn admin(&self) -> admin::Admin {
         admin::Admin::new(self.shared.clone())
@@ -351,6 +376,7 @@ impl Master {
     /// Stops answering and closes the log. Every acknowledged operation is durable already.
     pub async fn stop(self) {
         self.leading.abort();
+        self.checking.abort();
         self.following.abort();
         self.shared.watches.stop();
         self.server.stop().await;

@@ -82,9 +82,7 @@ async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answe
         calls::Enrol::METHOD => return admin::enrol(&shared, &peer, request).await,
         calls::Leader::METHOD => {
             gate::known(&shared, &peer)?;
-            let (region, steady) = (shared.region.clone(), shared.steady.masters(&shared.limits));
-            let reply = pb::LeaderReply { region, steady, ..shared.raft.leader_reply() };
-            return Ok(Outgoing::new::<calls::Leader>(&reply));
+            return Ok(Outgoing::new::<calls::Leader>(&super::node::survey::describe(&shared)));
         }
         calls::Servers::METHOD => {
             gate::mount(&shared, &peer, 0).await?;
@@ -112,7 +110,10 @@ async fn of_mount(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -> Answ
             submit(shared, batch).await
         }
         calls::Query::METHOD => {
-            queries::query(shared, peer, incoming.decode::<calls::Query>()?).await
+            let (began, request) = (crate::seam::now(), incoming.decode::<calls::Query>()?);
+            queries::query(shared, peer, request)
+                .await
+                .inspect(|_| shared.latencies.queries.ended(began))
         }
         calls::OpenSession::METHOD => {
             let request = incoming.decode::<calls::OpenSession>()?;

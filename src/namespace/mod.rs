@@ -23,6 +23,7 @@ mod files;
 mod holes;
 mod leases;
 mod locks;
+mod monitor;
 mod query;
 mod regions;
 mod rename;
@@ -41,6 +42,7 @@ pub use check::{Violation, check};
 pub use holes::{dead_ranges, hole_unit};
 pub use leases::holder;
 pub use locks::{has_wanted_lock, sessions_in_the_way};
+pub use monitor::EVENTS_KEPT;
 pub use query::{chunk_info, cluster, query, query_by, query_settled, time_ns};
 pub use regions::first_id;
 pub use servers::DEFAULT_CLASS;
@@ -50,7 +52,7 @@ use crate::errno::Errno;
 use crate::ids::{LogIndex, Term};
 use crate::limits::Limits;
 use crate::pb::{self, outcome, proposal};
-use crate::posix::RULES_COPIES;
+use crate::posix::{RULES_COPIES, RULES_MONITOR};
 use crate::tables::{Db, Read, TableError};
 use state::{Outcome, State, settle};
 use std::sync::Arc;
@@ -156,6 +158,14 @@ impl State<'_> {
             {
                 return Err(Errno::EINVAL.into());
             }
+            Kind::Monitor(_) | Kind::Maintain(_) | Kind::RemoveClass(_)
+                if self.rules < RULES_MONITOR =>
+            {
+                return Err(Errno::EINVAL.into());
+            }
+            Kind::Monitor(cmd) => return self.monitor(cmd).map(|()| None),
+            Kind::Maintain(cmd) => return self.maintain(cmd).map(|()| None),
+            Kind::RemoveClass(name) => Reply::Id(self.remove_class(name)?),
             Kind::PromoteCopy(cmd) => Reply::Chunk(self.promote_copy(cmd)?),
             Kind::Regions(cmd) => return self.change_regions(cmd).map(|()| None),
             Kind::BeginEpoch(epoch) => return self.begin_epoch(*epoch).map(|()| None),

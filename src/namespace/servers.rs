@@ -237,6 +237,17 @@ impl State<'_> {
         Ok(id.into())
     }
 
+    /// Takes a class's name and policy away. Its row stays, because an inode may have got the class a moment ago.
+    pub fn remove_class(&mut self, name: &str) -> Outcome<u64> {
+        let key = name.as_bytes().to_vec();
+        let id = self.db.get::<ClassNames>(&key)?.ok_or(Errno::ENOENT)?.id;
+        let class = self.db.get::<Classes>(&id)?.filter(|_| id != 0).ok_or(Errno::EINVAL)?;
+        self.db
+            .put::<Classes>(&id, &StorageClass { name: String::new(), policy: None, ..class })?;
+        self.db.delete::<ClassNames>(&key)?;
+        Ok(id)
+    }
+
     fn put_class_row(
         &mut self,
         id: u32,

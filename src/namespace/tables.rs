@@ -112,4 +112,8 @@ tables! {
     Volumes = 42: InodeId => pb::VolumeRow;
     /// One row, key 0, once an administrator has set one of them: the order of the regions, and their limits.
     RegionSettings = 43: u64 => pb::RegionsRow;
+    /// The latest events by their numbers.
+    Events = 44: u64 => pb::EventRow;
+    /// Samples of space and load by the minute since 1970; older ones are thinned.
+    Samples = 45: u64 => pb::SampleRow;
 }

@@ -6,6 +6,7 @@ mod dirs;
 mod files;
 mod leases;
 mod locks;
+mod monitor;
 mod rules;
 mod sessions;
 mod times;

@@ -34,3 +34,5 @@ pub const RULES_SHARES: u32 = 5;
 pub const RULES_LOCAL_LOCKS: u32 = 5;
 /// From these rules on, a commit can put its extents at the end of the file.
 pub const RULES_APPENDS: u32 = 5;
+/// From these rules on, the tables keep events, samples and times of maintenance, and a class can be removed.
+pub const RULES_MONITOR: u32 = 6;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use pem::{EncodeConfig, LineEnding, Pem};
 use prost::Message;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
 
 /// Name of the file in a data directory.
@@ -108,6 +109,13 @@ impl std::fmt::Display for Place {
     }
 }
 
+static MAY_BE_READABLE: AtomicBool = AtomicBool::new(false);
+
+/// Lets this process use credentials that other users can read, as the secrets of containers often are.
+pub fn allow_readable() {
+    MAY_BE_READABLE.store(true, Relaxed);
+}
+
 impl Place {
     /// The file of the daemon that owns this data directory.
     pub fn on(disk: &Arc<dyn Disk>) -> Place {
@@ -126,9 +134,10 @@ impl Place {
         let credential = Credential::from_text(&text).map_err(|what| {
             format!("{self}: {what}; copy the file again, or remove it and have a new one issued")
         })?;
-        if !self.disk.is_private(&self.name).map_err(failed)? {
+        if !MAY_BE_READABLE.load(Relaxed) && !self.disk.is_private(&self.name).map_err(failed)? {
             return Err(format!(
-                "{self}: other users can read this credential; run `chmod 600 {self}`"
+                "{self}: other users can read this credential; run `chmod 600 {self}`, or if that is intended \
+                 set `readable_credentials = true` in [cluster] (MOOSENG_CLUSTER__READABLE_CREDENTIALS=true)"
             ));
         }
         Ok(Some(credential))

@@ -1,10 +1,12 @@
 //! Creates and lists storage classes, and shows and chooses the class of a path.
 
+use super::files::{FileInfo, Source};
 use super::{Masters, Target};
 use crate::fail::Fail;
 use mooseng::erasure::Layout;
 use mooseng::pb;
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 /// A storage class. [`pb::Policy`] explains the last three fields.
 #[derive(Serialize)]
@@ -37,7 +39,7 @@ impl Class {
     }
 }
 
-/// The class that a call has created or changed.
+/// The class that a call has created, changed or removed.
 #[derive(Serialize)]
 pub(crate) struct NewClass {
     pub id: u64,
@@ -51,6 +53,35 @@ pub(crate) struct ClassOfPath {
     pub class: Class,
     /// The path has no class of its own, and so that of the cluster.
     pub inherited: bool,
+    /// How the bytes of a file are stored now. A class applies only to later writes.
+    pub stored: Vec<Stored>,
+}
+
+/// Bytes of a file that are stored in one way.
+#[derive(Serialize)]
+pub(crate) struct Stored {
+    pub data: u32,
+    pub parity: u32,
+    /// How many of the shards are on servers that answer.
+    pub alive: usize,
+    pub bytes: u64,
+}
+
+/// The ways in which the extents in chunks are stored.
+fn stored(info: &FileInfo) -> Vec<Stored> {
+    let chunks: BTreeMap<u64, _> = info.chunks.iter().map(|chunk| (chunk.id, chunk)).collect();
+    let mut ways: BTreeMap<_, u64> = BTreeMap::new();
+    for extent in &info.extents {
+        if let Source::Chunk { chunk, .. } = extent.source
+            && let Some(chunk) = chunks.get(&chunk)
+        {
+            let alive = chunk.replicas.iter().filter(|replica| replica.alive).count();
+            *ways.entry((chunk.data, chunk.parity, alive)).or_default() += extent.len;
+        }
+    }
+    ways.into_iter()
+        .map(|((data, parity, alive), bytes)| Stored { data, parity, alive, bytes })
+        .collect()
 }
 
 /// The class that a call has chosen for a path.
@@ -88,6 +119,14 @@ impl Masters {
         Ok(NewClass { id: reply.id, name: name.to_owned() })
     }
 
+    /// Removes a class that no file or directory has.
+    pub(crate) async fn remove_class(&self, name: &str) -> Result<NewClass, Fail> {
+        let request = pb::RemoveClassRequest { name: name.to_owned() };
+        let reply =
+            self.call(request, |mut to, request| async move { to.remove_class(request).await });
+        Ok(NewClass { id: reply.await?.id, name: name.to_owned() })
+    }
+
     /// All storage classes.
     pub(crate) async fn list_classes(&self) -> Result<Vec<Class>, Fail> {
         let known = self.read_classes().await?;
@@ -116,7 +155,11 @@ impl Target {
                 self.typed.display()
             )));
         };
-        Ok(ClassOfPath { class: Class::new(class, inherited), inherited })
+        Ok(ClassOfPath {
+            class: Class::new(class, inherited),
+            inherited,
+            stored: stored(&FileInfo::from(&info)),
+        })
     }
 
     /// Chooses the class of the file or directory. `class` is the name of one, or a layout.

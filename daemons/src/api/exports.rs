@@ -64,6 +64,14 @@ pub(crate) struct NewExport {
     pub masters: Vec<String>,
 }
 
+/// A further credential of an export.
+#[derive(Serialize)]
+pub(crate) struct NewCredential {
+    pub name: String,
+    /// The path of its file.
+    pub credential: String,
+}
+
 /// The export that a call has changed.
 #[derive(Serialize)]
 pub(crate) struct ChangedExport {
@@ -151,6 +159,29 @@ impl Masters {
         })
     }
 
+    /// Stores one more credential of an export at `place`.
+    pub(crate) async fn add_credential(
+        &self,
+        name: &str,
+        place: &Place,
+    ) -> Result<NewCredential, Fail> {
+        let (new, export) = (
+            Credential::draw(NodeRole::Client),
+            pb::ExportRow { name: name.to_owned(), ..Default::default() },
+        );
+        let request = pb::CreateExportRequest {
+            export: Some(export),
+            public_key: new.public_key(),
+            ..Default::default()
+        };
+        let reply = self.access(Kind::AddCredential(request)).await?;
+        let stored = place.store(&new.signed(reply.certificate, reply.roster.unwrap_or_default()));
+        stored.map_err(|error| {
+            Fail::new(format!("{place}: {error}; name another file with --out"))
+        })?;
+        Ok(NewCredential { name: name.to_owned(), credential: place.to_string() })
+    }
+
     /// Removes an export. With `now` its tickets for chunkservers end at once.
     pub(crate) async fn remove_export(&self, name: &str, now: bool) -> Result<RemovedExport, Fail> {
         let request = pb::RemoveExportRequest { name: name.to_owned(), now };
@@ -165,6 +196,14 @@ impl Target {
     pub(crate) async fn create_volume(&self, owner: Option<Owner>) -> Result<Volume, Fail> {
         let request = pb::CreateVolumeRequest { path: self.path.clone(), base: self.base, owner };
         let mut reply = self.masters.access(Kind::CreateVolume(request)).await?;
+        Ok(reply.volumes.pop().unwrap_or_default().into())
+    }
+
+    /// Removes this empty volume with its directory.
+    pub(crate) async fn remove_volume(&self) -> Result<Volume, Fail> {
+        let request =
+            pb::CreateVolumeRequest { path: self.path.clone(), base: self.base, owner: None };
+        let mut reply = self.masters.access(Kind::RemoveVolume(request)).await?;
         Ok(reply.volumes.pop().unwrap_or_default().into())
     }
 

@@ -10,12 +10,13 @@ pub(crate) mod exports;
 pub(crate) mod files;
 pub(crate) mod identity;
 mod members;
+pub(crate) mod monitor;
 pub(crate) mod regions;
 pub(crate) mod status;
 mod target;
 
 pub(crate) use connect::{Locator, Masters};
-pub(crate) use target::Target;
+pub(crate) use target::{Target, stats_of_mount};
 
 /// The result of a change about which there is nothing to tell.
 #[derive(serde::Serialize)]

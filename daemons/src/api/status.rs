@@ -1,6 +1,7 @@
 //! The state of the cluster, its masters and its chunkservers.
 
 use super::Masters;
+use super::monitor::Mount;
 use crate::fail::Fail;
 use mooseng::pb;
 use serde::Serialize;
@@ -33,6 +34,71 @@ pub(crate) struct Status {
     pub has_identity: bool,
     pub enforced: bool,
     pub in_clear: Vec<String>,
+    /// `ok`, or the severity of the worst problem.
+    pub verdict: &'static str,
+    pub problems: Vec<Problem>,
+    pub counted: bool,
+    pub counted_seconds: u64,
+    pub free_bytes: u64,
+    /// The busiest first.
+    #[serde(skip)]
+    pub mounts: Vec<Mount>,
+}
+
+/// A finding of a check. [`pb::Problem`] explains the fields.
+#[derive(Serialize)]
+pub(crate) struct Problem {
+    pub check: String,
+    pub severity: &'static str,
+    pub subject: String,
+    pub text: String,
+    pub remedy: String,
+}
+
+impl Problem {
+    /// A problem that no master can report.
+    fn own(check: &str, severity: pb::Severity, text: String, remedy: &str) -> Problem {
+        let (check, remedy) = (check.to_owned(), remedy.to_owned());
+        Problem { check, severity: severity_name(severity), subject: String::new(), text, remedy }
+    }
+
+    /// The status is not to be had.
+    pub(crate) fn no_answer(why: &Fail) -> Problem {
+        let remedy = "check that the masters run, and that this machine reaches them";
+        Problem::own("no_answer", pb::Severity::Critical, why.to_string(), remedy)
+    }
+}
+
+/// The word for a severity in JSON and metrics.
+pub(crate) fn severity_name(severity: pb::Severity) -> &'static str {
+    match severity {
+        pb::Severity::Note => "note",
+        pb::Severity::Unknown | pb::Severity::Unspecified => "unknown",
+        pb::Severity::Warning => "warning",
+        pb::Severity::Critical => "critical",
+    }
+}
+
+fn problems(reply: &pb::StatusReply) -> Vec<Problem> {
+    if reply.verdict() == pb::Severity::Unspecified {
+        let text = format!("the masters are too old to check the cluster. {}", reply.warning);
+        return vec![Problem::own(
+            "old_masters",
+            pb::Severity::Unknown,
+            text.trim().to_owned(),
+            "upgrade them",
+        )];
+    }
+    let problem = |found: &pb::Problem| {
+        let pb::Problem { check, subject, text, remedy, .. } = found.clone();
+        Problem { check, severity: severity_name(found.severity()), subject, text, remedy }
+    };
+    reply.problems.iter().map(problem).collect()
+}
+
+/// A text that is empty if it is not known.
+fn known(text: String) -> Option<String> {
+    Some(text).filter(|text| !text.is_empty())
 }
 
 /// How far the copies in a region are behind.
@@ -56,6 +122,9 @@ pub(crate) struct Master {
     pub region: String,
     pub round_trip_us: u64,
     pub leader: bool,
+    /// Unknown if the master that was asked is older.
+    pub alive: Option<bool>,
+    pub version: Option<String>,
 }
 
 /// A chunkserver. [`pb::ServerStatus`] explains the fields.
@@ -69,6 +138,11 @@ pub(crate) struct Server {
     pub disks: Vec<Disk>,
     pub replicas: u64,
     pub labels: Vec<String>,
+    /// Whether the leader knows that the server serves, starts or is silent.
+    pub known: bool,
+    pub version: Option<String>,
+    pub delay_us: u64,
+    pub maintenance_seconds: u64,
 }
 
 /// A disk of a chunkserver.
@@ -80,6 +154,11 @@ pub(crate) struct Disk {
     pub free_bytes: u64,
     pub failed: bool,
     pub replicas: u64,
+    pub path: Option<String>,
+    /// While a scrub runs: the replicas that it has checked.
+    pub scrubbed: Option<u64>,
+    /// Time since the last scrub ended.
+    pub scrub_age_seconds: Option<u64>,
 }
 
 impl Masters {
@@ -102,12 +181,26 @@ impl From<pb::StatusReply> for Status {
             };
             (region.name, behind)
         };
+        let (verdict, problems) = (reply.verdict(), problems(&reply));
+        let is_old = verdict == pb::Severity::Unspecified;
+        let mut mounts: Vec<Mount> = reply.mounts.into_iter().map(Mount::from).collect();
+        mounts.sort_by_key(|mount| std::cmp::Reverse(mount.weight()));
+        let master = |master| {
+            let found = Master::from(master);
+            Master { alive: found.alive.filter(|_| !is_old), ..found }
+        };
         Status {
+            verdict: if verdict == pb::Severity::Note { "ok" } else { severity_name(verdict) },
+            problems,
+            counted: reply.counted || (is_old && reply.leader != 0),
+            counted_seconds: reply.counted_ms / 1000,
+            free_bytes: reply.free_bytes,
+            mounts,
             cluster: reply.cluster,
             leader: reply.leader,
             term: reply.term,
             applied_index: reply.applied_index,
-            masters: reply.masters.into_iter().map(Master::from).collect(),
+            masters: reply.masters.into_iter().map(master).collect(),
             servers: reply.servers.into_iter().map(Server::from).collect(),
             chunks: reply.chunks,
             under_replicated: reply.under_replicated,
@@ -141,6 +234,8 @@ impl From<pb::MasterStatus> for Master {
             region: master.region,
             round_trip_us: master.round_trip_us,
             leader: master.leader,
+            alive: Some(master.answers),
+            version: known(master.version),
         }
     }
 }
@@ -148,11 +243,14 @@ impl From<pb::MasterStatus> for Master {
 impl From<pb::ServerStatus> for Server {
     fn from(server: pb::ServerStatus) -> Server {
         let disk = |disk: &pb::DiskStatus| Disk {
-            disk: disk.disk.iter().map(|byte| format!("{byte:02x}")).collect(),
+            disk: disk.id(),
             total_bytes: disk.total_bytes,
             free_bytes: disk.free_bytes,
             failed: disk.failed,
             replicas: disk.replicas,
+            path: known(disk.path.clone()),
+            scrubbed: disk.scrubbing.then_some(disk.scrubbed),
+            scrub_age_seconds: disk.scrub_age_ms.map(|ms| ms / 1000),
         };
         Server {
             server: server.server,
@@ -163,11 +261,16 @@ impl From<pb::ServerStatus> for Server {
             disks: server.disks.iter().map(disk).collect(),
             replicas: server.replicas,
             labels: server.labels,
+            known: server.alive || server.starting || server.silent_ms > 0,
+            version: known(server.version),
+            delay_us: server.delay_us,
+            maintenance_seconds: server.maintenance_ms.div_ceil(1000),
         }
     }
 }
 
-fn state(server: &pb::ServerStatus) -> &'static str {
+/// The word for a server's committed state.
+pub(crate) fn state(server: &pb::ServerStatus) -> &'static str {
     match server.state() {
         pb::ServerState::Active => "active",
         pb::ServerState::Draining => "draining",

@@ -89,6 +89,16 @@ impl Locator {
     }
 }
 
+/// The counters of the mount that has this path.
+pub(crate) fn stats_of_mount(path: &Path) -> Result<Value, Fail> {
+    let real = std::fs::canonicalize(path).map_err(|error| failed(path, error))?;
+    let mount = mountinfo::containing(&real).map_err(|error| failed(path, error))?;
+    let mount = mount.filter(|mount| mount.kind == mooseng_fuse::KIND);
+    let point = mount.ok_or_else(|| failed(path, "not on a MooseNG mount"))?.point;
+    let json = read_xattr(&point, mooseng_fuse::STATS).map_err(|error| failed(path, error))?;
+    serde_json::from_slice(&json).map_err(|error| failed(path, error))
+}
+
 fn failed(path: &Path, why: impl std::fmt::Display) -> Fail {
     Fail::new(format!("{}: {why}", path.display()))
 }

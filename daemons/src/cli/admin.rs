@@ -23,8 +23,22 @@ pub(super) enum MasterCommand {
 
 #[derive(Subcommand)]
 pub(super) enum ChunkserverCommand {
-    /// Show the chunkservers, their disks and how many replicas they hold
+    /// Show the chunkservers, their space and how many replicas they hold
     List,
+    /// Show each disk with its path, its space and its scrub
+    Disks,
+    /// Let chunkservers be off for a time, without their chunks being rebuilt elsewhere
+    Maintain {
+        /// Numbers such as s3, or labels such as rack=r1
+        #[arg(required = true, value_delimiter = ',', value_name = "SERVER|LABEL")]
+        servers: Vec<String>,
+        /// For how long, such as 30m or 2h; 7 days at most
+        #[arg(long = "for", value_name = "TIME", required_unless_present = "end")]
+        time: Option<String>,
+        /// End their maintenance now
+        #[arg(long, conflicts_with = "time")]
+        end: bool,
+    },
     /// Copy all replicas of a chunkserver to others, so that it can be stopped
     Drain {
         /// Number of the chunkserver, as `chunkserver list` shows it
@@ -54,7 +68,9 @@ pub(super) async fn master(common: &Common, command: MasterCommand) -> Result<()
             let masters = common.connect()?;
             let removed = masters.remove_master(node).await?;
             masters.update_credential().await;
-            let text = format!("m{node} is removed from the group: stop it");
+            let text = format!(
+                "m{node} is removed from the group: stop it. All tokens have ended; `mooseng token` prints new ones"
+            );
             out::result(common.json, &removed, &text);
         }
         MasterCommand::List => {
@@ -71,10 +87,15 @@ pub(super) async fn master(common: &Common, command: MasterCommand) -> Result<()
 
 pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) -> Result<(), Fail> {
     match command {
-        ChunkserverCommand::List => {
+        ChunkserverCommand::Maintain { servers, time, end: _ } => {
+            maintain(common, &servers, time.as_deref().unwrap_or("0")).await?;
+        }
+        ChunkserverCommand::List | ChunkserverCommand::Disks => {
             let status = common.connect()?.status().await?;
             if common.json {
                 out::json(&status.servers);
+            } else if matches!(command, ChunkserverCommand::Disks) {
+                status::disks_table(&status);
             } else {
                 status::servers_table(&status);
             }
@@ -102,8 +123,28 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
     Ok(())
 }
 
-/// The number of a server, typed as `m3` or `3`.
-fn number(text: &str, prefix: char) -> Result<u64, Fail> {
+async fn maintain(common: &Common, words: &[String], time: &str) -> Result<(), Fail> {
+    let bad = || {
+        Fail::usage(format!("--for `{time}` is no time: name one with a unit, such as 30m or 2h"))
+    };
+    let (for_ms, masters) = (crate::units::time_ms(time).ok_or_else(bad)?, common.connect()?);
+    let servers = masters.status().await?.select(words)?;
+    let names = servers.iter().map(|server| format!("s{server}")).collect::<Vec<_>>().join(", ");
+    let done = masters.maintain(servers, for_ms).await?;
+    let text = match for_ms {
+        0 => format!("maintenance has ended for {names}"),
+        _ => format!(
+            "in maintenance for {}: {names}; `mooseng file at-risk --without {}` shows what cannot be read while they are off",
+            mooseng::master::admin::span(for_ms),
+            words.join(",")
+        ),
+    };
+    out::result(common.json, &done, &text);
+    Ok(())
+}
+
+/// The number of a server or mount, typed as `m3` or `3`.
+pub(super) fn number(text: &str, prefix: char) -> Result<u64, Fail> {
     let digits = text.strip_prefix(prefix).unwrap_or(text);
     digits.parse().map_err(|_| Fail::usage(format!("`{text}` is not a number such as {prefix}1")))
 }

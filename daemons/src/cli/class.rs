@@ -1,7 +1,7 @@
 //! `mooseng class`.
 
 use super::{Common, out};
-use crate::api::classes::{Class, parse_layout};
+use crate::api::classes::{Class, Stored, parse_layout};
 use crate::fail::Fail;
 use clap::Subcommand;
 use mooseng::pb;
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 #[derive(Subcommand)]
 pub(super) enum ClassCommand {
-    /// Create a storage class, or give one that exists other regions; its chunks then move
+    /// Create a storage class, or give one that exists other regions; its chunks then move. Without a flag its regions stay
     Create {
         /// Name of the new class
         name: String,
@@ -25,6 +25,11 @@ pub(super) enum ClassCommand {
         #[arg(long, value_name = "REGION", value_delimiter = ',')]
         copy: Vec<String>,
     },
+    /// Remove a storage class that no file or directory has
+    Remove {
+        /// Name of the class
+        name: String,
+    },
     /// Show all storage classes
     List,
     /// Choose the class of a file, or of a directory for everything created in it from now on
@@ -34,7 +39,7 @@ pub(super) enum ClassCommand {
         /// Name of a class, or a layout such as 4+2
         class: String,
     },
-    /// Show the class of a file or directory
+    /// Show the class of a file or directory, and the bytes of a file that are stored otherwise
     Get {
         /// A file or directory on a mount
         path: PathBuf,
@@ -50,7 +55,23 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
             let policy = is_given.then_some(pb::Policy { home, survive_region, copies: copy });
             let masters = common.connect()?;
             let new = masters.create_class(&name, parse_layout(&layout)?, policy).await?;
-            out::result(common.json, &new, &format!("class {name}: {layout}"));
+            let classes = masters.list_classes().await?;
+            let policy = classes
+                .iter()
+                .find(|class| class.name == name)
+                .map(policy_text)
+                .unwrap_or_default();
+            let is_kept = !is_given && !policy.is_empty();
+            let note = if is_kept {
+                " (kept as it was; `--survive server` alone removes that)"
+            } else {
+                ""
+            };
+            out::result(common.json, &new, &format!("class {name}: {layout}{policy}{note}"));
+        }
+        ClassCommand::Remove { name } => {
+            let removed = common.connect()?.remove_class(&name).await?;
+            out::result(common.json, &removed, &format!("class {name} is removed"));
         }
         ClassCommand::List => list(common, &common.connect()?.list_classes().await?),
         ClassCommand::Set { path, class } => {
@@ -62,7 +83,16 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
             let mark = if found.inherited { " (the cluster's default)" } else { "" };
             let (Class { name, data, parity, .. }, policy) =
                 (&found.class, policy_text(&found.class));
-            let text = format!("{}: {name} {data}+{parity}{mark}{policy}", path.display());
+            let mut text = format!("{}: {name} {data}+{parity}{mark}{policy}", path.display());
+            for way in &found.stored {
+                let (width, size) = ((way.data + way.parity) as usize, out::size(way.bytes));
+                if (way.data, way.parity) != (*data, *parity) || way.alive < width {
+                    let Stored { data, parity, alive, .. } = way;
+                    text += &format!(
+                        "\n  but {size} are stored as {data}+{parity}, on {alive} of {width} servers that answer"
+                    );
+                }
+            }
             out::result(common.json, &found, &text);
         }
     }

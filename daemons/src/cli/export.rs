@@ -23,6 +23,11 @@ pub(super) enum VolumeCommand {
         #[arg(long, value_name = "UID:GID")]
         owner: Option<String>,
     },
+    /// Remove an empty volume that has no export, with its directory
+    Remove {
+        /// The volume on a mount, or its path from the root of the cluster's filesystem
+        dir: PathBuf,
+    },
     /// Show all volumes
     List,
 }
@@ -31,6 +36,14 @@ pub(super) enum VolumeCommand {
 pub(super) enum ExportCommand {
     /// Create an export, and write the credential that `mooseng-mount FILE DIR` takes
     Create(CreateArgs),
+    /// Write one more credential for an export; the earlier ones stay valid until `mooseng ca revoke`
+    Credential {
+        /// Name of the export
+        name: String,
+        /// File for the credential [default: NAME.credential]
+        #[arg(long, short, value_name = "FILE")]
+        out: Option<PathBuf>,
+    },
     /// Show all exports
     List,
     /// Change an export; other rights end the sessions of its mounts, which lose what they have not synced
@@ -127,6 +140,10 @@ pub(super) async fn volume(common: &Common, command: VolumeCommand) -> Result<()
             let made = common.locator().resolve_directory(&dir)?.create_volume(owner).await?;
             out::result(common.json, &made, &format!("{} is a volume", dir.display()));
         }
+        VolumeCommand::Remove { dir } => {
+            let removed = common.locator().resolve_directory(&dir)?.remove_volume().await?;
+            out::result(common.json, &removed, &format!("volume {} is removed", dir.display()));
+        }
         VolumeCommand::List => {
             let volumes = common.connect()?.list_volumes().await?;
             if common.json {
@@ -143,6 +160,17 @@ pub(super) async fn volume(common: &Common, command: VolumeCommand) -> Result<()
 pub(super) async fn export(common: &Common, command: ExportCommand) -> Result<(), Fail> {
     match command {
         ExportCommand::Create(args) => create(common, args).await?,
+        ExportCommand::Credential { name, out } => {
+            let place = new_file(
+                &out.unwrap_or_else(|| format!("{}.credential", name.replace('/', "_")).into()),
+            )?;
+            let made = common.connect()?.add_credential(&name, &place).await?;
+            out::result(
+                common.json,
+                &made,
+                &format!("{} is a new credential of export {name}", made.credential),
+            );
+        }
         ExportCommand::List => {
             let exports = common.connect()?.list_exports().await?;
             if common.json {

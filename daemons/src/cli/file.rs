@@ -37,6 +37,27 @@ pub(super) async fn info(common: &Common, path: &Path) -> Result<(), Fail> {
     Ok(())
 }
 
+pub(super) async fn at_risk(common: &Common, without: &[String]) -> Result<(), Fail> {
+    let masters = common.connect()?;
+    let gone =
+        if without.is_empty() { Vec::new() } else { masters.status().await?.select(without)? };
+    let files = masters.at_risk(&gone).await?;
+    if common.json {
+        out::json(&files);
+        return Ok(());
+    }
+    for (state, paths) in
+        [("unreadable   ", &files.unreadable), ("no redundancy", &files.no_redundancy)]
+    {
+        paths.iter().for_each(|path| say!("{state}  {}", out::plain(path)));
+    }
+    let (lost, bare) = (files.unreadable.len(), files.no_redundancy.len());
+    let verb = if gone.is_empty() { "are" } else { "would be" };
+    let more = if files.complete { "" } else { "; the list is not complete, so there may be more" };
+    say!("{lost} files {verb} unreadable, and {bare} more {verb} without redundancy{more}");
+    Ok(())
+}
+
 fn extent_row(info: &FileInfo, extent: &Extent) -> Vec<String> {
     let mut row = vec![extent.file_off.to_string(), extent.len.to_string()];
     let Source::Chunk { chunk: id, chunk_off, .. } = extent.source else {

@@ -4,9 +4,12 @@
 mod admin;
 mod ca;
 mod class;
+mod events;
 mod export;
 mod file;
 mod init;
+mod manual;
+mod mounts;
 pub(crate) mod out;
 mod region;
 mod status;
@@ -70,18 +73,46 @@ enum Command {
     Init(init::InitArgs),
     /// Run a whole cluster and a mount in one process, for trying and developing
     Dev(dev::DevArgs),
-    /// Show the masters, the chunkservers and the state of the data
+    /// Show each problem with its remedy, the masters, the chunkservers and the state of the data
     Status,
+    /// Show only the problems; the exit code is 0 if there are none, 2 if one is critical or no master answers, otherwise 1
+    Health,
+    /// Show what has happened: problems that began and ended, new leaders, and the commands of administrators
+    Events {
+        /// Only so many of the latest [default: all 4,096 that the masters keep]
+        #[arg(long, short = 'n', value_name = "COUNT")]
+        last: Option<usize>,
+    },
+    /// Serve pages about the cluster on this machine, and print their address
+    Ui {
+        /// Port on 127.0.0.1 [default: a free one]
+        #[arg(long)]
+        port: Option<u16>,
+    },
+    /// Show the mounts with their load, or evict one
+    Mounts(mounts::MountsArgs),
+    /// Show the busiest mounts; on a terminal again and again
+    Top,
+    /// Show which programs have locked a file, and which wait
+    Locks {
+        /// Path of a file on a mount; with --masters or --grpc, its path from the root of the cluster's filesystem
+        path: PathBuf,
+    },
+    /// Show the counters of one mount of this machine
+    Stats {
+        /// The mount, or any path in it
+        dir: PathBuf,
+    },
     /// Show, add and remove masters
     #[command(subcommand)]
     Master(admin::MasterCommand),
-    /// Show, drain and remove chunkservers
+    /// Show, maintain, drain and remove chunkservers
     #[command(subcommand)]
     Chunkserver(admin::ChunkserverCommand),
     /// Show, create and choose storage classes, which say how files are stored: copies or erasure code
     #[command(subcommand)]
     Class(class::ClassCommand),
-    /// Show where files are stored
+    /// Show where files are stored, and which are at risk
     #[command(subcommand)]
     File(FileCommand),
     /// Print the word with which a new master or chunkserver joins
@@ -104,6 +135,11 @@ enum Command {
     Bench(bench::BenchArgs),
     /// Unmount a directory, also after its mount process was killed
     Umount(umount::UmountArgs),
+    /// Write the man pages and the completions for bash, zsh and fish
+    Manual {
+        /// Directory that gets the folders `man` and `completions`
+        dir: PathBuf,
+    },
 }
 
 #[derive(Subcommand)]
@@ -112,6 +148,12 @@ enum FileCommand {
     Info {
         /// Path of a file on a mount; with --masters or --grpc, its path from the root of the cluster's filesystem
         path: PathBuf,
+    },
+    /// List the files that cannot be read now, and those that have no redundancy left
+    AtRisk {
+        /// As if these chunkservers were gone too: numbers such as s3, or labels such as rack=r1 or region=eu
+        #[arg(long, value_delimiter = ',', value_name = "SERVER|LABEL")]
+        without: Vec<String>,
     },
 }
 
@@ -128,6 +170,15 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Bench(args) => bench::run(common.json, &args),
         Command::Umount(args) => umount::run(&common, &args),
         Command::Status => wait(status::run(&common)),
+        Command::Health => std::process::exit(wait(status::health(&common))?.into()),
+        Command::Events { last } => wait(events::run(&common, last)),
+        Command::Ui { port } => wait(ui(&common, port.unwrap_or(0))),
+        Command::Mounts(args) => wait(mounts::mounts(&common, args)),
+        Command::Top => wait(mounts::top(&common)),
+        Command::Locks { path } => wait(mounts::locks(&common, &path)),
+        Command::Stats { dir } => mounts::stats(&common, &dir),
+        Command::Manual { dir } => manual::write(&dir),
+        Command::File(FileCommand::AtRisk { without }) => wait(file::at_risk(&common, &without)),
         Command::Master(command) => wait(admin::master(&common, command)),
         Command::Chunkserver(command) => wait(admin::chunkserver(&common, command)),
         Command::Token(args) => wait(ca::token(&common, args)),
@@ -141,8 +192,36 @@ fn run(cli: Cli) -> Result<(), Fail> {
     }
 }
 
+async fn ui(common: &Common, port: u16) -> Result<(), Fail> {
+    let pages = crate::ui::Pages::open(&common.locator(), port).await?;
+    pages.try_masters().await?;
+    out::result(common.json, &serde_json::json!({ "url": pages.url }), &pages.url);
+    match pages.serve().await {}
+}
+
 /// Runs a command that sends requests to masters.
-fn wait<F: Future<Output = Result<(), Fail>>>(work: F) -> Result<(), Fail> {
+fn wait<T>(work: impl Future<Output = Result<T, Fail>>) -> Result<T, Fail> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(Fail::runtime)?.block_on(work)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    /// clap panics when it reads a global flag that a command has defined with another type.
+    #[test]
+    fn a_flag_with_the_name_of_a_global_one_has_its_type() {
+        let top = super::Cli::command();
+        let mut commands = Vec::from_iter(top.get_subcommands());
+        while let Some(command) = commands.pop() {
+            commands.extend(command.get_subcommands());
+            for own in command.get_arguments() {
+                for global in top.get_arguments().filter(|global| global.get_id() == own.get_id()) {
+                    let types = [own, global].map(|arg| arg.get_value_parser().type_id());
+                    assert_eq!(types[0], types[1], "{} {own:?}", command.get_name());
+                }
+            }
+        }
+    }
 }

@@ -11,9 +11,26 @@ macro_rules! say {
 }
 pub(crate) use say;
 
-/// Prints one line. If the reader has closed the pipe (`| head`), the program ends with success.
+/// Prints lines for people. No text can control their terminal.
 pub(crate) fn line(text: Arguments<'_>) {
-    match writeln!(std::io::stdout().lock(), "{text}") {
+    let lines: Vec<String> = text.to_string().split('\n').map(plain).collect();
+    write(format_args!("{}\n", lines.join("\n")));
+}
+
+/// A user's text as one line, with its control characters written as escapes.
+pub(crate) fn plain(text: &str) -> String {
+    let shown = |c: char| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() };
+    text.chars().map(shown).collect()
+}
+
+/// Empties the terminal.
+pub(crate) fn clear_screen() {
+    write(format_args!("\x1b[H\x1b[2J"));
+}
+
+/// If the reader has closed the pipe (`| head`), the program ends with success.
+fn write(text: Arguments<'_>) {
+    match std::io::stdout().lock().write_fmt(text) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
         Err(error) => {
@@ -27,7 +44,7 @@ pub(crate) fn line(text: Arguments<'_>) {
 /// U+FFFD stands for bytes that are not UTF-8, because JSON cannot hold those.
 pub(crate) fn json(value: &impl Serialize) {
     let value = serde_json::to_value(value).expect("results hold only text and numbers");
-    say!("{value:#}");
+    write(format_args!("{value:#}\n"));
 }
 
 /// Prints the result of a command: `value` for programs, or `text` for people.
@@ -40,7 +57,7 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(header.iter().copied());
     for row in rows {
-        table.add_row(row);
+        table.add_row(row.iter().map(|cell| plain(cell)));
     }
     // comfy-table pads the first and the last column too.
     for line in table.lines() {

@@ -126,12 +126,7 @@ fn parse_rate(text: &str) -> Result<u64, Fail> {
     if ["none", "off"].contains(&word.as_str()) {
         return Ok(0);
     }
-    let word = word.trim_end_matches("/s");
-    let (number, unit) = word.split_at(word.find(char::is_alphabetic).unwrap_or(word.len()));
-    let unit = unit.trim_end_matches('b').trim_end_matches('i');
-    let power = ["", "k", "m", "g"].iter().position(|known| *known == unit).ok_or_else(bad)?;
-    let number: f64 = number.trim().parse().ok().filter(|number| *number >= 0.0).ok_or_else(bad)?;
-    Ok((number * f64::from(1 << (10 * power))).ceil() as u64)
+    crate::units::bytes(&word).ok_or_else(bad)
 }
 
 /// Prints the paths, and on the standard error their number after the words `before`.

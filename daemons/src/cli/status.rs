@@ -1,9 +1,16 @@
-//! `mooseng status`.
+//! `mooseng status` and `mooseng health`.
 
 use super::{Common, out};
-use crate::api::status::{Behind, Server, Status};
-use crate::cli::out::say;
+use crate::api::status::{Behind, Disk, Problem, Server, Status};
+use crate::cli::out::{plain, say};
 use crate::fail::Fail;
+use mooseng::master::admin::span;
+use serde_json::json;
+
+/// Most findings of one check that are printed for people.
+const SHOWN_MAX: usize = 5;
+/// Stands for what is not known.
+pub(super) const UNKNOWN: &str = "?";
 
 pub(super) async fn run(common: &Common) -> Result<(), Fail> {
     let status = common.connect()?.status().await?;
@@ -11,40 +18,26 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
         out::json(&status);
         return Ok(());
     }
+    verdict(status.verdict, &status.problems);
+    status.in_clear.iter().for_each(|process| say!("  in clear: {process}"));
+    let Status { cluster, leader, term, applied_index, .. } = &status;
+    let leader = if *leader == 0 { "no leader".to_owned() } else { format!("leader m{leader}") };
+    say!("\ncluster {cluster}  {leader}  term {term}  applied #{applied_index}");
+    let count = |count: u64| if status.counted { count.to_string() } else { UNKNOWN.to_owned() };
+    let [chunks, under, unreadable, deleting] =
+        [status.chunks, status.under_replicated, status.unreadable, status.deleting].map(count);
+    let sessions =
+        if status.leader == 0 { UNKNOWN.to_owned() } else { status.sessions.to_string() };
     say!(
-        "cluster {}  leader m{}  term {}  applied #{}",
-        status.cluster,
-        status.leader,
-        status.term,
-        status.applied_index
-    );
-    say!(
-        "{} inodes  {}  {} chunks  {} under-replicated  {} unreadable  {} being deleted  {} sessions",
+        "{} inodes  {}  {chunks} chunks  {under} under-replicated  {unreadable} unreadable  {deleting} being deleted  {sessions} sessions",
         status.inodes,
         out::size(status.bytes),
-        status.chunks,
-        status.under_replicated,
-        status.unreadable,
-        status.deleting,
-        status.sessions
     );
-    if status.below_policy > 0 {
-        say!(
-            "{} chunks are below policy: too many shards in one failure domain, or in the wrong region",
-            status.below_policy
-        );
+    if status.counted_seconds > 0 {
+        say!("the chunks were counted {} s ago", status.counted_seconds);
     }
     for (region, copies) in status.copies_behind.iter().filter(|(_, copies)| copies.bytes > 0) {
-        say!("the copies in {region} are behind by {}", behind(copies));
-    }
-    if !status.warning.is_empty() {
-        say!("warning: {}", status.warning);
-    }
-    if !status.has_identity {
-        say!("the cluster has no identity yet and answers every process: run `mooseng ca create`");
-    } else if !status.enforced {
-        say!("the cluster answers every process until `mooseng ca enforce`");
-        status.in_clear.iter().for_each(|process| say!("  in clear: {process}"));
+        say!("the copies in {} are behind by {}", plain(region), behind(copies));
     }
     say!("");
     masters_table(&status);
@@ -53,9 +46,52 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
     Ok(())
 }
 
+/// Prints the verdict and the problems. Returns the exit code: 0 if all is well, 2 if it is critical, and otherwise 1.
+pub(super) async fn health(common: &Common) -> Result<u8, Fail> {
+    let (word, problems) = match async { common.connect()?.status().await }.await {
+        Ok(status) => (status.verdict, status.problems),
+        Err(fail) if fail.code() == 2 => return Err(fail),
+        Err(fail) => ("critical", vec![Problem::no_answer(&fail)]),
+    };
+    if common.json {
+        out::json(&json!({ "verdict": word, "problems": problems }));
+    } else {
+        verdict(word, &problems);
+    }
+    Ok(match word {
+        "ok" => 0,
+        "critical" => 2,
+        _ => 1,
+    })
+}
+
+/// The first line has the verdict and the worst problem, because monitoring systems show only that line.
+fn verdict(word: &str, problems: &[Problem]) {
+    let bad: Vec<_> = problems.iter().filter(|problem| problem.severity != "note").collect();
+    let summary = match &bad[..] {
+        [] => "no problem was found".to_owned(),
+        [one] => plain(&one.text),
+        [worst, others @ ..] => format!("{} (and {} more)", plain(&worst.text), others.len()),
+    };
+    say!("{}: {summary}", word.to_uppercase());
+    for alike in problems.chunk_by(|one, other| one.check == other.check) {
+        for Problem { severity, text, remedy, .. } in alike.iter().take(SHOWN_MAX) {
+            say!("  {severity:8}  {}\n            -> {}", plain(text), plain(remedy));
+        }
+        if let Some(more @ 1..) = alike.len().checked_sub(SHOWN_MAX) {
+            say!("  {:8}  {more} more like these; --json lists all", alike[0].severity);
+        }
+    }
+}
+
 /// How far the copies in a region are behind.
 pub(super) fn behind(copies: &Behind) -> String {
     format!("{}, {} s", out::size(copies.bytes), copies.seconds)
+}
+
+/// The text of a value that may be unknown.
+pub(super) fn known(value: Option<impl ToString>) -> String {
+    value.map_or(UNKNOWN.to_owned(), |value| value.to_string())
 }
 
 pub(super) fn masters_table(status: &Status) {
@@ -69,41 +105,78 @@ pub(super) fn masters_table(status: &Status) {
         } else {
             "learner"
         };
-        vec![format!("m{}", master.node), master.address.clone(), role.to_owned()]
+        vec![
+            format!("m{}", master.node),
+            master.address.clone(),
+            role.to_owned(),
+            known(master.alive.map(|alive| if alive { "yes" } else { "no" })),
+            known((master.last_index > 0).then(|| format!("#{}", master.last_index))),
+            known(master.version.as_ref()),
+        ]
     });
-    out::table(&["MASTER", "ADDRESS", "ROLE"], rows);
+    out::table(&["MASTER", "ADDRESS", "ROLE", "ALIVE", "LOG", "VERSION"], rows);
 }
 
 pub(super) fn servers_table(status: &Status) {
     let rows = status.servers.iter().map(|server| {
-        let free = server.disks.iter().map(|disk| disk.free_bytes).sum();
-        let total = server.disks.iter().map(|disk| disk.total_bytes).sum();
+        // What a silent server has said last may be wrong by now.
+        let heard = |text: String| known(server.alive.then_some(text));
         let failed = server.disks.iter().filter(|disk| disk.failed).count();
         let disks = match failed {
             0 => server.disks.len().to_string(),
             n => format!("{} ({n} failed)", server.disks.len()),
         };
+        let maintained = if server.maintenance_seconds > 0 { ", maintenance" } else { "" };
         vec![
             format!("s{}", server.server),
             server.address.clone(),
-            server.state.to_owned(),
+            format!("{}{maintained}", server.state),
             alive(server).to_owned(),
-            disks,
-            format!("{} of {}", out::size(free), out::size(total)),
-            server.replicas.to_string(),
+            heard(disks),
+            heard(space(&server.disks)),
+            heard(server.replicas.to_string()),
+            known(server.version.as_ref()),
             server.labels.join(","),
         ]
     });
-    let header = ["SERVER", "ADDRESS", "STATE", "ALIVE", "DISKS", "FREE", "REPLICAS", "LABELS"];
+    let header =
+        ["SERVER", "ADDRESS", "STATE", "ALIVE", "DISKS", "FREE", "REPLICAS", "VERSION", "LABELS"];
     out::table(&header, rows);
 }
 
+pub(super) fn disks_table(status: &Status) {
+    let row = |server: &Server, disk: &Disk| {
+        let scrub = match (disk.scrubbed, disk.scrub_age_seconds) {
+            (Some(checked), _) => format!("{checked} of {} replicas", disk.replicas.max(checked)),
+            (None, age) => known(age.map(|age| format!("ended {} ago", span(age * 1000)))),
+        };
+        let state = if disk.failed { "failed" } else { "works" };
+        let names = [format!("s{}", server.server), known(disk.path.as_ref()), disk.disk.clone()];
+        let facts =
+            [state.to_owned(), space(std::slice::from_ref(disk)), disk.replicas.to_string(), scrub];
+        names.into_iter().chain(facts.map(|fact| known(server.alive.then_some(fact)))).collect()
+    };
+    let rows = status.servers.iter().flat_map(|server| {
+        let unheard = server
+            .disks
+            .is_empty()
+            .then(|| vec![format!("s{}", server.server), UNKNOWN.to_owned()]);
+        server.disks.iter().map(|disk| row(server, disk)).chain(unheard)
+    });
+    out::table(&["SERVER", "PATH", "DISK", "STATE", "FREE", "REPLICAS", "SCRUB"], rows);
+}
+
+fn space(disks: &[Disk]) -> String {
+    let free = disks.iter().map(|disk| disk.free_bytes).sum();
+    let total = disks.iter().map(|disk| disk.total_bytes).sum();
+    format!("{} of {}", out::size(free), out::size(total))
+}
+
 fn alive(server: &Server) -> &'static str {
-    if server.alive {
-        "yes"
-    } else if server.starting {
-        "starting"
-    } else {
-        "no"
+    match server {
+        Server { alive: true, .. } => "yes",
+        Server { starting: true, .. } => "starting",
+        Server { known: true, .. } => "no",
+        _ => UNKNOWN,
     }
 }

@@ -13,6 +13,10 @@ pub const GRPC_PORT: u16 = 9421;
 pub const CHUNKSERVER_PORT: u16 = 9422;
 /// Default port of a daemon's counters.
 pub const METRICS_PORT: u16 = 9423;
+/// Default port of `chunkserver_metrics`.
+pub const CHUNKSERVER_METRICS_PORT: u16 = 9424;
+/// Default port of a mount's metrics.
+pub const MOUNT_METRICS_PORT: u16 = 9425;
 
 /// Longest name in the domain name system, bytes.
 const HOST_BYTES_MAX: usize = 253;

@@ -89,6 +89,8 @@ limits! {
         dirty_age_ms_max => dirty_age_max,
         ticket_period_ms => ticket_period,
         copy_seal_ms => copy_seal,
+        scrub_period_ms => scrub_period,
+        check_period_ms => check_period,
     }
     numbers {
         wal_segment_bytes,
@@ -99,6 +101,7 @@ limits! {
         log_entries_kept,
         chunk_bytes,
         repairs_at_once,
+        scrub_bytes_per_second,
         append_bytes_max,
         dirty_bytes_max,
         flush_bytes,

@@ -48,6 +48,8 @@ pub struct Cluster {
     pub credential: Option<PathBuf>,
     /// The short key of a master that has gone on alone, as `mooseng-master --alone` prints it.
     pub survivor: String,
+    /// `true` accepts credentials, also those in data directories, that other users can read.
+    pub readable_credentials: bool,
 }
 
 /// `[node]`: this master or chunkserver.
@@ -61,8 +63,10 @@ pub struct Node {
     pub advertise: Option<String>,
     /// Address of a master's gRPC service; at the port after `listen` if absent.
     pub grpc: Option<String>,
-    /// Address that serves counters as Prometheus text, at port 9423 unless it names another; none if absent.
+    /// Address at which a master or chunkserver serves its metrics, at port 9423 unless it names another; none if absent.
     pub metrics: Option<String>,
+    /// Takes the place of `metrics` for a chunkserver that shares this file with a master. Its port is 9424 by default.
+    pub chunkserver_metrics: Option<String>,
     /// A master's data directory.
     pub data_dir: Option<PathBuf>,
     /// A chunkserver's data directories, one for each disk.
@@ -79,7 +83,7 @@ pub struct Log {
     pub format: LogFormat,
     /// A level, or a list of levels and targets such as `info,openraft=debug`. The default is `info`.
     pub level: Option<String>,
-    /// File for log lines. The default is standard error, which a mount in the background does not have.
+    /// File for log lines. The default is standard error, and for a mount in the background syslog or the journal.
     pub file: Option<PathBuf>,
 }
 
@@ -101,7 +105,7 @@ impl Config {
             let name = name.into_string().ok()?;
             Some((name, value.into_string()))
         });
-        match file {
+        let config = match file {
             Some(path) => Config::read(Some((path, text::read(path)?)), vars),
             None => {
                 let path = Path::new(DEFAULT_FILE);
@@ -111,7 +115,11 @@ impl Config {
                 let text = if absent { None } else { Some(text::read(path)?) };
                 Config::read(text.map(|text| (path, text)), vars)
             }
+        }?;
+        if config.cluster.readable_credentials {
+            mooseng::trust::credential::allow_readable();
         }
+        Ok(config)
     }
 
     /// Merges the file and the variables. Each is also decoded alone, so that an error names the one with the mistake.
@@ -260,6 +268,17 @@ mod tests {
         assert_eq!(config.limits.server_dead_ms, Some(7000));
         let line = read("[node]\nlisten = \"a\"\nListen = \"b\"", &[]).unwrap_err().to_string();
         assert!(line.contains("[node]: `listen` is there twice"), "{line}");
+    }
+
+    #[test]
+    fn limits_take_units_and_switches_take_words() {
+        let file =
+            "[limits]\nserver_dead_ms = \"30s\"\ndirty_bytes_max = \"64M\"\ncompression = false";
+        let limits = read(file, &[("MOOSENG_LIMITS__TRUST_LOCAL_USERS", "Yes")]).unwrap().limits;
+        assert_eq!((limits.server_dead_ms, limits.dirty_bytes_max), (Some(30_000), Some(64 << 20)));
+        assert_eq!((limits.compression, limits.trust_local_users), (Some(0), Some(1)));
+        let line = read("[limits]\nchunk_bytes = \"30s\"", &[]).unwrap_err().to_string();
+        assert!(line.contains("chunk_bytes: `30s` does not fit: write bytes"), "{line}");
     }
 
     #[test]

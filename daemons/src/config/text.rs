@@ -4,11 +4,15 @@
 //! wrong or quotes are missing, the error names the remedy.
 
 use crate::fail::Fail;
+use crate::units;
 use std::path::Path;
 use toml::{Table, Value};
 
 /// Keys whose value is a list. A string with commas between the items is accepted too.
 const LISTS: [&str; 3] = ["masters", "data_dirs", "labels"];
+
+/// The limits that are on or off.
+const SWITCHES: [&str; 4] = ["local_sockets", "trust_local_users", "leader_lease", "compression"];
 
 /// The text of a file. If it is not UTF-8, the error says how to convert it.
 pub(crate) fn read(path: &Path) -> Result<String, Fail> {
@@ -79,10 +83,36 @@ fn unquoted(line: &str) -> Option<String> {
 /// The keys of a section, from a file or the environment, with names and values as [`crate::config`] expects them.
 pub(crate) fn normalize_section(source: &str, section: &str, keys: Table) -> Result<Table, Fail> {
     let keys = normalize_names(&format!("{source}: [{section}]"), keys)?;
-    Ok(keys
-        .into_iter()
-        .map(|(key, value)| (key.clone(), normalize_value(section, &key, value)))
-        .collect())
+    let normalize = |(key, value): (String, Value)| {
+        let value = match section {
+            "limits" => limit(&key, value)
+                .map_err(|why| Fail::usage(format!("{source}: [limits] {key}: {why}")))?,
+            _ => normalize_value(section, &key, value),
+        };
+        Ok((key, value))
+    };
+    keys.into_iter().map(normalize).collect()
+}
+
+/// A limit as a number. Its name says whether it is a time, a size or a switch.
+fn limit(key: &str, value: Value) -> Result<Value, String> {
+    let text = match &value {
+        Value::String(text) => text.clone(),
+        Value::Boolean(is) => is.to_string(),
+        _ => return Ok(value),
+    };
+    let (number, form) = match key {
+        _ if let Ok(number) = text.trim().parse::<i64>() => return Ok(number.into()),
+        _ if SWITCHES.contains(&key) => (units::switch(&text).map(u64::from), "true or false"),
+        _ if key.split('_').any(|word| word == "ms") => {
+            (units::time_ms(&text), "milliseconds, or a time such as \"30s\"")
+        }
+        _ if key.contains("bytes") => (units::bytes(&text), "bytes, or a size such as \"64M\""),
+        // The next step refuses an unknown key, and a text for a plain number.
+        _ => return Ok(value),
+    };
+    let number = number.ok_or_else(|| format!("`{text}` does not fit: write {form}"))?;
+    Ok(i64::try_from(number).unwrap_or(i64::MAX).into())
 }
 
 fn normalize_value(section: &str, key: &str, value: Value) -> Value {
@@ -93,7 +123,9 @@ fn normalize_value(section: &str, key: &str, value: Value) -> Value {
     }
     match (section, key) {
         ("log", "format") => text.to_lowercase().into(),
-        ("limits", _) => text.trim().parse::<i64>().map_or(Value::String(text), Value::Integer),
+        (_, "readable_credentials") => {
+            units::switch(&text).map_or(Value::String(text), Value::Boolean)
+        }
         _ => Value::String(text),
     }
 }

@@ -51,7 +51,9 @@ async fn report(masters: &[String]) -> Infallible {
 
 async fn probe(master: String) -> String {
     match tokio::time::timeout(PROBE, TcpStream::connect(&master)).await {
-        Ok(Ok(_)) => format!("{master} accepts connections, but no master leads yet"),
+        Ok(Ok(_)) => format!(
+            "{master} accepts connections, but no master leads yet, or it refuses this credential"
+        ),
         Ok(Err(error)) => {
             let error = error.to_string();
             format!("{master}: {}", error.split(" (os error").next().unwrap_or(&error))

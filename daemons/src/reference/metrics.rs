@@ -1,25 +1,84 @@
-//! The page of metrics, from the lists that the daemons serve.
+//! The page of checks and metrics, from the lists in the code.
 
 use super::Page;
-use crate::config::address::METRICS_PORT;
-use crate::metrics::{CHUNKSERVER, MASTER, Metric};
+use crate::api::status::severity_name;
+use crate::metrics::{Kind, Metric, chunkserver, master, mount};
+use mooseng::master::admin::CHECKS;
 
 fn item<T>(metric: &Metric<T>) -> String {
-    format!("`mooseng_{}`: {}", metric.name, metric.meaning)
+    let labels = match metric.labels {
+        [] => String::new(),
+        labels => format!("{{{}}}", labels.join(",")),
+    };
+    let (suffix, kind) = match metric.kind {
+        Kind::Gauge => ("", "gauge"),
+        Kind::Counter => ("_total", "counter"),
+        Kind::OldCounter => ("_total", "counter, also without `_total`"),
+        Kind::Histogram => ("", "histogram"),
+    };
+    format!("`mooseng_{}{suffix}{labels}` ({kind}): {}", metric.name, metric.meaning)
 }
 
 #[test]
-fn the_page_lists_the_metrics_of_the_daemons() {
-    let mut page = Page::new("Metrics");
-    page.paragraph(&format!(
-        "A master or chunkserver serves its metrics as Prometheus text over HTTP if `metrics` in \
-         [`[node]`](configuration.md#node) names an address. The default port is {METRICS_PORT}, and \
-         every path gives the same answer. The metrics have no labels and the type `untyped`. Those \
-         that count since the start begin at 0 when the daemon restarts. Mounts serve no metrics."
-    ));
+fn the_page_lists_the_checks_and_the_metrics_of_the_daemons() {
+    let mut page = Page::new("Checks and metrics");
+    page.heading(2, "Checks");
+    page.paragraph(
+        "`mooseng status`, `mooseng health`, events, the metric `mooseng_cluster_problems`, the alerts and the \
+         page of `mooseng ui` all show the findings of these checks.",
+    );
+    page.list(
+        CHECKS
+            .iter()
+            .map(|it| format!("`{}` ({}): {}", it.name, severity_name(it.severity), it.meaning)),
+    );
     page.heading(2, "Master");
-    page.list(MASTER.iter().map(item));
+    page.paragraph(
+        "[Monitor](../guide/monitor.md#prometheus) tells how to switch metrics on. Counters and histograms begin at \
+         0 when their daemon starts. Only the leader serves the metrics `mooseng_cluster_…`, as of its last check, \
+         and it leaves out what it does not know.",
+    );
+    page.list(master::METRICS.iter().map(item));
     page.heading(2, "Chunkserver");
-    page.list(CHUNKSERVER.iter().map(item));
+    page.list(chunkserver::METRICS.iter().map(item));
+    page.heading(2, "Mount");
+    page.list(mount::METRICS.iter().map(item));
     page.compare("docs/reference/metrics.md");
+}
+
+/// The alerts that no check of the masters can raise.
+const OTHER_ALERTS: &str = r#"      - alert: MooseNGDaemonDown
+        expr: up{job=~"mooseng.*"} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "Prometheus gets no metrics from {{ $labels.instance }}." }
+      - alert: MooseNGNotWatched
+        expr: absent(mooseng_cluster_problems)
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "No master tells Prometheus the state of the cluster." }
+"#;
+
+#[test]
+fn each_check_that_finds_a_problem_has_an_alert() {
+    let mut rules = format!(
+        "# Generated from the code by: {}\ngroups:\n  - name: mooseng\n    rules:\n",
+        super::REWRITE
+    );
+    for check in CHECKS.iter().filter(|check| check.severity > mooseng::pb::Severity::Note) {
+        let words = check.name.split('_').map(|word| word[..1].to_uppercase() + &word[1..]);
+        let (name, severity) = (words.collect::<String>(), severity_name(check.severity));
+        // Repair ends these problems by itself, and a new leader needs a while to count a large cluster.
+        let waits =
+            ["chunks_under_replicated", "chunks_below_policy", "not_counted"].contains(&check.name);
+        rules += &format!(
+            "      - alert: MooseNG{name}\n        expr: max without (instance) (mooseng_cluster_problems{{check=\"{}\"}}) > 0\n        \
+             for: {}\n        labels: {{ severity: {} }}\n        annotations: {{ summary: \"{} `mooseng health` names the remedy.\" }}\n",
+            check.name,
+            if waits { "15m" } else { "15s" },
+            if severity == "critical" { severity } else { "warning" },
+            check.meaning
+        );
+    }
+    Page(rules + OTHER_ALERTS).compare("daemons/monitoring/alerts.yml");
 }

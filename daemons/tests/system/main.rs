@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod access;
+mod admin;
 mod bad_input;
 mod command_line;
 mod common;

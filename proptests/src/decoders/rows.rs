@@ -66,6 +66,8 @@ tables!(
     Exports,
     Volumes,
     RegionSettings,
+    Events,
+    Samples,
 );
 
 /// The input has a byte that chooses the table, a byte with the length of the key, the key, and the row.

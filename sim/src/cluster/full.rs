@@ -466,6 +466,14 @@ impl Cluster {
         leaders.max_by_key(|(one, _)| one.raft.term()).map(|(one, name)| (name, one.admin))
     }
 
+    /// The same for the leader, or if there is none for any master that runs.
+    pub fn any_admin(&self, world: &World) -> Option<(String, Admin)> {
+        let mut names =
+            world.names(Role::Master).into_iter().filter(|name| world.power(name) == Power::Up);
+        self.admin(world)
+            .or_else(|| names.find_map(|name| Some((name.clone(), self.running(&name)?.admin))))
+    }
+
     /// Has the leader carry out an administrator's call. If it refuses, the error is its reason.
     pub async fn administer(&self, world: &World, call: Call) -> Result<(), String> {
         let name = self.leader_name(world).ok_or("no master leads")?;

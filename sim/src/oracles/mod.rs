@@ -23,6 +23,7 @@
 //! | O18 | bytes cross a link about once, and keep a slow one busy | `traffic` |
 //! | O19 | each synced record is in the file once, whole and in order; bytes that were read never move | `appends` |
 //! | O20 | a call sees every change whose call returned before it began | `exact` |
+//! | O21 | the masters name each lasting fault, and nothing in a healthy cluster | `health` |
 //!
 //! `log` combines the oracles of the masters' log (O5, O13).
 //!
@@ -62,6 +63,7 @@ pub mod errors;
 pub mod exact;
 pub mod garbage;
 pub mod grants;
+pub mod health;
 pub mod journal;
 pub mod ledger;
 pub mod linear;

@@ -42,6 +42,9 @@ pub struct Options {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_shares: bool,
     /// Length of the phase with faults, simulated milliseconds.
+    /// The masters check the cluster regularly, and commit events and samples.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub monitored: bool,
     pub chaos_ms: u64,
     /// The network.
     pub net: NetOptions,
@@ -218,6 +221,7 @@ impl Options {
             tiny: rng.chance(4, 5),
             deadline_s: usual_deadline_s(),
             no_leader_lease: false,
+            monitored: false,
             no_shares: Rng::new(seed).fork("shares").chance(1, 4),
             chaos_ms: rng.range(5_000, 9_000),
             net: NetOptions::draw(&mut rng, latency_us_min),
@@ -282,6 +286,9 @@ impl Options {
             let inodes_held_max = held.unwrap_or(production.inodes_held_max);
             Limits { wal_segment_bytes: 256 << 10, inodes_held_max, ..production }
         };
+        if !self.monitored {
+            limits.check_period = Duration::ZERO;
+        }
         if self.no_shares {
             limits.share_blocks_max = 0;
         }

@@ -5,4 +5,5 @@ pub mod encode;
 pub mod fetch;
 pub mod open_chunk;
 pub mod readahead;
+pub mod waits;
 pub mod writers;

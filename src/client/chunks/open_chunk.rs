@@ -4,6 +4,7 @@
 //! data, so its own offsets and lengths are smaller.
 
 use super::encode::ShardPayload;
+use super::waits::Waits;
 use crate::erasure::Layout;
 use crate::ids::{ChunkId, Generation, NthSession, ServerId};
 use crate::limits::{Backoff, CHUNK_BYTES_MAX, Limits};
@@ -195,7 +196,7 @@ impl OpenChunk {
     /// On success all servers have acknowledged `len` more logical bytes, and with `sync` made the chunk durable.
     pub async fn append(
         &self,
-        pool: &Arc<Pool>,
+        (pool, waits): (&Arc<Pool>, &Waits),
         deadline: Duration,
         shards: &[ShardPayload],
         len: u64,
@@ -223,7 +224,7 @@ impl OpenChunk {
             };
             append_one(pool, home, request, &shard.payload, deadline)
         });
-        let replies = join_all(calls).await;
+        let replies = waits.of(&self.homes, sync, calls).await;
         let want = self.layout.shard_len(end);
         let (mut bad, mut full, mut sealed) = (Vec::new(), Vec::new(), false);
         let mut state = self.state();
@@ -281,7 +282,7 @@ impl OpenChunk {
     /// the next one.
     pub async fn sync(
         &self,
-        pool: &Arc<Pool>,
+        (pool, waits): (&Arc<Pool>, &Waits),
         deadline: Duration,
         up_to: u64,
     ) -> Result<(), ChunkFailed> {
@@ -304,7 +305,7 @@ impl OpenChunk {
             }
             changed.await;
         };
-        let outcome = self.sync_all(pool, deadline, target).await;
+        let outcome = self.sync_all((pool, waits), deadline, target).await;
         {
             let mut state = self.state();
             state.syncing = false;
@@ -319,7 +320,7 @@ impl OpenChunk {
 
     async fn sync_all(
         &self,
-        pool: &Arc<Pool>,
+        (pool, waits): (&Arc<Pool>, &Waits),
         deadline: Duration,
         target: u64,
     ) -> Result<(), ChunkFailed> {
@@ -339,7 +340,7 @@ impl OpenChunk {
             async move { (home.server, call.await) }
         });
         let (mut bad, mut sealed) = (Vec::new(), false);
-        for (server, reply) in join_all(calls).await {
+        for (server, reply) in waits.of(&self.homes, true, calls).await {
             match reply {
                 Ok(reply) if reply.durable >= up_to => {}
                 Ok(reply) => {

@@ -163,6 +163,8 @@ pub struct Counts {
     pub chunks_lost: AtomicU64,
     /// Bytes placed.
     pub bytes: AtomicU64,
+    /// Which servers have delayed writes.
+    pub waits: super::waits::Waits,
 }
 
 /// The queues, lanes and open chunks of all classes.
@@ -321,7 +323,9 @@ impl Writers {
         // The append counts as a placement until its parts do. Otherwise another placement of the chunk might end
         // meanwhile, and the chunk be sealed without these bytes.
         chunk.begin_placement();
-        let appended = chunk.append(&self.masters.pool, deadline, &shards, len, sync).await;
+        let appended = chunk
+            .append((&self.masters.pool, &self.counts.waits), deadline, &shards, len, sync)
+            .await;
         let outcome = match appended {
             Ok(()) => {
                 self.counts.appends.fetch_add(chunk.homes().len() as u64, Ordering::Relaxed);
@@ -634,7 +638,7 @@ impl Writers {
     /// must then be placed in another one.
     pub async fn sync(self: &Arc<Writers>, chunk: &Arc<OpenChunk>, up_to: u64) -> bool {
         let deadline = self.limits.chunk_write_deadline;
-        match chunk.sync(&self.masters.pool, deadline, up_to).await {
+        match chunk.sync((&self.masters.pool, &self.counts.waits), deadline, up_to).await {
             Ok(()) => {
                 self.counts.syncs.fetch_add(chunk.homes().len() as u64, Ordering::Relaxed);
                 true

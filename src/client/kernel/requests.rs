@@ -1,5 +1,7 @@
 //! Counts the kernel's requests by kind. CI checks these counts, because times differ from run to run.
 
+use crate::latency::{Histogram, Latency};
+use crate::seam::Mono;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -25,18 +27,32 @@ requests! {
     Inline "answered_inline",
 }
 
-/// A counter for each variant of [`Request`].
-pub struct Counters([AtomicU64; NAMES.len()]);
+/// A counter for each variant of [`Request`], and the times of the requests that had to wait.
+pub struct Counters([AtomicU64; NAMES.len()], [Latency; NAMES.len()]);
 
 impl Default for Counters {
     fn default() -> Counters {
-        Counters(std::array::from_fn(|_| AtomicU64::new(0)))
+        Counters(
+            std::array::from_fn(|_| AtomicU64::new(0)),
+            std::array::from_fn(|_| Latency::default()),
+        )
     }
 }
 
 impl Counters {
     pub fn count(&self, request: Request) {
         self.0[request as usize].fetch_add(1, Relaxed);
+    }
+
+    /// A request is answered that has waited since this time.
+    pub fn waited(&self, request: Request, since: Mono) {
+        self.1[request as usize].ended(since);
+    }
+
+    /// Name, count and waits of each kind of the kernel's requests that occurred.
+    pub fn with_waits(&self) -> Vec<(&'static str, u64, Histogram)> {
+        let kind = |at: usize| (NAMES[at], self.0[at].load(Relaxed), self.1[at].histogram());
+        (0..Request::Inline as usize).map(kind).filter(|(_, count, _)| *count > 0).collect()
     }
 
     /// Name and count of each kind that occurred.

@@ -29,6 +29,8 @@ pub struct Nearest {
 struct State {
     /// Empty if the masters have none.
     region: Arc<str>,
+    /// The user has named the region.
+    is_fixed: bool,
     /// The master of that region which has answered the last query.
     master: Option<Arc<str>>,
     /// The masters in other regions.
@@ -43,6 +45,12 @@ impl Nearest {
     /// The client's region; empty if it is not known.
     pub fn region(&self) -> Arc<str> {
         self.state.lock().region.clone()
+    }
+
+    /// Puts the client into this region for good.
+    pub fn fix(&self, region: &str) {
+        let mut state = self.state.lock();
+        (state.region, state.is_fixed, state.master) = (region.into(), true, None);
     }
 
     /// The newest state that an answer has shown.
@@ -165,8 +173,9 @@ impl Nearest {
         let can_compare = all_answer
             || state.region.is_empty()
             || answers.iter().any(|(_, region, _)| *region == *state.region);
-        if let Some((_, nearest, _)) =
-            answers.first().filter(|first| can_compare && first.1 != *state.region)
+        if let Some((_, nearest, _)) = answers
+            .first()
+            .filter(|first| can_compare && !state.is_fixed && first.1 != *state.region)
         {
             tracing::info!(region = nearest, "this mount is in the region of the nearest master");
             (state.region, state.master) = (nearest.as_str().into(), None);

@@ -20,7 +20,22 @@ impl Client {
 
     /// The highest directory that this client can see: the root of its export's volume.
     pub fn root(&self) -> InodeId {
-        InodeId(self.grant().volume).max(ROOT)
+        self.subdir.get().copied().unwrap_or_else(|| InodeId(self.grant().volume).max(ROOT))
+    }
+
+    /// Makes the directory at this path the [`Client::root`]; once, before the client is mounted. That limits no right.
+    /// EINVAL if the path has `..`, and ENOTDIR if it has a symbolic link.
+    pub async fn enter(&self, path: &[u8]) -> Result<(), Errno> {
+        let mut dir = self.root();
+        for name in path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")) {
+            let attr =
+                if name == b".." { Err(Errno::EINVAL) } else { self.lookup(dir, name).await }?;
+            if attr.kind() != crate::pb::FileKind::Directory {
+                return Err(Errno::ENOTDIR);
+            }
+            dir = InodeId(attr.inode);
+        }
+        if dir == self.root() { Ok(()) } else { self.subdir.set(dir).map_err(|_| Errno::EBUSY) }
     }
 
     /// What this client believes about its cluster.

@@ -29,6 +29,8 @@ const WATCH_RULES: u32 = 1;
 const WAIT_HOLDING: Duration = Duration::from_millis(250);
 /// How long a call waits at the leader while this mount has shares. The answers keep them usable.
 const WAIT_SHARING: Duration = Duration::from_millis(500);
+/// Shortest time between two reports.
+const REPORTED_EVERY: Duration = Duration::from_secs(1);
 /// A grant can arrive before [`Grants::expect`] is called, because the answer to the request comes by another call. The
 /// client keeps such a grant until it has numbered this many newer requests, far more than can be under way at once.
 const EARLY_KEPT: u64 = 1 << 16;
@@ -188,13 +190,27 @@ struct Watcher {
     /// According to its last answer, the leader reports all grants made after this log index.
     since: u64,
     notices: Notices,
+    /// Makes a report about this mount for the leader, and when the last one was sent.
+    report: Box<dyn Fn() -> Option<pb::MountReport> + Send + Sync>,
+    reported: Option<seam::Mono>,
 }
 
 /// Keeps the client's sessions alive and receives grants and recalls from the leader, until the client is closed.
-pub async fn run(masters: Arc<Masters>, session: Arc<Session>) {
-    let limits = masters.limits.clone();
-    let mut watcher =
-        Watcher { masters, session, heard: Vec::new(), since: 0, notices: Notices::default() };
+pub async fn run(
+    masters: Arc<Masters>,
+    session: Arc<Session>,
+    report: impl Fn() -> Option<pb::MountReport> + Send + Sync + 'static,
+) {
+    let (limits, report) = (masters.limits.clone(), Box::new(report));
+    let mut watcher = Watcher {
+        masters,
+        session,
+        heard: Vec::new(),
+        since: 0,
+        notices: Notices::default(),
+        report,
+        reported: None,
+    };
     let mut backoff = limits.backoff();
     loop {
         if crate::fault!("client: keepalive late") {
@@ -245,7 +261,12 @@ impl Watcher {
             Some(heard) if heard.generation != 0 => WAIT_SHARING.min(limits.keepalive),
             _ => limits.keepalive,
         };
+        let is_due = self.reported.is_none_or(|at| seam::now().since(at) >= REPORTED_EVERY);
+        if is_due {
+            self.reported = Some(seam::now());
+        }
         let request = pb::WatchRequest {
+            report: is_due.then(&self.report).flatten(),
             session: session.id.get(),
             wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
             heard: self.heard.clone(),

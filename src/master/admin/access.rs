@@ -46,6 +46,10 @@ pub(super) async fn carry_out(
         Kind::Admit(request) => return admission::admit_by_code(shared, request).await,
         Kind::CreateVolume(request) => return exports::create_volume(shared, request).await,
         Kind::CreateExport(request) => return exports::create(shared, request).await,
+        Kind::RemoveVolume(request) => return exports::remove_volume(shared, request).await,
+        Kind::AddCredential(request) => {
+            return exports::add_credential(shared, &view, request).await;
+        }
         Kind::SetExport(command) => return exports::set(shared, &view, command).await,
         Kind::RemoveExport(request) => return exports::remove(shared, &view, request).await,
         Kind::Enforce(_) if is_enforced => {}

@@ -233,7 +233,7 @@ fn own_export(party: &pb::PartyRow) -> pb::ExportRow {
 }
 
 /// Admits a key. A mount that names no export gets one of its own.
-async fn admit(shared: &Shared, party: pb::PartyRow) -> Result<(), Failure> {
+pub(super) async fn admit(shared: &Shared, party: pb::PartyRow) -> Result<(), Failure> {
     let (role, key, address) = (party.role(), trust::short(&party.key), party.address.clone());
     let command = if role == NodeRole::Client && party.export.is_empty() {
         Kind::PutExport(pb::PutExportCmd { export: Some(own_export(&party)), old: None })

@@ -84,12 +84,8 @@ impl Caller {
     }
 
     /// Lets the caller see what this master knows by itself, while no leader answers for the reason `why`.
-    pub(super) fn vet_alone(&self, shared: &Shared, why: &str) -> Result<(), Failure> {
-        if self.may(shared, &Call::Status(pb::StatusRequest {}))? {
-            Ok(())
-        } else {
-            Err(Failure::new(Code::Unavailable, why))
-        }
+    pub(super) fn vet_alone(&self, shared: &Shared, call: &Call, why: &str) -> Result<(), Failure> {
+        if self.may(shared, call)? { Ok(()) } else { Err(Failure::new(Code::Unavailable, why)) }
     }
 
     fn may(&self, shared: &Shared, call: &Call) -> Result<bool, Failure> {

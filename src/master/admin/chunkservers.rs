@@ -1,8 +1,8 @@
-//! The administrator's calls that drain a chunkserver, and remove one that will never come back.
+//! The administrator's calls that drain a chunkserver, put one into maintenance, and remove one that will never come back.
 
 use super::classes::vet_width;
 use super::failure::Failure;
-use super::linearizable_view;
+use super::{linearizable_view, vet_rules};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, InodeId, ServerId};
 use crate::master::Shared;
@@ -14,6 +14,9 @@ use crate::placement;
 use crate::tables::{Read, TableError, View};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
+
+/// Longest maintenance.
+const MAINTENANCE_DAYS_MAX: u64 = 7;
 
 /// Removes a dead chunkserver. Each command handles a bounded number of rows, so the leader repeats it until the server
 /// counts as removed and can not come back. The background rounds then purge its remaining rows.
@@ -91,6 +94,37 @@ async fn needed(shared: &Shared, view: &View, server: ServerId) -> Result<String
          files that are lost with it, such as the one that `find -inum {inode}` names",
         lost.len()
     ))
+}
+
+/// Begins or ends the maintenance of servers.
+pub(super) async fn maintain(shared: &Shared, request: pb::MaintainCmd) -> Result<u64, Failure> {
+    vet_rules(shared, crate::posix::RULES_MONITOR)?;
+    if request.for_ms > MAINTENANCE_DAYS_MAX * 86_400_000 {
+        let text = format!(
+            "maintenance lasts {MAINTENANCE_DAYS_MAX} days at most: name a shorter time, or drain the server"
+        );
+        return Err(Failure::new(Code::InvalidArgument, text));
+    }
+    let view = linearizable_view(shared).await?;
+    for server in request.servers.iter().copied().map(ServerId) {
+        let row = view.get::<Servers>(&server).map_err(|error| Failure::broken(shared, &error))?;
+        let (code, text) = match row.map(|row| row.state()) {
+            None | Some(pb::ServerState::Removed) => (
+                Code::NotFound,
+                format!("there is no chunkserver {server}: see `mooseng chunkserver list`"),
+            ),
+            Some(pb::ServerState::Dead) if request.for_ms > 0 => (
+                Code::FailedPrecondition,
+                format!(
+                    "chunkserver {server} is dead already, and its chunks are rebuilt: leave it out"
+                ),
+            ),
+            Some(_) => continue,
+        };
+        return Err(Failure::new(code, text));
+    }
+    let (_, _, outcome) = shared.propose(proposal::Kind::Maintain(request)).await?;
+    Errno::check(outcome.errno).map(|()| 0).map_err(|errno| Failure::errno("maintenance", errno))
 }
 
 /// Has all chunks moved off a chunkserver, or cancels that.

@@ -2,16 +2,17 @@
 
 use super::failure::Failure;
 use super::files::{one_operation, resolve};
-use super::regions;
+use super::{linearizable_view, regions, vet_rules};
 use crate::erasure::Layout;
 use crate::errno::Errno;
-use crate::ids::ServerId;
+use crate::ids::{InodeId, ROOT, ServerId};
 use crate::limits::NAME_BYTES_MAX;
 use crate::master::Shared;
 use crate::master::chunkservers;
+use crate::master::jobs::scan::each_row;
 use crate::master::mounts::space;
 use crate::namespace;
-use crate::namespace::tables::{ClassNames, Classes};
+use crate::namespace::tables::{ClassNames, Classes, Inodes};
 use crate::pb::{self, outcome, proposal};
 use crate::tables::{Read, View};
 use tonic::Code;
@@ -45,8 +46,54 @@ pub(super) async fn create_class(
     let (_, _, outcome) = shared.propose(proposal::Kind::PutClass(command)).await?;
     match outcome.kind {
         Some(outcome::Kind::Id(id)) if outcome.errno == 0 => Ok(id),
+        _ if outcome.errno == Errno::EEXIST.get() => Err(Failure::new(
+            Code::AlreadyExists,
+            format!(
+                "{what} exists with another layout, and a class keeps its layout: choose another name"
+            ),
+        )),
         _ => Err(Failure::errno(&what, Errno::new(outcome.errno))),
     }
+}
+
+/// Removes a class that no file or directory has.
+pub(super) async fn remove_class(shared: &Shared, name: String) -> Result<u64, Failure> {
+    vet_rules(shared, crate::posix::RULES_MONITOR)?;
+    let (view, broken) =
+        (linearizable_view(shared).await?, |error| Failure::broken(shared, &error));
+    let id = find(shared, &view, &name)?;
+    let refused = |text| Err(Failure::new(Code::FailedPrecondition, text));
+    if id == 0 {
+        return refused(
+            "the default class stays: change it with `mooseng class create default LAYOUT`"
+                .to_owned(),
+        );
+    }
+    let (mut users, mut one) = (0, 0);
+    let count = |inode: InodeId, row: pb::InodeRow| {
+        if row.attr.is_some_and(|attr| u64::from(attr.class) == id && attr.nlink > 0) {
+            (users, one) = (users + 1, inode.get());
+        }
+        InodeId(inode.get() + 1)
+    };
+    each_row::<Inodes>(&view, ROOT, count).await.map_err(broken)?;
+    if users > 0 {
+        return refused(format!(
+            "{users} files and directories have class {name}, such as the one that `find -inum {one}` \
+             names: give them another one with `mooseng class set`"
+        ));
+    }
+    shared.propose(proposal::Kind::RemoveClass(name)).await?;
+    Ok(id)
+}
+
+/// The id of the class with this name.
+fn find(shared: &Shared, view: &View, name: &str) -> Result<u64, Failure> {
+    let row = view.get::<ClassNames>(&name.as_bytes().to_vec());
+    let missing = || {
+        Failure::new(Code::NotFound, format!("there is no class {name}: see `mooseng class list`"))
+    };
+    Ok(row.map_err(|error| Failure::broken(shared, &error))?.ok_or_else(missing)?.id)
 }
 
 /// Whether a file needs more chunkservers with the new layout than with the present one. k+m with k > 1 needs all of
@@ -59,8 +106,9 @@ fn needs_more(present: Option<pb::Layout>, new: pb::Layout) -> bool {
 
 pub(super) fn list_classes(view: &View, shared: &Shared) -> Result<pb::ListClassesReply, Failure> {
     let rows = view.range::<Classes>(&0, None).map(|row| row.map(|(_, class)| class));
-    let classes: Vec<pb::StorageClass> =
+    let mut classes: Vec<pb::StorageClass> =
         rows.collect::<Result<_, _>>().map_err(|error| Failure::broken(shared, &error))?;
+    classes.retain(|class| !class.name.is_empty());
     let default_class = classes.iter().find(|class| class.id == 0).cloned();
     Ok(pb::ListClassesReply { classes, default_class })
 }
@@ -71,11 +119,7 @@ pub(super) async fn set_class(
 ) -> Result<u64, Failure> {
     let (view, attr) = resolve(shared, request.base, &request.path).await?;
     let broken = |error| Failure::broken(shared, &error);
-    let id = view.get::<ClassNames>(&request.class.clone().into_bytes()).map_err(broken)?;
-    let Some(id) = id.map(|row| row.id) else {
-        let text = format!("there is no class {}: see `mooseng class list`", request.class);
-        return Err(Failure::new(Code::NotFound, text));
-    };
+    let id = find(shared, &view, &request.class)?;
     let class = view.get::<Classes>(&id).map_err(broken)?.unwrap_or_default();
     vet_width(shared, &class, None)?;
     let setattr = pb::SetattrOp { inode: attr.inode, class: Some(class.id), ..Default::default() };

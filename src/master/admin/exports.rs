@@ -10,7 +10,7 @@ use crate::master::access::authority;
 use crate::master::chunks::seals;
 use crate::master::chunkservers;
 use crate::master::mounts::sessions;
-use crate::namespace::tables::{Exports, Volumes};
+use crate::namespace::tables::{Exports, Inodes, Volumes};
 use crate::pb::{self, AccessReply, access_cmd::Kind, op::Op};
 use crate::tables::{Read, View};
 use crate::trust::fingerprint;
@@ -74,6 +74,63 @@ pub(super) async fn create_volume(
         volumes: vec![pb::VolumeRow { volume: inode, parent: 0, path }],
         ..Default::default()
     })
+}
+
+/// Removes an empty volume that has no export, with its directory.
+pub(super) async fn remove_volume(
+    shared: &Shared,
+    request: pb::CreateVolumeRequest,
+) -> Result<AccessReply, Failure> {
+    let (view, attr) = files::resolve(shared, request.base, &request.path).await?;
+    let (what, broken) =
+        (String::from_utf8_lossy(&request.path), |error| Failure::broken(shared, &error));
+    let refused = |text| Err(Failure::new(Code::FailedPrecondition, text));
+    let name = request.path.split(|byte| *byte == b'/').rfind(|name| !name.is_empty());
+    let (Some(volume), Some(name)) =
+        (view.get::<Volumes>(&InodeId(attr.inode)).map_err(broken)?, name)
+    else {
+        return refused(format!(
+            "/{what} is no volume that can be removed from here: see `mooseng volume list`"
+        ));
+    };
+    let exports = access::rows::<Exports>(shared, &view, &Vec::new())?;
+    if let Some(export) =
+        exports.iter().find(|export| export.grant.unwrap_or_default().volume == attr.inode)
+    {
+        return refused(format!(
+            "volume /{what} is exported: run `mooseng export remove {}` first",
+            export.name
+        ));
+    }
+    let row = view.get::<Inodes>(&InodeId(attr.inode)).map_err(broken)?.unwrap_or_default();
+    if row.entries > 0 {
+        return refused(format!("volume /{what} is not empty: remove its files first"));
+    }
+    let rmdir = pb::RmdirOp { parent: row.parent, name: Bytes::copy_from_slice(name) };
+    files::one_operation(shared, Op::Rmdir(rmdir), &what).await?;
+    Ok(AccessReply { volumes: vec![volume], ..Default::default() })
+}
+
+/// Admits one more key for an export. The earlier ones stay valid.
+pub(super) async fn add_credential(
+    shared: &Shared,
+    view: &View,
+    request: pb::CreateExportRequest,
+) -> Result<AccessReply, Failure> {
+    super::vet_rules(shared, crate::posix::RULES_GUARDS)?;
+    let name = request.export.unwrap_or_default().name;
+    let found = view.get::<Exports>(&name.clone().into_bytes());
+    let Some(export) = found.map_err(|error| Failure::broken(shared, &error))? else {
+        return Err(Failure::new(
+            Code::NotFound,
+            format!("there is no export {name}: see `mooseng export list`"),
+        ));
+    };
+    let (role, key) = (pb::NodeRole::Client, fingerprint(&request.public_key));
+    let reply = admission::signed(shared, &request.public_key, role)?;
+    let party = pb::PartyRow { key, role: role.into(), export: name, ..Default::default() };
+    admission::admit(shared, party.clone()).await?;
+    Ok(AccessReply { exports: vec![export], parties: vec![party], ..reply })
 }
 
 /// All volumes. The path of one that has moved since it was made says so.

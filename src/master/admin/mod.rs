@@ -14,16 +14,19 @@ mod files;
 #[cfg(not(feature = "sim"))]
 mod grpc;
 mod masters;
+pub(super) mod monitor;
+mod mounts;
 mod ops;
 mod regions;
 mod service;
-mod status;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
 mod unreadable;
 
 #[cfg(not(feature = "sim"))]
 pub use grpc::AdminServer;
+
+pub use monitor::checks::{CHECKS, Check, span};
 
 pub(super) use admission::{Waiting, enrol};
 
@@ -35,6 +38,7 @@ use crate::tables::View;
 use crate::wire::{CallError, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use callers::Caller;
 use failure::Failure;
+use monitor::status;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Request, Response, Status};
@@ -68,10 +72,16 @@ impl Admin {
         status::unreported(&self.shared)
     }
 
+    /// The status at this master's last check; `None` while another master leads.
+    pub fn checked(&self) -> Option<Arc<pb::StatusReply>> {
+        self.shared.monitor.latest()
+    }
+
     /// Carries out a call on the leader, which may be this master.
     async fn call(&self, call: Call) -> Result<Answer, Failure> {
         if must_lead(&self.shared).is_ok() {
-            return self.caller.carry_out(&self.shared, call).await;
+            // The box keeps the futures of all callers small, and their types shallow.
+            return Box::pin(self.caller.carry_out(&self.shared, call)).await;
         }
         let Some((node, address)) = self.shared.raft.leader() else {
             return Err(Failure::new(Code::Unavailable, "no leader is known: is a majority up?"));
@@ -166,6 +176,15 @@ pub(super) async fn forwarded(
 
 fn unexpected(answer: &Answer) -> Status {
     Status::internal(format!("the leader's answer does not fit the call: {answer:?}"))
+}
+
+/// Refuses a call that needs rules which the masters do not use yet.
+fn vet_rules(shared: &Shared, needed: u32) -> Result<(), Failure> {
+    if shared.raft.rules() < needed {
+        let text = "not all masters run this version: upgrade them";
+        return Err(Failure::new(Code::FailedPrecondition, text));
+    }
+    Ok(())
 }
 
 /// A view of the state that includes every write acknowledged before this call.

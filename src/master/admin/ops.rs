@@ -2,18 +2,77 @@
 
 use super::failure::Failure;
 use super::{
-    access, admission, chunkservers, classes, files, linearizable_view, masters, regions, status,
-    unreadable,
+    access, admission, chunkservers, classes, files, linearizable_view, masters, monitor, mounts,
+    regions, status, unreadable,
 };
-use crate::ids::{NodeId, ServerId};
+use crate::ids::{NodeId, ServerId, SessionId};
 use crate::master::Shared;
 use crate::pb;
 use crate::pb::admin_answer::Answer;
 use crate::pb::admin_call::Call;
 use std::sync::Arc;
 
-/// Carries out a call on the leader.
+/// Carries out a call on the leader. A change of the cluster becomes an event.
 pub(super) async fn carry_out(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
+    let change = describe(&call);
+    let answer = dispatch(shared, call).await?;
+    if let Some(change) = change {
+        shared.monitor.happened("command", &format!("an administrator has {change}"));
+    }
+    Ok(answer)
+}
+
+/// What the call does to the cluster; `None` if it only reads, or is about one file.
+fn describe(call: &Call) -> Option<String> {
+    use pb::access_request::Kind;
+    let export = |row: &Option<pb::ExportRow>| row.clone().unwrap_or_default().name;
+    Some(match call {
+        Call::AddMaster(it) => format!("given a vote to the master at {}", it.address),
+        Call::RemoveMaster(it) => format!("removed master m{}", it.node),
+        Call::DrainServer(it) if it.cancel => {
+            format!("ended the drain of chunkserver s{}", it.server)
+        }
+        Call::DrainServer(it) => format!("begun to drain chunkserver s{}", it.server),
+        Call::RemoveServer(it) => format!("removed chunkserver s{}", it.server),
+        Call::CreateClass(it) => format!("created or changed class {}", it.name),
+        Call::RemoveClass(it) => format!("removed class {}", it.name),
+        Call::LoseRegion(it) => format!("given up region {}", it.region),
+        Call::OrderRegions(it) => format!("ordered the regions: {}", it.regions.join(", ")),
+        Call::LimitRegion(it) => format!("changed the limit of region {}", it.region),
+        Call::Evict(it) => format!("evicted mount x{}", it.session),
+        Call::Access(it) => match it.kind.as_ref()? {
+            Kind::CreateAuthority(_) => "given the cluster an identity".to_owned(),
+            Kind::Enforce(_) => "made the cluster refuse strangers".to_owned(),
+            Kind::Rotate(_) => "renewed the cluster's root".to_owned(),
+            Kind::Revoke(_) => "revoked a key".to_owned(),
+            Kind::Admit(it) => it.confirmed.then(|| "admitted a process".to_owned())?,
+            Kind::CreateVolume(it) => {
+                format!("created volume {}", String::from_utf8_lossy(&it.path))
+            }
+            Kind::RemoveVolume(it) => {
+                format!("removed volume {}", String::from_utf8_lossy(&it.path))
+            }
+            Kind::CreateExport(it) => format!("created export {}", export(&it.export)),
+            Kind::AddCredential(it) => {
+                format!("made a credential for export {}", export(&it.export))
+            }
+            Kind::SetExport(it) => format!("changed export {}", export(&it.export)),
+            Kind::RemoveExport(it) => format!("removed export {}", it.name),
+            Kind::List(_) | Kind::Token(_) => return None,
+        },
+        // The check `server_maintained` tells of maintenance.
+        Call::Maintain(_) | Call::SetClass(_) | Call::Enrol(_) => return None,
+        Call::Status(_) | Call::ListClasses(_) | Call::FileInfo(_) | Call::ListLocks(_) => {
+            return None;
+        }
+        Call::ListUnreadable(_)
+        | Call::ListAtRisk(_)
+        | Call::ListEvents(_)
+        | Call::ListSamples(_) => return None,
+    })
+}
+
+async fn dispatch(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
     let done = |id: u64| Answer::Done(pb::AdminReply { id });
     Ok(match call {
         Call::Status(_) => Answer::Status(status::of_cluster(shared).await?),
@@ -32,7 +91,22 @@ pub(super) async fn carry_out(shared: &Arc<Shared>, call: Call) -> Result<Answer
         Call::FileInfo(request) => Answer::File(files::file_info(shared, &request).await?),
         Call::SetClass(request) => done(classes::set_class(shared, request).await?),
         Call::LoseRegion(request) => Answer::Lost(Box::pin(regions::lose(shared, request)).await?),
-        Call::ListUnreadable(_) => Answer::Lost(Box::pin(unreadable::list(shared)).await?),
+        Call::ListUnreadable(_) => {
+            Answer::Lost(Box::pin(unreadable::list(shared, &Default::default())).await?)
+        }
+        Call::ListAtRisk(request) => {
+            Answer::Lost(Box::pin(unreadable::list(shared, &request)).await?)
+        }
+        Call::ListEvents(_) => {
+            Answer::Events(monitor::events(shared, &linearizable_view(shared).await?)?)
+        }
+        Call::ListSamples(_) => {
+            Answer::Samples(monitor::samples(shared, &linearizable_view(shared).await?)?)
+        }
+        Call::ListLocks(request) => Answer::Locks(mounts::locks(shared, &request).await?),
+        Call::Evict(request) => done(mounts::evict(shared, SessionId(request.session)).await?),
+        Call::Maintain(request) => done(chunkservers::maintain(shared, request).await?),
+        Call::RemoveClass(request) => done(classes::remove_class(shared, request.name).await?),
         Call::OrderRegions(request) => done(regions::order(shared, request).await?),
         Call::LimitRegion(request) => done(regions::limit(shared, request).await?),
         Call::Access(request) => {

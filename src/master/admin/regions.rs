@@ -1,11 +1,10 @@
 //! The administrator's calls about regions.
 
 use super::failure::Failure;
-use super::{access, linearizable_view, status, unreadable};
-use crate::ids::{NodeId, ServerId};
+use super::{access, linearizable_view, status, unreadable, vet_rules};
+use crate::ids::ServerId;
 use crate::master::Shared;
 use crate::master::chunkservers;
-use crate::master::node::survey;
 use crate::namespace::tables::{Classes, RegionSettings};
 use crate::pb::{self, region_of, regions_cmd::Kind};
 use crate::placement::{Domains, Regions, ServerView};
@@ -91,27 +90,6 @@ fn vet_copies(servers: &Servers, layout: pb::Layout, policy: &pb::Policy) -> Res
     Ok(())
 }
 
-fn vet_rules(shared: &Shared, needed: u32) -> Result<(), Failure> {
-    if shared.raft.rules() < needed {
-        return Err(not_now("not all masters run this version: upgrade them".to_owned()));
-    }
-    Ok(())
-}
-
-/// Asks the masters for their regions and logs, if this one has a region.
-pub(super) async fn locate(shared: &Shared, masters: &mut [pb::MasterStatus]) {
-    if shared.region.is_empty() {
-        return;
-    }
-    let mut answers =
-        survey::survey(&shared.pool, &shared.raft.members(), shared.limits.election_max).await;
-    for master in masters {
-        if let Some(answer) = answers.remove(&NodeId(master.node)) {
-            (master.region, master.last_index) = (answer.region, answer.last_index);
-        }
-    }
-}
-
 /// Declares the servers of a silent region dead, gives its classes another home, and names the files that cannot be
 /// read without it. The servers count again when they return.
 pub(super) async fn lose(
@@ -143,7 +121,7 @@ pub(super) async fn lose(
     }
     let bury = |server| chunkservers::set_state(shared, server, pb::ServerState::Dead);
     futures_util::future::try_join_all(there.into_keys().map(bury)).await?;
-    unreadable::list(shared).await
+    unreadable::list(shared, &pb::AtRiskRequest::default()).await
 }
 
 /// The commands that move the classes of a lost region.
@@ -174,7 +152,7 @@ pub(super) async fn order(shared: &Shared, request: pb::RegionOrder) -> Result<u
     let view = linearizable_view(shared).await?;
     let mut masters =
         status::masters(shared, &view).map_err(|error| Failure::broken(shared, &error))?;
-    locate(shared, &mut masters).await;
+    status::ask_masters(shared, &mut masters).await;
     for (nth, region) in request.regions.iter().enumerate() {
         let name = region.escape_debug();
         if region.is_empty()

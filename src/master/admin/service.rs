@@ -1,7 +1,7 @@
 //! The methods of the gRPC service. Most of them only have the leader carry out their call.
 
 use super::callers::Caller;
-use super::{Admin, DIRECTORY_HEADER, status, unexpected};
+use super::{Admin, DIRECTORY_HEADER, monitor, status, unexpected};
 use crate::pb;
 use crate::pb::admin_answer::Answer;
 use crate::pb::admin_call::Call;
@@ -32,6 +32,22 @@ macro_rules! service {
                 self.answer_status(request).await
             }
 
+            async fn list_events(&self, request: Request<pb::EmptyRow>) -> Reply<pb::EventsReply> {
+                match self.of(&request).ask(Call::ListEvents(pb::EmptyRow {})).await? {
+                    Ok(Answer::Events(reply)) => Ok(Response::new(reply)),
+                    Ok(other) => Err(unexpected(&other)),
+                    Err(_) => Ok(Response::new(monitor::events(&self.shared, &self.shared.raft.view())?)),
+                }
+            }
+
+            async fn list_samples(&self, request: Request<pb::EmptyRow>) -> Reply<pb::SamplesReply> {
+                match self.of(&request).ask(Call::ListSamples(pb::EmptyRow {})).await? {
+                    Ok(Answer::Samples(reply)) => Ok(Response::new(reply)),
+                    Ok(other) => Err(unexpected(&other)),
+                    Err(_) => Ok(Response::new(monitor::samples(&self.shared, &self.shared.raft.view())?)),
+                }
+            }
+
             async fn health(&self, request: Request<pb::HealthRequest>) -> Reply<pb::HealthReply> {
                 Ok(self.answer_health(&request))
             }
@@ -56,22 +72,34 @@ service! {
     list_unreadable: ListUnreadable(EmptyRow) -> Lost(LoseRegionReply);
     order_regions: OrderRegions(RegionOrder) -> Done(AdminReply);
     limit_region: LimitRegion(RegionLimit) -> Done(AdminReply);
+    list_at_risk: ListAtRisk(AtRiskRequest) -> Lost(LoseRegionReply);
+    list_locks: ListLocks(FileInfoRequest) -> Locks(LocksReply);
+    evict: Evict(EvictRequest) -> Done(AdminReply);
+    maintain: Maintain(MaintainCmd) -> Done(AdminReply);
+    remove_class: RemoveClass(RemoveClassRequest) -> Done(AdminReply);
 }
 
 /// The methods that do more than forward their call.
 impl Admin {
     async fn answer_status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusReply> {
-        let admin = self.of(&request);
-        let asked = admin.call(Call::Status(request.into_inner()));
-        let why = match tokio::time::timeout(STATUS_DEADLINE, asked).await {
-            Ok(Ok(Answer::Status(status))) => return Ok(Response::new(status)),
-            Ok(Ok(other)) => return Err(unexpected(&other)),
+        match self.of(&request).ask(Call::Status(request.into_inner())).await? {
+            Ok(Answer::Status(status)) => Ok(Response::new(status)),
+            Ok(other) => Err(unexpected(&other)),
+            Err(why) => Ok(Response::new(status::own(&self.shared, &why).await?)),
+        }
+    }
+
+    /// The leader's answer to a call that only reads. Otherwise why there is none, if the caller may see what this
+    /// master knows.
+    async fn ask(&self, call: Call) -> Result<Result<Answer, String>, Status> {
+        let why = match tokio::time::timeout(STATUS_DEADLINE, self.call(call.clone())).await {
+            Ok(Ok(answer)) => return Ok(Ok(answer)),
             Ok(Err(failure)) if failure.code == Code::Unauthenticated => return Err(failure.into()),
             Ok(Err(failure)) => failure.message,
             Err(_) => "the leader is silent".to_owned(),
         };
-        admin.caller.vet_alone(&self.shared, &why)?;
-        Ok(Response::new(status::own(&self.shared, &why).await?))
+        self.caller.vet_alone(&self.shared, &call, &why)?;
+        Ok(Err(why))
     }
 
     fn answer_health(&self, request: &Request<pb::HealthRequest>) -> Response<pb::HealthReply> {

@@ -1,4 +1,4 @@
-//! Lists the files that have lost bytes.
+//! Lists the files that have lost bytes, or would with the next loss.
 
 use super::failure::Failure;
 use super::{linearizable_view, status};
@@ -34,21 +34,24 @@ type Holes = Vec<(pb::ReplicaId, Hole)>;
 
 /// The files with bytes in chunks that have too few good shards, or in ranges that masters of an earlier epoch have
 /// freed (rule R4).
-pub(super) async fn list(shared: &Shared) -> Result<pb::LoseRegionReply, Failure> {
+pub(super) async fn list(
+    shared: &Shared,
+    risk: &pb::AtRiskRequest,
+) -> Result<pb::LoseRegionReply, Failure> {
     let until = seam::now() + PATIENCE;
     linearizable_view(shared).await?;
     // A new leader learns from the full reports which replicas are missing.
     let is_informed = || {
-        status::unreported(shared)
-            .iter()
-            .all(|id| !shared.leader_state().beats.alive(*id, &shared.limits))
+        let is_silent = |id: &ServerId| !shared.leader_state().beats.alive(*id, &shared.limits);
+        shared.leader_state().term == shared.raft.term()
+            && status::unreported(shared).iter().all(is_silent)
     };
     while !is_informed() && seam::now() < until {
         tokio::time::sleep(shared.limits.heartbeat).await;
     }
     let (view, was_informed) = (shared.raft.view(), is_informed());
     let listed = async {
-        let (lost, is_all) = lost_ranges(shared, &view, until).await?;
+        let (lost, is_all) = lost_ranges(shared, &view, risk, until).await?;
         let files = files_in(&view, lost).await?;
         let mut reply = paths(&view, &files).await?;
         reply.complete &= was_informed && is_all && files.len() < FILES_MAX;
@@ -61,14 +64,24 @@ pub(super) async fn list(shared: &Shared) -> Result<pb::LoseRegionReply, Failure
 async fn lost_ranges(
     shared: &Shared,
     view: &View,
+    risk: &pb::AtRiskRequest,
     until: Mono,
 ) -> Result<(Lost, bool), TableError> {
-    let (servers, bad, none) =
+    let (mut servers, bad, none) =
         (chunkservers::views(shared)?, shared.leader_state().bad.all(), BTreeSet::new());
+    // Repair waits for a silent server, but programs cannot read from it.
+    for (id, server) in &mut servers {
+        if crate::guard!(SILENT_SERVER_COUNTS_AS_READABLE, !server.alive)
+            || risk.without.contains(&id.get())
+        {
+            server.state = pb::ServerState::Dead;
+        }
+    }
+    let spare = i32::from(risk.spare > 0);
     let (mut lost, first_own) = (Lost::new(), namespace::first_id(shared.raft.epoch()));
     let mut older: BTreeMap<ServerId, Vec<pb::ReplicaId>> = BTreeMap::new();
     each_row::<Chunks>(view, ChunkId(0), |id, chunk| {
-        if placement::health(&chunk, &servers, bad.get(&chunk.id).unwrap_or(&none)).spare < 0 {
+        if placement::health(&chunk, &servers, bad.get(&chunk.id).unwrap_or(&none)).spare < spare {
             lost.push((id, Hole { from: 0, end: u64::MAX }));
         } else if chunk.id < first_own {
             for replica in chunk.stored() {
@@ -92,7 +105,7 @@ async fn lost_ranges(
         let chunk = view.get::<Chunks>(&id)?.unwrap_or_default();
         let bad = bad.get(&chunk.id).unwrap_or(&none);
         let is_lost = |holed: &BTreeSet<ReplicaKey>| {
-            placement::health(&chunk, &servers, &(holed | bad)).spare < 0
+            placement::health(&chunk, &servers, &(holed | bad)).spare < spare
         };
         lost.extend(lost_in(holes, is_lost).into_iter().map(|range| (id, range)));
     }

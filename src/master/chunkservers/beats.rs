@@ -59,6 +59,8 @@ pub(crate) struct Beats {
     last: BTreeMap<ServerId, Beat>,
     /// The version of the roster and the newest ticket key that each chunkserver has.
     keys: BTreeMap<ServerId, (u64, u64)>,
+    /// The version of each chunkserver's program, and by how many milliseconds its clock is ahead of this master's.
+    about: BTreeMap<ServerId, (String, Option<i64>)>,
 }
 
 impl Beats {
@@ -93,8 +95,9 @@ impl Beats {
         &mut self,
         server: ServerId,
         incarnation: u64,
-        disks: Vec<pb::DiskStatus>,
+        mut disks: Vec<pb::DiskStatus>,
     ) {
+        disks.iter_mut().for_each(|disk| disk.path.truncate(disk.path.floor_char_boundary(255)));
         self.last.insert(server, Beat { at: clock(), incarnation, disks, starting: None });
     }
 
@@ -151,6 +154,17 @@ impl Beats {
             free_bytes: beat.map_or(0, Beat::free_bytes),
             room_bytes: beat.map_or(0, Beat::room_bytes),
         }
+    }
+
+    /// Records the version of a server's program, and its wall clock in milliseconds; 0 if the server does not say.
+    pub(super) fn note_about(&mut self, server: ServerId, version: &str, clock_ms: u64) {
+        let ahead = clock_ms.wrapping_sub(crate::seam::wall_ns() / 1_000_000).cast_signed();
+        self.about.insert(server, (pb::named_version(version), (clock_ms > 0).then_some(ahead)));
+    }
+
+    /// The version of a server's program, and by how many milliseconds its clock is ahead of this master's.
+    pub(crate) fn about(&self, server: ServerId) -> (String, Option<i64>) {
+        self.about.get(&server).cloned().unwrap_or_default()
     }
 
     /// Records the version of the roster and the epoch of the newest ticket key that a server has.

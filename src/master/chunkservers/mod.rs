@@ -301,6 +301,7 @@ pub(crate) fn heartbeat(
     }
     let reported = {
         let mut leader = shared.leader_state();
+        leader.beats.note_about(server, &request.version, request.clock_ms);
         leader.beats.note_keys(server, request.roster_version, request.ticket_epoch);
         leader.beats.take_beat(server, request.incarnation, request.disks);
         leader.reports.has_reported(server, request.incarnation)
@@ -358,7 +359,9 @@ pub(crate) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
         let silence = shared.leader_state().beats.silence(server);
         let is_spared =
             crate::guard!(SILENT_REGION_DECLARED_DEAD, spared.contains(pb::region_of(&row.labels)));
-        if in_use && !is_spared && silence > shared.limits.server_dead {
+        let is_awaited =
+            || crate::guard!(MAINTAINED_SERVER_DECLARED_DEAD, is_maintained(shared, &row));
+        if in_use && !is_spared && !is_awaited() && silence > shared.limits.server_dead {
             tracing::warn!(
                 %server,
                 address = row.address,
@@ -370,6 +373,11 @@ pub(crate) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
         }
     }
     Ok(())
+}
+
+/// Whether an administrator has put the server into maintenance, and that has not ended.
+pub(crate) fn is_maintained(shared: &Shared, row: &pb::ServerRow) -> bool {
+    row.maintained_until_ns > 0 && shared.raft.clock_ns() < row.maintained_until_ns
 }
 
 /// Commits a server's state.

@@ -28,8 +28,10 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
     let sealing: Vec<ChunkId> = batch.ops.iter().filter_map(sealed_by).collect();
     seals::expect_seals(shared, &sealing);
     let (wanted, locks) = (directory_readers::wanted(&batch.ops), lock_waits::wanted(&batch.ops));
+    let began = crate::seam::now();
     let (term, index, outcome) =
         shared.propose(pb::proposal::Kind::Batch(batch)).await.map_err(refusal)?;
+    shared.latencies.batches.ended(began);
     let Some(pb::outcome::Kind::Batch(mut reply)) = outcome.kind else {
         return Err(Refusal::new(RefusalCode::Internal, "the outcome of a batch is not a batch"));
     };

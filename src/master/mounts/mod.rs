@@ -2,6 +2,7 @@
 
 pub(super) mod batch;
 pub(super) mod directory_readers;
+pub(super) mod loads;
 pub(super) mod lock_waits;
 pub(super) mod open_chunk;
 pub(super) mod queries;
@@ -10,5 +11,5 @@ pub(super) mod sessions;
 pub(super) mod settle;
 mod shares;
 pub(super) mod space;
-mod statfs;
+pub(super) mod statfs;
 pub(super) mod watch;

@@ -42,6 +42,11 @@ impl LiveSessions {
         self.0.contains_key(&session)
     }
 
+    /// For how long the leader has not heard from a session that it watches.
+    pub(crate) fn silence(&self, session: SessionId) -> Duration {
+        self.0.get(&session).map_or(Duration::ZERO, |last| clock().since(*last))
+    }
+
     /// All sessions that the leader watches.
     pub(crate) fn ids(&self) -> impl ExactSizeIterator<Item = SessionId> {
         self.0.keys().copied()
@@ -204,7 +209,8 @@ pub(crate) fn adopt(shared: &Shared) -> Result<(), TableError> {
     Ok(())
 }
 
-async fn end(
+/// Commits the end of a session, and seals its open chunks.
+pub(crate) async fn end(
     shared: &Arc<Shared>,
     session: SessionId,
     expired: bool,
@@ -222,6 +228,7 @@ async fn end(
 /// The masters have ended the session: the leader forgets it.
 pub(crate) fn ended(shared: &Shared, session: SessionId) {
     shared.leader_state().sessions.forget(session);
+    shared.leader_state().loads.forget(session);
     shared.watches.end(session);
 }
 

@@ -257,7 +257,7 @@ impl State {
 /// [`Limits::keepalive`]: crate::limits::Limits::keepalive
 pub(crate) async fn watch(
     shared: &Shared,
-    request: pb::WatchRequest,
+    mut request: pb::WatchRequest,
     deadline: Mono,
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
@@ -265,6 +265,9 @@ pub(crate) async fn watch(
     let (arrived, mut since) = (seam::now(), LogIndex(0));
     if sessions::is_live(shared, session)? {
         sessions::renew(shared, session);
+        if let Some(report) = request.report.take() {
+            shared.leader_state().loads.take(session, report, arrived);
+        }
         let wait = Duration::from_millis(request.wait_ms.into()).min(shared.limits.keepalive);
         let until = (seam::now() + wait).min(deadline - WATCH_ANSWER_TIME / 2);
         since = wait_for_news(shared, &request, until).await?;

@@ -1,7 +1,8 @@
 //! Asks the other masters about themselves, and remembers which of them have answered without a gap (rule R5).
 
-use crate::ids::NodeId;
-use crate::limits::Limits;
+use crate::ids::{NodeId, Term};
+use crate::limits::{Limits, VERSION};
+use crate::master::Shared;
 use crate::pb;
 use crate::raft::Member;
 use crate::seam::{self, Mono, Mutex};
@@ -28,6 +29,33 @@ impl Steady {
         *all = answered
             .map(|node| (*node, all.get(node).copied().unwrap_or_else(seam::now)))
             .collect();
+    }
+}
+
+/// The last time for which this master knew no leader. The next leader may have been down meanwhile, so it asks the others.
+#[derive(Default)]
+pub(crate) struct Outage {
+    pub length: Duration,
+    /// The term of the leader that ended it.
+    pub ended_by: Term,
+}
+
+impl Outage {
+    fn ms_before(&self, term: Term) -> u64 {
+        if self.ended_by == term { self.length.as_millis() as u64 } else { 0 }
+    }
+}
+
+/// What this master says about itself and its leader.
+pub(crate) fn describe(shared: &Shared) -> pb::LeaderReply {
+    pb::LeaderReply {
+        region: shared.region.clone(),
+        steady: shared.steady.masters(&shared.limits),
+        version: VERSION.to_owned(),
+        clock_ms: seam::wall_ns() / 1_000_000,
+        leaderless_ms: shared.outage.lock().ms_before(shared.raft.term()),
+        disk_full: shared.raft.space_is_low(),
+        ..shared.raft.leader_reply()
     }
 }
 

@@ -18,7 +18,9 @@ impl ClockSource for RealClock {
     }
 
     fn wall_ns(&self) -> u64 {
-        nanos(rustix::time::clock_gettime(rustix::time::ClockId::Realtime))
+        // The standard library asks libc, so tests can give one daemon a wrong clock with faketime.
+        let since_1970 = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        u64::try_from(since_1970.as_nanos()).unwrap_or(u64::MAX)
     }
 }
 

@@ -52,14 +52,14 @@ impl Drop for Peak {
     }
 }
 
-/// A daemon's counters, from its metrics port.
+/// A daemon's counters without labels, from its metrics port.
 pub fn counters(address: &str) -> BTreeMap<String, u64> {
     let mut stream = TcpStream::connect(address).unwrap_or_else(|e| panic!("{address}: {e}"));
     stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").unwrap();
     let mut said = String::new();
     stream.read_to_string(&mut said).unwrap();
     let body = said.split_once("\r\n\r\n").expect("an HTTP answer").1;
-    let lines = body.lines().filter(|line| !line.starts_with('#'));
+    let lines = body.lines().filter(|line| !line.starts_with('#') && !line.contains('{'));
     let parse = |line: &str| {
         let (name, value) = line.split_once(' ')?;
         Some((name.strip_prefix("mooseng_")?.to_owned(), value.parse().ok()?))

@@ -47,7 +47,7 @@ impl Use {
 }
 
 /// Whether the command `probe` succeeds. If not, the test is skipped, and this function says so.
-fn is_installed(name: &str, probe: &str) -> bool {
+pub fn is_installed(name: &str, probe: &str) -> bool {
     let succeeds = Command::new("bash").args(["-c", probe]).output().unwrap().status.success();
     if !succeeds {
         // The test harness hides what `eprintln!` prints in a test that passes.

@@ -1,6 +1,7 @@
 //! Chunkservers die, drain and return. The leader repairs their chunks and deletes stale replicas.
 
 mod drain_under_reader;
+mod honest_status;
 mod lost_heartbeats;
 mod lost_reports;
 mod mutants;
@@ -28,6 +29,7 @@ pub(super) static SUBJECT: Subject = Subject {
         repair_target_replaced::SCENARIO,
         replaced_disk_returns::SCENARIO,
         server_dies_during_purge::SCENARIO,
+        honest_status::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

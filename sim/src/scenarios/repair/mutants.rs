@@ -9,4 +9,16 @@ pub(super) const ALL: &[Planted] = planted! {
         "a chunkserver that chunks still need can be removed";
     SERVER_IDENTIFIED_BY_ADDRESS in [repair_target_replaced 8]:
         "the chunkserver at an address is taken for the one that was there before";
+    SILENT_MASTER_NOT_NAMED in [honest_status 6]:
+        "a master that does not answer is shown as a plain voter";
+    SLOW_SERVER_NOT_NAMED in [honest_status 6]:
+        "no check names a chunkserver that delays all writes";
+    UNKNOWN_COUNTS_SHOWN_AS_FINE in [honest_status 6]:
+        "a new leader shows its counts of chunks as known before it has heard the chunkservers";
+    UNHEARD_SERVER_SHOWN_AS_EMPTY in [honest_status 6]:
+        "a draining server that the leader has not heard yet is shown without replicas";
+    SILENT_SERVER_COUNTS_AS_READABLE in [honest_status 6]:
+        "files on silent servers are not listed as unreadable";
+    MAINTAINED_SERVER_DECLARED_DEAD in [honest_status 6]:
+        "a server in maintenance is declared dead";
 };

@@ -1,0 +1,167 @@
+//! `mooseng mounts`, `top`, `locks` and `stats`.
+
+use super::out::{self, say};
+use super::status::known;
+use super::{Common, admin};
+use crate::api::monitor::{Load, Mount};
+use crate::fail::Fail;
+use clap::{Args, Subcommand};
+use serde_json::Value;
+use std::io::IsTerminal;
+use std::path::Path;
+use std::time::Duration;
+
+/// Time between two looks of `top` and of `stats`.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Most mounts that `top` shows.
+const TOP_MAX: usize = 20;
+
+#[derive(Args)]
+pub(super) struct MountsArgs {
+    #[command(subcommand)]
+    command: Option<MountsCommand>,
+}
+
+#[derive(Subcommand)]
+enum MountsCommand {
+    /// End the session of a mount: its locks end, and it loses what it has not synced; a mount that runs opens a new one
+    Evict {
+        /// Number of the mount, as `mounts` shows it
+        mount: String,
+    },
+}
+
+pub(super) async fn mounts(common: &Common, args: MountsArgs) -> Result<(), Fail> {
+    if let Some(MountsCommand::Evict { mount }) = args.command {
+        let mount = admin::number(&mount, 'x')?;
+        let evicted = common.connect()?.evict(mount).await?;
+        out::result(common.json, &evicted, &format!("the session of mount x{mount} has ended"));
+        return Ok(());
+    }
+    let mut mounts = common.connect()?.list_mounts().await?;
+    mounts.sort_by_key(|mount| mount.mount);
+    if common.json {
+        out::json(&mounts)
+    } else {
+        table(&mounts)
+    }
+    Ok(())
+}
+
+/// On a terminal this runs until it is interrupted, and otherwise prints once.
+pub(super) async fn top(common: &Common) -> Result<(), Fail> {
+    let (masters, repeats) = (common.connect()?, std::io::stdout().is_terminal() && !common.json);
+    loop {
+        let mounts = masters.list_mounts().await?;
+        if common.json {
+            out::json(&mounts);
+            return Ok(());
+        }
+        if repeats {
+            out::clear_screen();
+        }
+        let sum = |part: fn(Load) -> u64| {
+            mounts
+                .iter()
+                .filter_map(|mount| mount.per_second)
+                .map(part)
+                .fold(0, u64::saturating_add)
+        };
+        say!(
+            "{} mounts; each second {} operations, {} queries, {} read, {} written\n",
+            mounts.len(),
+            sum(|load| load.operations),
+            sum(|load| load.queries),
+            out::size(sum(|load| load.read_bytes)),
+            out::size(sum(|load| load.written_bytes))
+        );
+        table(&mounts[..mounts.len().min(TOP_MAX)]);
+        if !repeats {
+            return Ok(());
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+fn table(mounts: &[Mount]) {
+    let rows = mounts.iter().map(|mount| {
+        let load = mount.per_second;
+        let silent = match mount.silent_seconds {
+            0 => String::new(),
+            seconds => format!(" (silent for {seconds} s)"),
+        };
+        vec![
+            format!("x{}", mount.mount),
+            format!("{}{silent}", mount.host),
+            known(mount.dir.as_ref()),
+            if mount.export.is_empty() { "-".to_owned() } else { mount.export.clone() },
+            known(mount.version.as_ref()),
+            known(load.map(|load| load.operations.saturating_add(load.queries))),
+            known(load.map(|load| out::size(load.read_bytes))),
+            known(load.map(|load| out::size(load.written_bytes))),
+            known(mount.open_files),
+            mount.locked_files.to_string(),
+        ]
+    });
+    let header = [
+        "MOUNT",
+        "HOST:PID",
+        "DIR",
+        "EXPORT",
+        "VERSION",
+        "CALLS/S",
+        "READ/S",
+        "WRITTEN/S",
+        "OPEN",
+        "LOCKED",
+    ];
+    out::table(&header, rows);
+}
+
+pub(super) async fn locks(common: &Common, path: &Path) -> Result<(), Fail> {
+    let locks = common.locator().resolve(path)?.locks().await?;
+    if common.json {
+        out::json(&locks);
+    } else if locks.is_empty() {
+        say!("{}: no locks", out::plain(&path.to_string_lossy()));
+    } else {
+        let rows = locks.iter().map(|lock| {
+            let last = lock.last.map_or("end".to_owned(), |last| last.to_string());
+            vec![
+                format!("x{}", lock.mount),
+                lock.host.clone(),
+                known((lock.pid != 0).then_some(lock.pid)),
+                lock.family.to_owned(),
+                if lock.exclusive { "exclusive" } else { "shared" }.to_owned(),
+                format!("{} to {last}", lock.start),
+                if lock.waits { "waits" } else { "has it" }.to_owned(),
+            ]
+        });
+        out::table(&["MOUNT", "HOST:PID", "PROCESS", "CALL", "KIND", "BYTES", "STATE"], rows);
+    }
+    Ok(())
+}
+
+/// Prints the counters of the mount that has this path, and by how much they change in a second.
+pub(super) fn stats(common: &Common, path: &Path) -> Result<(), Fail> {
+    let before = crate::api::stats_of_mount(path)?;
+    if common.json {
+        out::json(&before);
+        return Ok(());
+    }
+    std::thread::sleep(Duration::from_secs(1));
+    let after = crate::api::stats_of_mount(path)?;
+    for (part, title) in [("client", "COUNTER"), ("requests", "REQUEST OF THE KERNEL")] {
+        let number = |all: &Value, name: &str| all[part][name].as_i64().unwrap_or(0);
+        let row = |name: &String| {
+            let (old, new) = (number(&before, name), number(&after, name));
+            vec![name.clone(), new.to_string(), format!("{:+}", new - old)]
+        };
+        out::table(
+            &[title, "NOW", "IN THE LAST SECOND"],
+            after[part].as_object().into_iter().flat_map(|all| all.keys()).map(row),
+        );
+        say!("");
+    }
+    Ok(())
+}

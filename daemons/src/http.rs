@@ -1,0 +1,42 @@
+//! Serves HTTP for metrics and pages. Connections are few and short, so a client that never sends or reads costs little.
+
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+/// Most connections at once. A further one displaces the oldest.
+const CONNECTIONS_MAX: usize = 32;
+/// Longest life of a connection, which carries one request.
+const CONNECTION_TIME_MAX: Duration = Duration::from_secs(60);
+/// Longest head of a request, bytes.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+
+/// Answers requests until the future is dropped.
+pub(crate) async fn serve(listener: TcpListener, router: axum::Router) -> Infallible {
+    let (mut tasks, mut open) = (JoinSet::new(), VecDeque::<tokio::task::AbortHandle>::new());
+    loop {
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept an HTTP connection, trying again in 5 s");
+                tokio::time::sleep(Duration::from_secs(5)).await;
+                continue;
+            }
+        };
+        while tasks.try_join_next().is_some() {}
+        open.retain(|task| !task.is_finished());
+        if open.len() >= CONNECTIONS_MAX {
+            open.pop_front().inspect(|oldest| oldest.abort());
+        }
+        let mut http = http1::Builder::new();
+        http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
+        let served =
+            http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.clone()));
+        open.push_back(tasks.spawn(tokio::time::timeout(CONNECTION_TIME_MAX, served)));
+    }
+}

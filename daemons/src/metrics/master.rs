@@ -1,0 +1,118 @@
+//! The metrics of a master. Those of the whole cluster come from the leader's last check.
+
+use super::{Metric, Series, Value, by, metrics, one};
+use crate::api::status::{severity_name, state};
+use mooseng::latency::Histogram;
+use mooseng::limits::VERSION;
+use mooseng::master::Master;
+use mooseng::master::admin::CHECKS;
+use mooseng::pb::{self, StatusReply};
+use mooseng::raft::RaftCounters;
+use std::sync::Arc;
+
+/// A master at one moment.
+pub(crate) struct Sample {
+    log: RaftCounters,
+    behind: Vec<pb::RegionStatus>,
+    applied_index: u64,
+    leads: bool,
+    batches: Histogram,
+    queries: Histogram,
+    checked: Option<Arc<StatusReply>>,
+}
+
+impl Sample {
+    pub(crate) fn of(master: &Master) -> Sample {
+        Sample {
+            log: master.raft().metrics(),
+            behind: master.copies_behind(),
+            applied_index: master.raft().applied().get(),
+            leads: master.raft().is_leader_ready(),
+            batches: master.latencies().batches.histogram(),
+            queries: master.latencies().queries.histogram(),
+            checked: master.admin().checked(),
+        }
+    }
+
+    /// Series that only the leader serves.
+    fn led(&self, series: impl Fn(&StatusReply) -> Vec<Series>) -> Vec<Series> {
+        self.checked.as_deref().filter(|status| status.leader != 0).map(series).unwrap_or_default()
+    }
+
+    /// Series that it serves only when it knows all servers and chunks.
+    fn counted(&self, series: impl Fn(&StatusReply) -> Vec<Series>) -> Vec<Series> {
+        self.led(|status| if status.counted { series(status) } else { Vec::new() })
+    }
+
+    fn problems(&self) -> Vec<Series> {
+        let Some(status) = &self.checked else { return Vec::new() };
+        let series = CHECKS.iter().map(|check| {
+            let count = status.problems.iter().filter(|found| found.check == check.name).count();
+            (check, count as u64)
+        });
+        // A master without a leader cannot tell that anything is fine.
+        let known = series.filter(|(_, count)| status.leader != 0 || *count > 0);
+        let labels =
+            |name: &str, severity| vec![name.to_owned(), severity_name(severity).to_owned()];
+        known
+            .map(|(check, count)| (labels(check.name, check.severity), Value::Number(count)))
+            .collect()
+    }
+}
+
+fn servers(status: &StatusReply) -> Vec<Series> {
+    let state = |server: &pb::ServerStatus| match state(server) {
+        "active" | "draining" if !server.alive => "absent",
+        other => other,
+    };
+    let count = |name| status.servers.iter().filter(|server| state(server) == name).count() as u64;
+    ["active", "draining", "absent", "dead"].map(|name| by(name, count(name))).into()
+}
+
+fn chunks(status: &StatusReply) -> Vec<Series> {
+    let whole = status.chunks - status.under_replicated - status.unreadable;
+    vec![
+        by("whole", whole),
+        by("under_replicated", status.under_replicated),
+        by("unreadable", status.unreadable),
+        by("deleting", status.deleting),
+    ]
+}
+
+fn disks(status: &StatusReply) -> impl Iterator<Item = &pb::DiskStatus> {
+    status.servers.iter().filter(|server| server.alive).flat_map(|server| &server.disks)
+}
+
+pub(crate) const METRICS: &[Metric<Sample>] = metrics! {
+    Gauge master_info [version] "Always 1." |_| vec![by(VERSION, 1)];
+    Gauge master_leads [] "1 if this master is the leader and ready to answer, otherwise 0." |now| one(now.leads.into());
+    Gauge master_applied_index [] "Index of the last log entry that this master has applied." |now| one(now.applied_index);
+    OldCounter master_log_fsyncs [] "Calls of fdatasync for the log." |now| one(now.log.fsyncs);
+    OldCounter master_log_entries [] "Entries appended to the log." |now| one(now.log.entries);
+    OldCounter master_log_bytes [] "Bytes written to the log." |now| one(now.log.log_bytes);
+    OldCounter master_operations [] "Operations applied; each operation of a batch counts." |now| one(now.log.operations);
+    Histogram master_call_seconds [call] "Time to apply a batch of operations, or to answer queries."
+        |now| vec![(vec!["batch".into()], Value::Times(now.batches)), (vec!["query".into()], Value::Times(now.queries))];
+    Gauge master_copies_behind_bytes [] "On the leader: committed bytes that still wait for their copy, summed over all regions."
+        |now| one(now.behind.iter().map(|region| region.behind_bytes).sum());
+    Gauge master_copies_behind_seconds [] "On the leader: seconds by which the copies are behind, in the region that lags most."
+        |now| one(now.behind.iter().map(|region| region.behind_ms / 1000).max().unwrap_or(0));
+    Gauge cluster_problems [check, severity] "Findings of each check. A master that knows no leader serves those that it has."
+        Sample::problems;
+    Gauge cluster_masters [state] "Masters that are answering or silent."
+        |now| now.led(|it| [("answering", true), ("silent", false)].map(|(name, answers)| {
+            by(name, it.masters.iter().filter(|master| master.answers == answers).count() as u64)
+        }).into());
+    Gauge cluster_servers [state] "Chunkservers that are active, draining, absent or dead." |now| now.counted(servers);
+    Gauge cluster_disks [state] "Working and failed disks of the chunkservers that answer."
+        |now| now.counted(|it| [("working", false), ("failed", true)].map(|(name, failed)| {
+            by(name, disks(it).filter(|disk| disk.failed == failed).count() as u64)
+        }).into());
+    Gauge cluster_chunks [state] "Chunks that are whole, under_replicated, unreadable or deleting." |now| now.counted(chunks);
+    Gauge cluster_chunks_below_policy [] "Chunks that crowd a failure domain, or lie in the wrong region."
+        |now| now.counted(|it| one(it.below_policy));
+    Gauge cluster_file_bytes [] "Bytes in all files." |now| now.led(|it| one(it.bytes));
+    Gauge cluster_free_bytes [] "Bytes that would fit in new files of the default class." |now| now.counted(|it| one(it.free_bytes));
+    Gauge cluster_inodes [] "Files, directories and other inodes." |now| now.led(|it| one(it.inodes));
+    Gauge cluster_sessions [] "Sessions of mounts." |now| now.led(|it| one(it.sessions));
+};

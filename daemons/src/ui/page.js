@@ -1,0 +1,247 @@
+// Draws the pages of `mooseng ui`. Names and paths come from users, so they only ever become text nodes.
+'use strict';
+
+const UNKNOWN = '?';
+const SHOWN_OF_A_CHECK = 5;
+const SPANS = [['Hour', 3600], ['Day', 86400], ['Month', 30 * 86400], ['Year', 365 * 86400]];
+// The latest answer to each request, or its error.
+const got = {};
+let span = SPANS[0][1];
+
+function el(tag, attributes, ...children) {
+  const isSvg = tag === 'svg' || tag === 'path';
+  const node = isSvg ? document.createElementNS('http://www.w3.org/2000/svg', tag) : document.createElement(tag);
+  for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, value);
+  node.append(...children.flat().filter(child => child !== null));
+  return node;
+}
+
+const marked = (kind, text) => el('span', { class: kind }, text);
+const card = (title, ...content) => el('section', {}, el('h2', {}, title), ...content);
+const faint = text => el('p', { class: 'faint' }, text);
+const known = (value, show = String) => (value === null || value === undefined ? UNKNOWN : show(value));
+const count = number => (number < 10 ? +number.toFixed(1) : Math.round(number)).toLocaleString('en');
+const moment = seconds => new Date(seconds * 1000).toLocaleString([], { dateStyle: 'short', timeStyle: 'medium' });
+
+function size(bytes) {
+  const power = Math.min(6, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
+  return `${(bytes / 1024 ** power).toFixed(power ? 1 : 0)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB', 'EiB'][power]}`;
+}
+
+function age(seconds) {
+  return seconds < 120 ? `${seconds} s` : seconds < 7200 ? `${Math.floor(seconds / 60)} min` : `${Math.floor(seconds / 3600)} h`;
+}
+
+function table(header, rows, ifEmpty = 'None.') {
+  if (!rows.length) return faint(ifEmpty);
+  const line = (tag, cells) => el('tr', {}, cells.map(cell => el(tag, {}, cell)));
+  return el('div', { class: 'scroll' }, el('table', {}, line('th', header), rows.map(row => line('td', row))));
+}
+
+function button(text, isPressed, press) {
+  const node = el('button', { 'aria-pressed': isPressed }, text);
+  node.addEventListener('click', press);
+  return node;
+}
+
+// ---- the verdict ----
+
+function drawVerdict() {
+  const box = document.getElementById('verdict');
+  const { verdict, problems } = got.state instanceof Error
+    ? { verdict: 'critical', problems: [{ severity: 'critical', text: got.state.message, remedy: 'nothing is known about the cluster' }] }
+    : got.state.status;
+  const titles = { ok: 'All is well', unknown: 'Not known yet', warning: 'Needs attention', critical: 'Critical' };
+  const lines = [];
+  for (const [, alike] of Map.groupBy(problems, problem => problem.check)) {
+    for (const { severity, text, remedy } of alike.slice(0, SHOWN_OF_A_CHECK)) {
+      lines.push(el('p', {}, marked(severity, `${severity}: `), text, el('small', { class: 'faint' }, remedy)));
+    }
+    if (alike.length > SHOWN_OF_A_CHECK) lines.push(el('p', {}, `… and ${alike.length - SHOWN_OF_A_CHECK} more like these`));
+  }
+  box.className = verdict;
+  box.replaceChildren(el('h1', {}, titles[verdict]), ...lines);
+  document.title = `${titles[verdict]} – MooseNG`;
+}
+
+// ---- charts ----
+
+// `lines` has a name and points of time and value for each line.
+function chart(title, show, lines) {
+  const [end, all] = [Date.now() / 1000, lines.flatMap(([, points]) => points)];
+  if (!all.length) return card(title, faint('The leader takes a sample each minute; there are too few so far.'));
+  const start = Math.min(all[0][0], end - 600);
+  const top = Math.max(1, ...all.map(([, value]) => value));
+  const place = ([time, value]) => `${(time - start) / (end - start) * 100} ${100 - value / top * 100}`;
+  const colours = ['first', 'second'];
+  const paths = lines.map(([, points], nth) => el('path', { class: colours[nth], d: `M${points.map(place).join('L')}h0` }));
+  const legend = lines.map(([name, points], nth) => marked(colours[nth], `${name} ${show(points.at(-1)[1])}`));
+  return card(
+    title,
+    el('div', { class: 'spread' }, marked('faint', `up to ${show(top)}`), legend),
+    el('svg', { viewBox: '0 0 100 100', preserveAspectRatio: 'none', role: 'img', 'aria-label': title }, paths),
+    el('div', { class: 'spread faint' }, el('span', {}, moment(start)), el('span', {}, 'now')),
+  );
+}
+
+function charts() {
+  if (!Array.isArray(got.samples)) return waiting(got.samples);
+  const samples = got.samples.filter(sample => sample.time > Date.now() / 1000 - span);
+  const level = key => samples.map(sample => [sample.time, sample[key]]);
+  const rate = key => samples.slice(1).map((sample, before) => {
+    const earlier = samples[before];
+    return [sample.time, (sample[key] - earlier[key]) / Math.max(1, sample.time - earlier.time)];
+  });
+  return el('div', {},
+    SPANS.map(([name, seconds]) => button(name, span === seconds, () => { span = seconds; draw(); })),
+    el('div', { class: 'charts' },
+      chart('Throughput', bytes => `${size(bytes)}/s`, [['written', rate('written_bytes')], ['read', rate('read_bytes')]]),
+      chart('Calls to the masters', number => `${count(number)}/s`, [['operations', rate('operations')], ['queries', rate('queries')]]),
+      chart('Space', size, [['in files', level('bytes')], ['free', level('free_bytes')]]),
+    ));
+}
+
+// ---- pages ----
+
+const waiting = answer => el('section', {}, faint(answer instanceof Error ? answer.message : 'Asking the masters…'));
+
+function overview({ status, regions, events }) {
+  const tile = (name, value) => el('section', {}, marked('faint', name), el('b', {}, value));
+  const counted = text => (status.counted ? text : UNKNOWN);
+  const alive = status.servers.filter(server => server.alive).length;
+  const role = master => (master.leader ? 'leader' : master.voter ? 'voter' : master.observer ? 'observer' : 'learner');
+  const named = Object.entries(regions).filter(([name]) => name);
+  return [
+    el('div', { class: 'tiles' },
+      tile('In files', size(status.bytes)),
+      tile('Free', counted(size(status.free_bytes))),
+      tile('Inodes', count(status.inodes)),
+      tile('Chunks', counted(count(status.chunks))),
+      tile('Servers alive', `${counted(alive)} of ${status.servers.length}`),
+      tile('Mounts', status.leader ? count(status.sessions) : UNKNOWN)),
+    charts(),
+    card('Masters', table(['Master', 'Role', 'Alive', 'Log', 'Version', 'Address'], status.masters.map(master => [
+      `m${master.node}`, role(master), known(master.alive, is => (is ? marked('ok', 'yes') : marked('critical', 'no'))),
+      master.last_index ? `#${master.last_index}` : UNKNOWN, known(master.version), master.address,
+    ]))),
+    named.length ? card('Regions', table(['Region', 'Masters', 'Servers alive', 'Copies behind'], named.map(([name, region]) => [
+      name, region.masters.map(node => `m${node}`).join(', '), `${counted(region.alive)} of ${region.servers}`,
+      counted(`${size(region.behind_bytes)}, ${age(region.behind_seconds)}`),
+    ]))) : null,
+    card('Latest events', eventTable(events.slice(-5))),
+  ];
+}
+
+function servers({ status }) {
+  const isFine = server => server.alive && !server.delay_us && server.disks.every(disk => !disk.failed);
+  const state = server => {
+    const heard = server.alive ? (server.delay_us ? 'slow' : 'alive') : server.starting ? 'starting' : server.known ? 'silent' : UNKNOWN;
+    const words = [heard, server.state !== 'active' && server.state, server.maintenance_seconds && 'maintenance'];
+    return marked(heard === 'alive' ? 'ok' : 'warning', words.filter(Boolean).join(', '));
+  };
+  const ofDisk = (server, disk) => {
+    if (!server.alive) return [known(disk?.path), UNKNOWN, UNKNOWN, UNKNOWN];
+    if (disk.failed) return [known(disk.path), marked('critical', 'failed'), UNKNOWN, UNKNOWN];
+    const free = el('meter', { max: disk.total_bytes, low: 0.1 * disk.total_bytes, optimum: disk.total_bytes, value: disk.free_bytes });
+    const scrub = disk.scrubbed === null ? known(disk.scrub_age_seconds, seconds => `${age(seconds)} ago`) : `at ${disk.scrubbed} of ${disk.replicas}`;
+    return [known(disk.path), [free, `${size(disk.free_bytes)} of ${size(disk.total_bytes)}`], count(disk.replicas), scrub];
+  };
+  // Servers in trouble come first, because the list may be long.
+  const rows = status.servers.toSorted((one, other) => isFine(one) - isFine(other)).flatMap(server => (
+    (server.disks.length ? server.disks : [null]).map((disk, nth) => {
+      const own = cells => (nth ? cells.map(() => '') : cells);
+      return [...own([`s${server.server}`, state(server), server.address]), ...ofDisk(server, disk), ...own([known(server.version), server.labels.join(', ')])];
+    })));
+  return [card('Chunkservers and their disks', table(['Server', 'State', 'Address', 'Disk', 'Free', 'Replicas', 'Scrub', 'Version', 'Labels'], rows))];
+}
+
+function mounts(state) {
+  const rows = state.mounts.map(mount => {
+    const load = show => known(mount.per_second, show);
+    return [
+      `x${mount.mount}`, [mount.host, mount.silent_seconds ? marked('warning', ` silent for ${age(mount.silent_seconds)}`) : null],
+      load(it => count(it.operations + it.queries)), load(it => size(it.read_bytes)), load(it => size(it.written_bytes)),
+      known(mount.open_files), String(mount.locked_files), mount.export || '-', known(mount.version), known(mount.dir),
+    ];
+  });
+  const header = ['Mount', 'Host:pid', 'Calls/s', 'Read/s', 'Written/s', 'Open', 'Locked', 'Export', 'Version', 'Directory'];
+  return [card('Mounts, the busiest first', table(header, rows, state.status.leader ? 'None.' : 'Only a leader knows the mounts.'))];
+}
+
+function volumes() {
+  if (!got.volumes?.volumes) return [waiting(got.volumes)];
+  const { count: all, volumes: some, exports } = got.volumes;
+  return [
+    card('Exports', table(['Export', 'Rights', 'From', 'Volume'], exports.map(it => [
+      it.name, [it.read_only ? 'read' : 'read, write', it.root && 'root', it.open && 'no credential'].filter(Boolean).join(', '),
+      it.from.join(', ') || 'any address', it.volume,
+    ]))),
+    card('Volumes', all > some.length ? faint(`The first ${some.length} of ${count(all)}; mooseng volume list shows all.`) : null,
+      table(['Volume', 'Path'], some.map(it => [String(it.volume), it.path]))),
+  ];
+}
+
+function risk() {
+  const files = got['at-risk'];
+  const again = button('Search again', false, () => { delete got['at-risk']; draw(); load('at-risk'); });
+  if (!files?.unreadable) return [waiting(files), again];
+  const list = (title, paths) => card(title, table(['Path'], paths.map(path => [path]), files.complete ? 'None.' : 'None found.'));
+  return [
+    files.complete ? null : el('section', { class: 'warning' }, 'These lists are not complete; mooseng file at-risk may show more.'),
+    list('Unreadable', files.unreadable), list('Without redundancy', files.no_redundancy), again,
+  ];
+}
+
+function eventTable(events) {
+  return table(['Time', 'State', 'Event'], events.toReversed().map(event => [
+    moment(event.time), event.kind === 'ended' ? marked('ok', 'over') : marked(event.severity, event.severity), event.text,
+  ]));
+}
+
+// Each page with its function, and the request that it needs when it is opened.
+const PAGES = new Map([
+  ['#overview', [overview, 'samples']],
+  ['#servers', [servers]],
+  ['#mounts', [mounts]],
+  ['#volumes', [volumes, 'volumes']],
+  ['#risk', [risk, 'at-risk']],
+  ['#events', [state => [card('Events', eventTable(state.events))]]],
+]);
+const current = () => (PAGES.has(location.hash) ? location.hash : '#overview');
+
+function draw() {
+  if (!got.state) return;
+  drawVerdict();
+  for (const link of document.querySelectorAll('nav a')) link.toggleAttribute('aria-current', link.hash === current());
+  const main = document.querySelector('main');
+  const scrolled = [...main.querySelectorAll('.scroll')].map(box => box.scrollLeft);
+  main.replaceChildren(...(got.state instanceof Error ? [] : PAGES.get(current())[0](got.state).filter(Boolean)));
+  main.querySelectorAll('.scroll').forEach((box, nth) => { box.scrollLeft = scrolled[nth] ?? 0; });
+}
+
+async function load(name) {
+  try {
+    const answer = await fetch(name, { signal: AbortSignal.timeout(name === 'state' ? 20000 : 60000) });
+    got[name] = answer.ok ? await answer.json() : new Error(await answer.text());
+  } catch {
+    got[name] = new Error('mooseng ui does not answer');
+  }
+  // Drawing would end a selection, so it waits until the user has copied the text, unless the cluster is lost.
+  if (got[name] instanceof Error || getSelection().isCollapsed) draw();
+}
+
+function open() {
+  const request = PAGES.get(current())[1];
+  if (request) load(request);
+  draw();
+}
+
+async function repeat(name, seconds) {
+  await load(name);
+  setTimeout(repeat, seconds * 1000, name, seconds);
+}
+
+addEventListener('hashchange', open);
+repeat('state', 3);
+setTimeout(repeat, 60000, 'samples', 60);
+open();

@@ -1,0 +1,70 @@
+//! What an administrator is told, and the commands that look into a running cluster.
+
+mod commands;
+mod faults;
+mod serving;
+
+use crate::common::cluster::Cluster;
+use crate::common::{Daemon, text, until};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Output;
+
+impl Cluster {
+    /// Runs `mooseng` with these words, which spaces separate.
+    fn tool(&self, words: &str) -> Output {
+        let line = format!("--masters {} {words}", self.masters_flag());
+        crate::common::run("mooseng", &line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// The line with which `mooseng` refuses these words.
+    fn refusal(&self, words: &str) -> String {
+        let output = self.tool(words);
+        assert!(
+            !output.status.success() && text(&output.stderr).lines().count() == 1,
+            "{output:?}"
+        );
+        text(&output.stderr)
+    }
+}
+
+/// The status code and the body of the answer to a request; `None` if nothing listens.
+fn get(address: &str, host: &str, path: &str) -> Option<(u16, String)> {
+    let (mut stream, mut said) = (TcpStream::connect(address).ok()?, String::new());
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n").ok()?;
+    stream.read_to_string(&mut said).ok()?;
+    Some((said[9..12].parse().unwrap(), said.split_once("\r\n\r\n").unwrap().1.to_owned()))
+}
+
+fn scrape(address: &str) -> String {
+    get(address, "any", "/metrics").map(|(_, body)| body).unwrap_or_default()
+}
+
+/// A running `mooseng ui`.
+struct Pages {
+    address: String,
+    /// The path with the secret.
+    path: String,
+    _daemon: Daemon,
+}
+
+impl Pages {
+    fn start(cluster: &Cluster) -> Pages {
+        let (mut command, said) =
+            (std::process::Command::new("sh"), cluster.temp.path().join("url"));
+        command.args(["-c", r#"exec "$0" --masters "$1" ui > "$2""#]);
+        command.arg(crate::common::program("mooseng")).arg(cluster.masters_flag()).arg(&said);
+        let daemon = Daemon::start("ui", &mut command, &cluster.temp.path().join("ui.log"));
+        let url = until("the address is printed", 30, || {
+            std::fs::read_to_string(&said).ok().filter(|url| url.ends_with('\n'))
+        });
+        let (address, secret) =
+            url.trim().strip_prefix("http://").unwrap().split_once('/').unwrap();
+        Pages { address: address.to_owned(), path: format!("/{secret}"), _daemon: daemon }
+    }
+
+    fn json(&self, name: &str) -> serde_json::Value {
+        let (_, body) = get(&self.address, "localhost", &format!("{}{name}", self.path)).unwrap();
+        serde_json::from_str(&body).unwrap_or_default()
+    }
+}

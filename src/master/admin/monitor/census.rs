@@ -1,0 +1,210 @@
+//! Counts the chunks by their state. That reads the row of each, so `status` does it only in a small cluster, and
+//! otherwise shows the last count of the background work.
+
+use crate::ids::{ChunkId, ReplicaKey, ServerId};
+use crate::master::Shared;
+use crate::master::chunkservers;
+use crate::master::jobs::audit::{Lag, Policies};
+use crate::master::jobs::scan::each_row;
+use crate::namespace::tables::Chunks;
+use crate::pb;
+use crate::placement::{self, ServerView};
+use crate::seam::{self, Mono};
+use crate::tables::{Read, TableError, View};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Most chunks that `status` counts by itself.
+const COUNTED_AT_ONCE: usize = 10_000;
+/// The pause is this many times as long as the count, which so takes a tenth of the leader's time at most.
+const PAUSE_FACTOR: u32 = 9;
+
+type Servers = BTreeMap<ServerId, ServerView>;
+
+/// The numbers of chunks, which [`pb::StatusReply`] explains.
+#[derive(Clone, Default)]
+pub(super) struct Census {
+    pub at: Mono,
+    /// Every server had either reported its replicas or counted as silent.
+    pub is_informed: bool,
+    pub chunks: u64,
+    pub under_replicated: u64,
+    pub in_maintenance: u64,
+    pub unreadable: u64,
+    pub below_policy: u64,
+    pub deleting: u64,
+    pub lag: Lag,
+}
+
+/// What this leader keeps between counts.
+#[derive(Default)]
+pub(crate) struct Counting {
+    last: Option<Census>,
+    /// The start of each server whose full report this leader has compared with the tables.
+    compared: BTreeMap<ServerId, u64>,
+}
+
+fn is_small(shared: &Shared, view: &View) -> bool {
+    let last = shared.leader_state().counting.last.as_ref().map(|last| last.chunks + last.deleting);
+    match last {
+        Some(chunks) => chunks <= COUNTED_AT_ONCE as u64,
+        None => view.range::<Chunks>(&ChunkId(0), None).nth(COUNTED_AT_ONCE).is_none(),
+    }
+}
+
+/// The newest numbers that are to be had quickly; `None` until a large cluster was counted once in this term.
+pub(super) async fn latest(shared: &Shared, view: &View) -> Result<Option<Census>, TableError> {
+    if is_small(shared, view) {
+        return count(shared, view).await.map(Some);
+    }
+    Ok(shared.leader_state().counting.last.clone())
+}
+
+/// Counts the chunks of a large cluster again and again, while this master leads.
+pub(super) async fn run(shared: &Shared) {
+    loop {
+        let (began, view) = (seam::now(), shared.raft.view());
+        if shared.raft.is_leader_ready()
+            && !is_small(shared, &view)
+            && let Err(error) = count(shared, &view).await
+        {
+            shared.broken(&error);
+        }
+        drop(view);
+        let pause: Duration = seam::now().since(began) * PAUSE_FACTOR;
+        tokio::time::sleep(pause.max(shared.limits.check_period)).await;
+    }
+}
+
+/// The servers, with those alive that a new leader has yet to hear from. Also whether the leader knows the replicas of
+/// all that are alive.
+fn servers(shared: &Shared) -> Result<(Servers, bool), TableError> {
+    let (mut servers, mut is_informed) = (chunkservers::views(shared)?, true);
+    let leader = &mut *shared.leader_state();
+    for (id, server) in servers.iter_mut().filter(|(_, server)| server.counts()) {
+        let start = leader.beats.get(*id).map(|beat| beat.incarnation());
+        if let Some(start) = start.filter(|start| leader.reports.is_compared(*id, *start)) {
+            leader.counting.compared.insert(*id, start);
+        }
+        server.alive = leader.beats.alive(*id, &shared.limits);
+        let is_compared = start.is_some() && leader.counting.compared.get(id) == start.as_ref();
+        is_informed &= is_compared || !server.alive;
+    }
+    Ok((servers, is_informed && leader.term == shared.raft.term()))
+}
+
+async fn count(shared: &Shared, view: &View) -> Result<Census, TableError> {
+    let (term, (servers, is_informed)) = (shared.raft.term(), servers(shared)?);
+    let mut returning = servers.clone();
+    for row in
+        chunkservers::rows(shared)?.iter().filter(|row| chunkservers::is_maintained(shared, row))
+    {
+        returning.entry(ServerId(row.id)).and_modify(|server| server.alive = true);
+    }
+    let (bad, none, policies) =
+        (shared.leader_state().bad.all(), BTreeSet::new(), Policies::read(view)?);
+    let mut census =
+        Census { at: seam::now(), is_informed, lag: Lag::new(&policies), ..Census::default() };
+    each_row::<Chunks>(view, ChunkId(0), |id, chunk| {
+        let (regions, bad) =
+            (policies.of(chunk.class, &servers), bad.get(&id.get()).unwrap_or(&none));
+        census.below_policy += u64::from(regions.is_below_policy(&chunk));
+        census.lag.add(shared, &chunk, regions.behind(&chunk, bad));
+        let state = state_of(&chunk, &servers, bad);
+        census.chunks += u64::from(state != State::Deleting);
+        match state {
+            State::Whole => {}
+            State::Deleting => census.deleting += 1,
+            State::Unreadable => census.unreadable += 1,
+            State::UnderReplicated => {
+                census.under_replicated += 1;
+                census.in_maintenance +=
+                    u64::from(state_of(&chunk, &returning, bad) == State::Whole);
+            }
+        }
+        ChunkId(id.get() + 1)
+    })
+    .await?;
+    let mut leader = shared.leader_state();
+    if leader.term == term {
+        leader.counting.last = Some(census.clone());
+    }
+    Ok(census)
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum State {
+    Whole,
+    UnderReplicated,
+    Unreadable,
+    Deleting,
+}
+
+/// The state of a chunk by how many of its shards are on servers that answer.
+fn state_of(chunk: &pb::Chunk, servers: &Servers, bad: &BTreeSet<ReplicaKey>) -> State {
+    let layout = chunk.layout.unwrap_or_default();
+    let is_good = |replica: &&pb::Replica| {
+        let server = servers.get(&ServerId(replica.server));
+        server.is_some_and(|server| server.alive && server.counts())
+            && !bad.contains(&replica.key())
+    };
+    if chunk.state() == pb::ChunkState::Deleting {
+        State::Deleting
+    } else if placement::distinct(chunk, chunk.stored().filter(is_good)) < layout.data as usize {
+        State::Unreadable
+    } else if chunk.replicas.iter().filter(is_good).count() < (layout.data + layout.parity) as usize
+    {
+        State::UnderReplicated
+    } else {
+        State::Whole
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::Generation;
+
+    fn chunk(data: u32, parity: u32, servers: &[u64]) -> pb::Chunk {
+        let replica = |(shard, server): (usize, &u64)| pb::Replica {
+            r#gen: 9,
+            shard: shard as u32,
+            server: *server,
+        };
+        pb::Chunk {
+            layout: Some(pb::Layout { data, parity }),
+            replicas: servers.iter().enumerate().map(replica).collect(),
+            state: pb::ChunkState::Sealed as i32,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn chunks_are_counted_by_their_good_shards() {
+        let view = |alive, state| ServerView {
+            state,
+            alive,
+            labels: vec![],
+            free_bytes: 1,
+            room_bytes: 1,
+        };
+        let servers = BTreeMap::from([
+            (ServerId(1), view(true, pb::ServerState::Active)),
+            (ServerId(2), view(true, pb::ServerState::Draining)),
+            (ServerId(3), view(false, pb::ServerState::Active)),
+            (ServerId(4), view(true, pb::ServerState::Dead)),
+        ]);
+        let state = |chunk: &pb::Chunk, bad: &[ReplicaKey]| {
+            state_of(chunk, &servers, &bad.iter().copied().collect())
+        };
+        assert_eq!(state(&chunk(1, 1, &[1, 2]), &[]), State::Whole);
+        let bad = [ReplicaKey { generation: Generation(9), shard: 1 }];
+        assert_eq!(state(&chunk(1, 1, &[1, 2]), &bad), State::UnderReplicated, "a bad replica");
+        assert_eq!(state(&chunk(1, 1, &[1, 3]), &[]), State::UnderReplicated, "a silent server");
+        assert_eq!(state(&chunk(1, 1, &[1]), &[]), State::UnderReplicated, "never made");
+        assert_eq!(state(&chunk(1, 1, &[4, 3]), &[]), State::Unreadable);
+        assert_eq!(state(&chunk(2, 1, &[1, 3, 4]), &[]), State::Unreadable);
+        let deleting = pb::Chunk { state: pb::ChunkState::Deleting as i32, ..chunk(1, 1, &[4, 4]) };
+        assert_eq!(state(&deleting, &[]), State::Deleting);
+    }
+}

@@ -1,0 +1,507 @@
+//! The one list of what can be wrong with a cluster. `status`, `health`, events, metrics, alerts and the page all show its
+//! findings. Each check is a pure function of the status.
+
+use crate::limits::Limits;
+use crate::pb::{self, ServerState, ServerStatus, Severity, StatusReply, region_of};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A follower whose log lacks this many applied entries is behind.
+const BEHIND_ENTRIES: u64 = 10_000;
+/// Space is low below this part of all disks.
+const LOW_PERCENT: u128 = 10;
+
+/// The subject of a problem, what is wrong, and what to do.
+type Found = [String; 3];
+
+/// Something that can be wrong.
+pub struct Check {
+    /// Its name in JSON, events and metrics.
+    pub name: &'static str,
+    /// How bad its findings are.
+    pub severity: Severity,
+    /// What it finds, for the manual and for alerts.
+    pub meaning: &'static str,
+    find: fn(&StatusReply, &Limits) -> Vec<Found>,
+}
+
+macro_rules! checks {
+    ($($name:ident, $severity:ident, $meaning:literal;)*) => {
+        /// All checks. Of two findings with one severity, the earlier is more likely the cause of the other.
+        pub const CHECKS: &[Check] = &[$(Check {
+            name: stringify!($name),
+            severity: Severity::$severity,
+            meaning: $meaning,
+            find: $name,
+        }),*];
+    };
+}
+
+checks! {
+    no_leader, Critical, "No master leads, so all mounts wait.";
+    chunks_unreadable, Critical, "Chunks have too few replicas on servers that answer.";
+    too_few_servers, Critical, "Too few chunkservers serve for new files of the default class.";
+    disks_full, Critical, "The chunkservers have no room for new files of the default class.";
+    master_disk_full, Critical, "The disk of a master is nearly full.";
+    master_silent, Warning, "A master does not answer.";
+    master_behind, Warning, "A master answers, but lacks much of the log.";
+    master_far, Warning, "A voter is too far from the leader for the configured times.";
+    region_silent, Warning, "All chunkservers of a region are silent.";
+    rack_silent, Warning, "All chunkservers with another label, such as a rack, are silent.";
+    server_silent, Warning, "A chunkserver sends no heartbeats, and is not in maintenance.";
+    server_dead, Warning, "A chunkserver was declared dead, and is not removed.";
+    disk_failed, Warning, "A disk of a chunkserver has failed or does not answer.";
+    server_slow, Warning, "A chunkserver makes most writes take twice as long as the others do.";
+    wrong_clock, Warning, "The clock of a master or chunkserver is far from those of the others.";
+    space_low, Warning, "Less than a tenth of the chunkservers' disks is free.";
+    one_rack, Warning, "All chunkservers have the same label rack=.";
+    chunks_under_replicated, Warning, "Readable chunks lack replicas.";
+    chunks_below_policy, Warning, "Chunks crowd a failure domain, or lie in the wrong region.";
+    copies_late, Warning, "The copies in a region are behind by more than two minutes.";
+    writes_lost, Warning, "A mount has lost written bytes while no program could be told.";
+    open_to_all, Warning, "The cluster answers processes that have no credential.";
+    not_counted, Unknown, "A new leader does not know the state of all chunkservers and chunks yet.";
+    server_starting, Note, "A chunkserver is opening its disks.";
+    server_draining, Note, "A chunkserver is being drained.";
+    server_maintained, Note, "A chunkserver is in maintenance.";
+    master_without_vote, Note, "A master has joined, and has no vote.";
+    mixed_versions, Note, "Masters and chunkservers run different versions.";
+}
+
+/// Adds the findings of all checks and the verdict to a status.
+pub(super) fn judge(status: &mut StatusReply, limits: &Limits) {
+    let found = CHECKS.iter().flat_map(|check| {
+        (check.find)(status, limits).into_iter().map(|[subject, text, remedy]| pb::Problem {
+            check: check.name.to_owned(),
+            severity: check.severity.into(),
+            subject,
+            text,
+            remedy,
+        })
+    });
+    let mut problems: Vec<_> = found.collect();
+    problems.sort_by_key(|problem| Reverse(problem.severity));
+    status.verdict = problems.first().map_or(Severity::Note.into(), |worst| worst.severity);
+    status.problems = problems;
+}
+
+/// A finding about the whole cluster, if `is_found`.
+fn whole(is_found: bool, text: String, remedy: &str) -> Vec<Found> {
+    Vec::from_iter(is_found.then(|| [String::new(), text, remedy.to_owned()]))
+}
+
+/// The findings about masters. `find` returns the end of a sentence that begins with the master, and the remedy.
+fn of_masters(
+    status: &StatusReply,
+    find: impl Fn(&pb::MasterStatus) -> Option<(String, String)>,
+) -> Vec<Found> {
+    let found = |master: &pb::MasterStatus| {
+        let (node, (text, remedy)) = (master.node, find(master)?);
+        Some([format!("m{node}"), format!("master m{node} at {} {text}", master.address), remedy])
+    };
+    status.masters.iter().filter_map(found).collect()
+}
+
+/// The same for chunkservers.
+fn of_servers(
+    status: &StatusReply,
+    find: impl Fn(&ServerStatus) -> Option<(String, String)>,
+) -> Vec<Found> {
+    let found = |server: &ServerStatus| {
+        let (id, (text, remedy)) = (server.server, find(server)?);
+        Some([format!("s{id}"), format!("chunkserver s{id} at {} {text}", server.address), remedy])
+    };
+    status.servers.iter().filter_map(found).collect()
+}
+
+/// A time for people, from milliseconds.
+pub fn span(ms: u64) -> String {
+    match ms / 1000 {
+        s @ ..120 => format!("{s} s"),
+        s @ ..7200 => format!("{} min", s / 60),
+        s @ ..172_800 => format!("{} h", s / 3600),
+        s => format!("{} days", s / 86_400),
+    }
+}
+
+fn chunks(count: u64) -> String {
+    if count == 1 { "1 chunk is".to_owned() } else { format!("{count} chunks are") }
+}
+
+// ---- masters ----
+
+fn no_leader(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let voters = || status.masters.iter().filter(|master| master.voter);
+    let (all, answer) = (voters().count(), voters().filter(|master| master.answers).count());
+    let remedy = if answer * 2 > all {
+        "an election takes seconds; if this lasts, check the network between the masters and their logs"
+    } else {
+        "start the missing masters; only if they are gone for good, see `mooseng-master --alone`"
+    };
+    whole(
+        status.leader == 0,
+        format!("no master leads, and {answer} of {all} voters answer"),
+        remedy,
+    )
+}
+
+fn master_silent(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_masters(status, |master| {
+        let remedy =
+            format!("start it, or replace it and run `mooseng master remove m{}`", master.node);
+        crate::guard!(SILENT_MASTER_NOT_NAMED, !master.answers)
+            .then(|| ("does not answer".to_owned(), remedy))
+    })
+}
+
+fn master_behind(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_masters(status, |master| {
+        let lacks = status.applied_index.saturating_sub(master.last_index);
+        let remedy = "if the number does not fall, check its disk, its link and its log".to_owned();
+        let is_behind = master.answers && master.last_index > 0 && lacks > BEHIND_ENTRIES;
+        is_behind.then(|| (format!("lacks {lacks} entries of the log"), remedy))
+    })
+}
+
+fn master_disk_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let full = status.masters.iter().filter(|master| master.disk_full);
+    let found = |master: &pb::MasterStatus| {
+        let (node, when) = (master.node, if master.leader { "" } else { "whenever it leads, " });
+        let remedy = format!("{when}new files and writes fail with ENOSPC until space is freed");
+        [format!("m{node}"), format!("the disk of master m{node} is nearly full"), remedy]
+    };
+    full.map(found).collect()
+}
+
+/// A lease from the answers of such a voter would end before the next one comes.
+fn master_far(status: &StatusReply, limits: &Limits) -> Vec<Found> {
+    let voters = status.masters.iter().filter(|master| master.voter);
+    let found = voters.max_by_key(|master| master.round_trip_us).and_then(|farthest| {
+        let (node, ms) = (farthest.node, farthest.round_trip_us / 1000);
+        let [heartbeat, least, most] = [2, 6, 12].map(|trips| ms * trips);
+        let remedy = format!(
+            "on all masters set heartbeat_ms = {heartbeat}, election_min_ms = {least} and \
+             election_max_ms = {most} in [limits]"
+        );
+        let text = format!("a round trip to master m{node} takes {ms} ms");
+        (u128::from(ms) * 5 > limits.election_max.as_millis())
+            .then(|| [format!("m{node}"), text, remedy])
+    });
+    Vec::from_iter(found)
+}
+
+fn master_without_vote(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_masters(status, |master| {
+        let remedy = format!("run `mooseng master add {}`", master.address);
+        (!master.voter && !master.observer).then(|| ("has no vote".to_owned(), remedy))
+    })
+}
+
+/// Clocks are compared with their median, so that a wrong leader is named instead of all the others.
+fn wrong_clock(status: &StatusReply, limits: &Limits) -> Vec<Found> {
+    let of_server = |server: &ServerStatus| server.clock_ahead_ms.filter(|_| server.alive);
+    let masters = status.masters.iter().filter_map(|master| master.clock_ahead_ms);
+    let mut all: Vec<i64> = masters.chain(status.servers.iter().filter_map(of_server)).collect();
+    all.sort_unstable();
+    let median = all.get(all.len() / 2).copied().unwrap_or(0);
+    let found = |ahead_ms: Option<i64>| {
+        let (off, way) =
+            (ahead_ms?.abs_diff(median), if ahead_ms? > median { "ahead" } else { "behind" });
+        let text = format!("has a clock that is {} {way}", span(off));
+        (u128::from(off) > limits.clock_off_max.as_millis())
+            .then(|| (text, "run NTP on its machine".to_owned()))
+    };
+    let masters = of_masters(status, |master| found(master.clock_ahead_ms));
+    [masters, of_servers(status, |server| found(of_server(server)))].concat()
+}
+
+fn open_to_all(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let (text, remedy) = if status.has_identity {
+        (
+            "the cluster answers every process",
+            "upgrade the processes that are in clear, and run `mooseng ca enforce`",
+        )
+    } else {
+        ("the cluster has no identity yet and answers every process", "run `mooseng ca create`")
+    };
+    whole(!status.enforced, text.to_owned(), remedy)
+}
+
+fn mixed_versions(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let masters =
+        status.masters.iter().filter(|master| master.answers).map(|master| &master.version);
+    let servers = status.servers.iter().filter(|server| server.alive).map(|server| &server.version);
+    // A server that has just registered has not named its version yet.
+    let named = masters.chain(servers).map(String::as_str).filter(|version| !version.is_empty());
+    let all = Vec::from_iter(named.collect::<BTreeSet<&str>>());
+    whole(
+        all.len() > 1,
+        format!("the daemons run these versions: {}", all.join(", ")),
+        "finish the upgrade",
+    )
+}
+
+// ---- chunkservers ----
+
+fn is_in_use(server: &ServerStatus) -> bool {
+    matches!(server.state(), ServerState::Active | ServerState::Draining)
+}
+
+fn is_missed(server: &ServerStatus) -> bool {
+    server.silent_ms > 0 && server.maintenance_ms == 0 && server.state() != ServerState::Removed
+}
+
+/// Whether the leader knows of each server that it serves or that it does not.
+fn has_heard_all(status: &StatusReply) -> bool {
+    let is_known = |server: &ServerStatus| server.alive || server.starting || server.silent_ms > 0;
+    status.leader != 0 && status.servers.iter().filter(|server| is_in_use(server)).all(is_known)
+}
+
+fn server_silent(status: &StatusReply, limits: &Limits) -> Vec<Found> {
+    of_servers(status, |server| {
+        let dead = span(limits.server_dead.as_millis() as u64);
+        let remedy = format!(
+            "start it, or check its network; a server that is silent for {dead} counts as dead"
+        );
+        (is_missed(server) && is_in_use(server))
+            .then(|| (format!("is silent for {}", span(server.silent_ms)), remedy))
+    })
+}
+
+fn server_dead(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_servers(status, |server| {
+        let remedy = format!(
+            "start it, or run `mooseng chunkserver remove s{}` if it is gone for good",
+            server.server
+        );
+        (server.state() == ServerState::Dead).then(|| ("is dead".to_owned(), remedy))
+    })
+}
+
+/// The labels of several servers that are all silent, while others are not.
+fn silent_labels(status: &StatusReply, are_regions: bool) -> Vec<(String, usize)> {
+    let mut labels: BTreeMap<String, (usize, usize)> = BTreeMap::new();
+    for server in status.servers.iter().filter(|server| server.state() != ServerState::Removed) {
+        let region = region_of(&server.labels);
+        for label in &server.labels {
+            let is_region = !region_of(std::slice::from_ref(label)).is_empty();
+            let name = match (is_region, region) {
+                _ if is_region != are_regions => continue,
+                (true, _) => region.to_owned(),
+                (false, "") => label.clone(),
+                (false, _) => format!("{label} in {region}"),
+            };
+            let (all, missed) = labels.entry(name).or_default();
+            (*all, *missed) = (*all + 1, *missed + usize::from(is_missed(server)));
+        }
+    }
+    let least = if are_regions { 1 } else { 2 };
+    let is_silent = |(all, missed): (usize, usize)| {
+        all == missed && (least..status.servers.len()).contains(&all)
+    };
+    labels
+        .into_iter()
+        .filter(|(_, counts)| is_silent(*counts))
+        .map(|(name, (all, _))| (name, all))
+        .collect()
+}
+
+fn region_silent(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let found = |(region, _): (String, usize)| {
+        let remedy = format!(
+            "check its link and its power; if it is gone, run `mooseng region lost {region}`"
+        );
+        [region.clone(), format!("all chunkservers of region {region} are silent"), remedy]
+    };
+    silent_labels(status, true).into_iter().map(found).collect()
+}
+
+fn rack_silent(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let found = |(label, count): (String, usize)| {
+        let text = format!("all {count} chunkservers with {label} are silent");
+        [label, text, "check the power and the switch that they share".to_owned()]
+    };
+    silent_labels(status, false).into_iter().map(found).collect()
+}
+
+fn one_rack(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    fn rack(server: &ServerStatus) -> Option<(&str, &String)> {
+        let label = server.labels.iter().find(|label| label.starts_with("rack="))?;
+        Some((region_of(&server.labels), label))
+    }
+    let racks: Vec<_> = status
+        .servers
+        .iter()
+        .filter(|server| server.state() != ServerState::Removed)
+        .map(rack)
+        .collect();
+    let Some(Some((_, label))) = racks.first() else { return Vec::new() };
+    let is_one = racks.len() > 1 && racks.iter().all(|rack| *rack == racks[0]);
+    let text = format!(
+        "all chunkservers have the label {label}, so no file survives the loss of that rack"
+    );
+    whole(
+        is_one,
+        text,
+        "correct the labels, or add servers elsewhere; if one rack is intended, leave the label out",
+    )
+}
+
+fn disk_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let mut found = Vec::new();
+    for ServerStatus { server, disks, .. } in status.servers.iter().filter(|server| server.alive) {
+        for disk in disks.iter().filter(|disk| disk.failed) {
+            let name = if disk.path.is_empty() { disk.id() } else { disk.path.clone() };
+            let remedy = format!(
+                "check the disk; if it is lost, restart the chunkserver without it and with --forget-disk {}",
+                disk.id()
+            );
+            found.push([
+                format!("s{server} {name}"),
+                format!("disk {name} of chunkserver s{server} has failed"),
+                remedy,
+            ]);
+        }
+    }
+    found
+}
+
+fn server_slow(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_servers(status, |server| {
+        let remedy = format!(
+            "check its disks and its link, or run `mooseng chunkserver drain s{}`",
+            server.server
+        );
+        let text = format!("delays most writes, by {} ms each", server.delay_us / 1000);
+        (server.alive && server.delay_us > 0).then_some((text, remedy))
+    })
+}
+
+fn server_starting(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_servers(status, |server| {
+        server
+            .starting
+            .then(|| ("is opening its disks".to_owned(), "that can take minutes".to_owned()))
+    })
+}
+
+fn server_draining(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_servers(status, |server| {
+        let (text, remedy) = match server.replicas {
+            _ if !server.alive => ("is being drained".to_owned(), "its replicas are not known now"),
+            0 => ("is drained".to_owned(), "it can be stopped"),
+            left => (format!("is being drained, and has {left} replicas left"), "leave it running"),
+        };
+        (server.state() == ServerState::Draining).then(|| (text, remedy.to_owned()))
+    })
+}
+
+fn server_maintained(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_servers(status, |server| {
+        let remedy = format!("`mooseng chunkserver maintain s{} --end` ends that", server.server);
+        let text = format!("is in maintenance for {} more", span(server.maintenance_ms));
+        (server.maintenance_ms > 0).then_some((text, remedy))
+    })
+}
+
+// ---- space and data ----
+
+/// How many servers could take shards, and how many a new file needs (rule A8).
+fn servers_for_files(status: &StatusReply) -> (usize, usize) {
+    let pb::Layout { data, parity } = status.default_layout.unwrap_or_default();
+    let works = |server: &&ServerStatus| {
+        server.alive
+            && server.state() == ServerState::Active
+            && server.disks.iter().any(|disk| !disk.failed)
+    };
+    let needed = if data == 1 { (1 + parity).min(2) } else { data + parity };
+    (status.servers.iter().filter(works).count(), needed as usize)
+}
+
+fn too_few_servers(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let (have, needed) = servers_for_files(status);
+    let text = format!("new files need {needed} chunkservers, and {have} can take data");
+    whole(has_heard_all(status) && have < needed, text, "start or add chunkservers")
+}
+
+fn disks_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let (have, needed) = servers_for_files(status);
+    let text = "the chunkservers have no room for new files: writes fail with ENOSPC".to_owned();
+    whole(
+        has_heard_all(status) && have >= needed && status.free_bytes == 0,
+        text,
+        "remove files, or add disks",
+    )
+}
+
+fn space_low(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let disks =
+        status.servers.iter().filter(|server| server.alive).flat_map(|server| &server.disks);
+    let sums = |(free, all), disk: &pb::DiskStatus| {
+        (free + u128::from(disk.free_bytes), all + u128::from(disk.total_bytes))
+    };
+    let (free, all): (u128, u128) = disks.filter(|disk| !disk.failed).fold((0, 0), sums);
+    let percent = (free * 100).checked_div(all).unwrap_or(100);
+    let is_low = has_heard_all(status) && status.free_bytes > 0 && percent < LOW_PERCENT;
+    whole(
+        is_low,
+        format!("{percent} % of the chunkservers' disks are free"),
+        "remove files, or add disks",
+    )
+}
+
+fn chunks_unreadable(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let remedy = "bring the missing servers or disks back; `mooseng file at-risk` lists the files";
+    whole(status.unreadable > 0, format!("{} unreadable", chunks(status.unreadable)), remedy)
+}
+
+fn chunks_under_replicated(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let count = status.under_replicated - status.in_maintenance;
+    let remedy = "repair rebuilds bad replicas and those of dead servers; if the number does not fall, add chunkservers or space";
+    whole(count > 0, format!("{} under-replicated", chunks(count)), remedy)
+}
+
+fn chunks_below_policy(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let text = format!(
+        "{} below policy: too many shards in one failure domain, or in the wrong region",
+        chunks(status.below_policy)
+    );
+    whole(
+        status.below_policy > 0,
+        text,
+        "repair moves them; if the number does not fall, add servers or space where they belong",
+    )
+}
+
+/// Copies are late if they are behind by twice as much as they should be.
+fn copies_late(status: &StatusReply, limits: &Limits) -> Vec<Found> {
+    let is_late = |region: &&pb::RegionStatus| {
+        u128::from(region.behind_ms) > (limits.copy_seal * 4).as_millis()
+    };
+    let found = |region: &pb::RegionStatus| {
+        let text =
+            format!("the copies in {} are {} s behind", region.name, region.behind_ms / 1000);
+        [
+            region.name.clone(),
+            text,
+            "check its link, limit and chunkservers in `mooseng region list`".to_owned(),
+        ]
+    };
+    status.regions.iter().filter(is_late).map(found).collect()
+}
+
+fn writes_lost(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let found = |mount: &pb::MountStatus| {
+        let (id, lost) = (mount.session, mount.report.as_ref()?.lost_bytes);
+        let text = format!("mount x{id} on {} has lost {lost} written bytes", mount.host);
+        let remedy = "its log names the files; mounting anew ends this warning".to_owned();
+        (lost > 0).then(|| [format!("x{id}"), text, remedy])
+    };
+    status.mounts.iter().filter_map(found).collect()
+}
+
+fn not_counted(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let text = "the leader does not know the state of all chunkservers and chunks yet".to_owned();
+    let is_unknown = status.leader != 0 && !(status.counted && has_heard_all(status));
+    whole(is_unknown, text, "ask again in a moment")
+}

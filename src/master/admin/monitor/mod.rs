@@ -1,0 +1,250 @@
+//! Tells the administrator the truth: gathers the status, judges it, and records what changes.
+//!
+//! Every master checks the cluster regularly. The leader logs each problem that begins or ends, commits it as an event,
+//! and commits a sample of space and load each minute. Other masters only notice that there is no leader.
+
+pub(in crate::master) mod census;
+pub mod checks;
+pub(super) mod status;
+
+use super::access;
+use super::failure::Failure;
+use crate::ids::Term;
+use crate::master::Shared;
+use crate::master::node::survey::Outage;
+use crate::namespace::tables::{Events, Samples};
+use crate::pb::{self, EventKind, EventRow, Problem, Severity, clip};
+use crate::posix::RULES_MONITOR;
+use crate::seam::{self, Mono, Mutex};
+use crate::tables::View;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time between two samples.
+const SAMPLED_EVERY: Duration = Duration::from_secs(60);
+/// Most events in one command, and most that wait for one.
+const EVENTS_AT_ONCE: usize = 64;
+/// Longest subject and text of an event, bytes.
+const SUBJECT_BYTES_MAX: usize = 128;
+const TEXT_BYTES_MAX: usize = 320;
+
+/// What the checks leave for other tasks, and these for them.
+#[derive(Default)]
+pub(crate) struct Monitor {
+    /// The status of the last check, if this master leads or knows of no leader.
+    latest: Mutex<Option<Arc<pb::StatusReply>>>,
+    /// What has happened since, and is to be committed.
+    happened: Mutex<Vec<EventRow>>,
+}
+
+impl Monitor {
+    /// The status of the last check; `None` while another master leads.
+    pub(crate) fn latest(&self) -> Option<Arc<pb::StatusReply>> {
+        self.latest.lock().clone()
+    }
+
+    /// Records something that has no end, such as an administrator's command.
+    pub(super) fn happened(&self, check: &str, text: &str) {
+        tracing::info!("{}", text.escape_debug());
+        let (check, text, severity) = (check.to_owned(), text.to_owned(), Severity::Note.into());
+        let mut all = self.happened.lock();
+        if all.len() < EVENTS_AT_ONCE {
+            all.push(event(
+                EventKind::Happened,
+                &Problem { check, text, severity, ..Default::default() },
+            ));
+        }
+    }
+}
+
+type Key = (String, String);
+
+fn key(problem: &Problem) -> Key {
+    (problem.check.clone(), clip(&problem.subject, SUBJECT_BYTES_MAX))
+}
+
+fn event(kind: EventKind, problem: &Problem) -> EventRow {
+    let (check, subject) = key(problem);
+    let text = clip(&problem.text, TEXT_BYTES_MAX);
+    let problem =
+        Problem { check, subject, text, severity: problem.severity, remedy: String::new() };
+    EventRow { time_ns: 0, kind: kind.into(), problem: Some(problem) }
+}
+
+/// The problems that have begun and not ended. A change counts when two checks in a row have shown it.
+#[derive(Default)]
+struct Open {
+    problems: BTreeMap<Key, Problem>,
+    /// The problems that the last check alone has found or missed.
+    changing: BTreeSet<Key>,
+}
+
+impl Open {
+    fn record(&mut self, kind: EventKind, problem: &Problem) {
+        match kind {
+            EventKind::Began => _ = self.problems.insert(key(problem), problem.clone()),
+            EventKind::Ended => _ = self.problems.remove(&key(problem)),
+            EventKind::Happened => {}
+        }
+    }
+
+    /// The problems that have begun or ended by this check.
+    fn changes(&mut self, status: &pb::StatusReply) -> Vec<(EventKind, Problem)> {
+        let found: BTreeSet<Key> = status.problems.iter().map(key).collect();
+        let new = status.problems.iter().filter(|one| !self.problems.contains_key(&key(one)));
+        // A leader that does not know all servers yet cannot tell that a problem is over.
+        let is_sure = status.problems.iter().all(|one| one.severity() != Severity::Unknown);
+        let over = self.problems.iter().filter(|(key, _)| is_sure && !found.contains(key));
+        let mut changes: Vec<_> = new.map(|one| (EventKind::Began, one.clone())).collect();
+        changes.extend(over.map(|(_, one)| (EventKind::Ended, one.clone())));
+        let before = std::mem::replace(
+            &mut self.changing,
+            changes.iter().map(|(_, one)| key(one)).collect(),
+        );
+        changes.retain(|(_, one)| before.contains(&key(one)));
+        changes
+    }
+}
+
+/// The state of one master's checks.
+#[derive(Default)]
+struct Watcher {
+    /// The term in which this master last led.
+    term: Term,
+    open: Open,
+    /// When the last sample was taken in that term, and the load until then.
+    sampled: Option<(Mono, pb::Load)>,
+    /// Since when this master has known no leader.
+    leaderless: Option<Mono>,
+    /// Whether an event of this term tells of the time without a leader.
+    told_outage: bool,
+}
+
+/// Runs for as long as the master does.
+pub(in crate::master) async fn run(shared: Arc<Shared>) {
+    if shared.limits.check_period.is_zero() {
+        return;
+    }
+    let checking = async {
+        let mut watcher = Watcher::default();
+        loop {
+            tokio::time::sleep(shared.limits.check_period).await;
+            if let Err(failure) = watcher.check(&shared).await {
+                tracing::debug!("the cluster was not checked: {}", failure.message);
+            }
+        }
+    };
+    tokio::join!(biased; checking, census::run(&shared));
+}
+
+impl Watcher {
+    async fn check(&mut self, shared: &Shared) -> Result<(), Failure> {
+        let (monitor, patience) = (&shared.monitor, shared.limits.server_suspect);
+        if shared.raft.is_unheard_for(patience) {
+            let status = Arc::new(status::own(shared, "no leader is known").await?);
+            if self.leaderless.is_none() {
+                self.leaderless = Some(seam::now() - patience);
+                status.problems.first().inspect(|problem| log(EventKind::Began, problem));
+            }
+            *monitor.latest.lock() = Some(status);
+            return Ok(());
+        }
+        if let Some(since) = self.leaderless.take_if(|_| shared.raft.leader().is_some()) {
+            tracing::info!("the masters have a leader again");
+            let (length, ended_by) = (seam::now().since(since), shared.raft.term());
+            *shared.outage.lock() = Outage { length, ended_by };
+        }
+        if !shared.raft.is_leader_ready() {
+            *monitor.latest.lock() = None;
+            return Ok(());
+        }
+        self.begin_term(shared)?;
+        let status = status::of_cluster(shared).await.map(Arc::new);
+        *monitor.latest.lock() = status.as_ref().ok().cloned();
+        let status = status?;
+        self.tell_outage(shared, &status);
+        self.commit(shared, &status).await
+    }
+
+    /// Records, once in a term, that a master was without a leader before.
+    fn tell_outage(&mut self, shared: &Shared, status: &pb::StatusReply) {
+        let longest = status.masters.iter().max_by_key(|master| master.leaderless_ms);
+        if let Some(master) = longest.filter(|master| master.leaderless_ms > 0 && !self.told_outage)
+        {
+            let (node, time) = (master.node, checks::span(master.leaderless_ms));
+            let text = format!("master m{node} has known no leader for about {time}");
+            shared.monitor.happened("no_leader", &text);
+            self.told_outage = true;
+        }
+    }
+
+    /// A new leader reads from the events which problems earlier leaders have left open.
+    fn begin_term(&mut self, shared: &Shared) -> Result<(), Failure> {
+        let (node, term) = (shared.raft.node(), shared.raft.term());
+        if self.term != term {
+            *self = Watcher { term, ..Watcher::default() };
+            for row in events(shared, &shared.raft.view())?.events {
+                self.open.record(row.kind(), &row.problem.clone().unwrap_or_default());
+            }
+            shared
+                .monitor
+                .happened("new_leader", &format!("master {node} leads in term {}", term.get()));
+        }
+        Ok(())
+    }
+
+    async fn commit(&mut self, shared: &Shared, status: &pb::StatusReply) -> Result<(), Failure> {
+        let (mut changes, now) = (self.open.changes(status), seam::now());
+        changes.truncate(EVENTS_AT_ONCE);
+        let mut events = std::mem::take(&mut *shared.monitor.happened.lock());
+        for (kind, problem) in &changes {
+            log(*kind, problem);
+            self.open.record(*kind, problem);
+            events.push(event(*kind, problem));
+        }
+        let (load, last) = (status.load.unwrap_or_default(), self.sampled);
+        let is_due = last.is_none_or(|(at, _)| now.since(at) >= SAMPLED_EVERY);
+        let sample = (is_due && status.counted && !shared.raft.space_is_low()).then(|| {
+            self.sampled = Some((now, load));
+            let load = Some(load.since(&last.unwrap_or_default().1));
+            pb::SampleRow {
+                time_ns: 0,
+                bytes: status.bytes,
+                free_bytes: status.free_bytes,
+                inodes: status.inodes,
+                load,
+            }
+        });
+        if shared.raft.rules() >= RULES_MONITOR && (sample.is_some() || !events.is_empty()) {
+            let command = pb::proposal::Kind::Monitor(pb::MonitorCmd { events, sample });
+            // If the outcome is unknown, the next check reads from the tables what is open.
+            shared.propose(command).await.inspect_err(|_| self.term = Term::default())?;
+        }
+        Ok(())
+    }
+}
+
+fn log(kind: EventKind, problem: &Problem) {
+    let (check, text) = (&problem.check, problem.text.escape_debug());
+    match (kind, problem.severity()) {
+        (EventKind::Ended, _) => tracing::info!(check, "this is over: {text}"),
+        (_, Severity::Critical) => {
+            tracing::error!(check, "{text}; {}", problem.remedy.escape_debug())
+        }
+        (_, Severity::Warning) => {
+            tracing::warn!(check, "{text}; {}", problem.remedy.escape_debug())
+        }
+        _ => tracing::info!(check, "{text}"),
+    }
+}
+
+/// The events in the tables, the oldest first.
+pub(super) fn events(shared: &Shared, view: &View) -> Result<pb::EventsReply, Failure> {
+    Ok(pb::EventsReply { events: access::rows::<Events>(shared, view, &0)? })
+}
+
+/// The samples in the tables, the oldest first.
+pub(super) fn samples(shared: &Shared, view: &View) -> Result<pb::SamplesReply, Failure> {
+    Ok(pb::SamplesReply { samples: access::rows::<Samples>(shared, view, &0)? })
+}

@@ -1,0 +1,215 @@
+//! Gathers the status of the cluster: masters, chunkservers, mounts, and the redundancy of chunks.
+
+use super::{census, checks};
+use crate::ids::{ChunkId, InodeId, NodeId, ServerId, SessionId};
+use crate::master::Shared;
+use crate::master::admin::failure::Failure;
+use crate::master::admin::{access, linearizable_view};
+use crate::master::chunkservers;
+use crate::master::mounts::statfs;
+use crate::master::node::survey;
+use crate::namespace::tables::{
+    Classes, Counters, Masters, RegionSettings, ServerChunks, SessionLocks, Sessions,
+};
+use crate::pb;
+use crate::seam;
+use crate::tables::{Read, TableError, View};
+
+/// Most rows that are read to count the replicas of a server, or the locked files of a mount.
+const COUNTED_MAX: usize = 1_000;
+/// The checks whose finding is also the reply's `warning`, the most urgent first.
+const WARNINGS: [&str; 3] = ["master_disk_full", "copies_late", "master_far"];
+
+/// The leader's answer.
+pub(in crate::master::admin) async fn of_cluster(
+    shared: &Shared,
+) -> Result<pb::StatusReply, Failure> {
+    let view = linearizable_view(shared).await?;
+    let broken = |error: TableError| Failure::broken(shared, &error);
+    let mut status = local(shared, &view).map_err(broken)?;
+    access::describe(shared, &view, &mut status)?;
+    ask_masters(shared, &mut status.masters).await;
+    let census = census::latest(shared, &view).await.map_err(broken)?;
+    let is_unknown = census.as_ref().is_none_or(|census| !census.is_informed);
+    status.counted = !crate::guard!(UNKNOWN_COUNTS_SHOWN_AS_FINE, is_unknown);
+    status.counted_ms = census.as_ref().map_or(0, |it| seam::now().since(it.at).as_millis() as u64);
+    let mut census = census.unwrap_or_default();
+    (status.chunks, status.deleting) = (census.chunks, census.deleting);
+    (status.unreadable, status.below_policy) = (census.unreadable, census.below_policy);
+    (status.under_replicated, status.in_maintenance) =
+        (census.under_replicated, census.in_maintenance);
+    for (region, limit) in
+        view.get::<RegionSettings>(&0).map_err(broken)?.unwrap_or_default().limits
+    {
+        census.lag.of(&region).bytes_per_second = limit;
+    }
+    status.regions = census.lag.regions();
+    status.servers = servers(shared, &view, true).map_err(broken)?;
+    status.mounts = mounts(shared, &view).map_err(broken)?;
+    status.sessions = status.mounts.len() as u64;
+    status.free_bytes = statfs::free_bytes(shared, &view)?;
+    status.load = Some(shared.leader_state().loads.total());
+    checks::judge(&mut status, &shared.limits);
+    let found = |check| status.problems.iter().find(|problem| problem.check == check);
+    let warning = WARNINGS.into_iter().find_map(found);
+    status.warning = warning.map(|it| format!("{}: {}", it.text, it.remedy)).unwrap_or_default();
+    Ok(status)
+}
+
+/// What this master knows by itself. It is the answer if the leader does not answer, for the reason `why`.
+pub(in crate::master::admin) async fn own(
+    shared: &Shared,
+    why: &str,
+) -> Result<pb::StatusReply, Failure> {
+    let (view, broken) = (shared.raft.view(), |error: TableError| Failure::broken(shared, &error));
+    let mut status = local(shared, &view).map_err(broken)?;
+    access::describe(shared, &view, &mut status)?;
+    status.leader = 0;
+    status.masters.iter_mut().for_each(|master| master.leader = false);
+    status.servers = servers(shared, &view, false).map_err(broken)?;
+    ask_masters(shared, &mut status.masters).await;
+    status.warning = format!("{why}; this is what master {} knows", shared.raft.node());
+    checks::judge(&mut status, &shared.limits);
+    Ok(status)
+}
+
+/// The part of the answer that any master knows.
+fn local(shared: &Shared, view: &View) -> Result<pb::StatusReply, TableError> {
+    let leader = shared.raft.leader().map_or(0, |(node, _)| node.get());
+    let counters = view.get::<Counters>(&0)?.unwrap_or_default();
+    let metrics = shared.raft.metrics();
+    Ok(pb::StatusReply {
+        cluster: shared.cluster.to_string(),
+        leader,
+        term: shared.raft.term().get(),
+        applied_index: shared.raft.applied().get(),
+        masters: masters(shared, view)?,
+        region_order: view.get::<RegionSettings>(&0)?.unwrap_or_default().order,
+        epoch: shared.raft.epoch(),
+        inodes: counters.inodes,
+        bytes: counters.bytes,
+        log_fsyncs: metrics.fsyncs,
+        log_operations: metrics.operations,
+        default_layout: view.get::<Classes>(&0)?.and_then(|class| class.layout),
+        ..Default::default()
+    })
+}
+
+/// The members of the group, as this master knows them.
+pub(crate) fn masters(shared: &Shared, view: &View) -> Result<Vec<pb::MasterStatus>, TableError> {
+    let (raft, leader) = (&shared.raft, shared.raft.leader().map(|(node, _)| node));
+    let all = raft.members().into_iter().map(|member| {
+        let row = view.get::<Masters>(&member.node)?.unwrap_or_default();
+        Ok(pb::MasterStatus {
+            node: member.node.get(),
+            address: member.address,
+            voter: member.voter,
+            leader: Some(member.node) == leader,
+            region: row.region,
+            observer: row.observer,
+            round_trip_us: raft.round_trip(member.node).map_or(0, |time| time.as_micros() as u64),
+            ..Default::default()
+        })
+    });
+    all.collect()
+}
+
+/// Adds what the masters say about themselves.
+pub(crate) async fn ask_masters(shared: &Shared, masters: &mut [pb::MasterStatus]) {
+    let (mut others, began) = (shared.raft.members(), seam::now());
+    others.retain(|member| member.node != shared.raft.node());
+    let mut answers = survey::survey(&shared.pool, &others, shared.limits.election_max).await;
+    answers.insert(shared.raft.node(), survey::describe(shared));
+    // Each answer was given at some time of the survey.
+    let (own_ms, took_ms) =
+        (seam::wall_ns() / 1_000_000, seam::now().since(began).as_millis() as u64);
+    for master in masters {
+        let Some(answer) = answers.remove(&NodeId(master.node)) else { continue };
+        (master.answers, master.disk_full) = (true, answer.disk_full);
+        (master.region, master.last_index) = (answer.region, answer.last_index);
+        master.leaderless_ms = answer.leaderless_ms;
+        master.version = pb::named_version(&answer.version);
+        let nearest = answer.clock_ms.clamp(own_ms.saturating_sub(took_ms), own_ms);
+        master.clock_ahead_ms =
+            (answer.clock_ms > 0).then(|| answer.clock_ms.wrapping_sub(nearest).cast_signed());
+    }
+}
+
+/// The chunkservers. Only a master that `leads` hears from them.
+fn servers(shared: &Shared, view: &View, leads: bool) -> Result<Vec<pb::ServerStatus>, TableError> {
+    let (rows, now_ns) = (chunkservers::rows(shared)?, shared.raft.clock_ns());
+    let leader = &mut *shared.leader_state();
+    let is_current = leads && leader.term == shared.raft.term();
+    let server = |row: pb::ServerRow| {
+        let id = ServerId(row.id);
+        let beat = leader.beats.get(id).filter(|_| leads);
+        let disks = beat.map(|beat| beat.disks().to_vec()).unwrap_or_default();
+        let (silence, (version, clock_ahead_ms)) =
+            (leader.beats.silence(id), leader.beats.about(id));
+        let is_silent = is_current && silence >= shared.limits.server_suspect;
+        let in_tables = || {
+            let (from, to) = ((id, ChunkId(0)), (ServerId(row.id + 1), ChunkId(0)));
+            view.range::<ServerChunks>(&from, Some(&to)).take(COUNTED_MAX).count() as u64
+        };
+        // Zero replicas would tell the administrator to stop a draining server.
+        let is_guessed =
+            crate::guard!(UNHEARD_SERVER_SHOWN_AS_EMPTY, disks.is_empty() && row.draining);
+        pb::ServerStatus {
+            server: row.id,
+            alive: beat.is_some() && leader.beats.alive(id, &shared.limits),
+            starting: leads && leader.beats.starting(id) && !is_silent,
+            replicas: if is_guessed {
+                in_tables()
+            } else {
+                disks.iter().map(|disk| disk.replicas).sum()
+            },
+            silent_ms: if is_silent { silence.as_millis() as u64 } else { 0 },
+            delay_us: leader.loads.delay_us(row.id, seam::now()),
+            maintenance_ms: row.maintained_until_ns.saturating_sub(now_ns) / 1_000_000,
+            version,
+            clock_ahead_ms,
+            state: row.state,
+            address: row.address,
+            labels: row.labels,
+            disks,
+        }
+    };
+    Ok(rows.into_iter().map(server).collect())
+}
+
+fn mounts(shared: &Shared, view: &View) -> Result<Vec<pb::MountStatus>, TableError> {
+    let mut mounts = Vec::new();
+    for row in view.range::<Sessions>(&SessionId(0), None) {
+        let (id, row) = row?;
+        if row.ended {
+            continue;
+        }
+        let (from, to) = ((id, InodeId(0)), (SessionId(row.id + 1), InodeId(0)));
+        let locked_files =
+            view.range::<SessionLocks>(&from, Some(&to)).take(COUNTED_MAX).count() as u64;
+        let leader = shared.leader_state();
+        let reported = leader.loads.of(id);
+        mounts.push(pb::MountStatus {
+            session: row.id,
+            host: row.host,
+            export: row.export,
+            locked_files,
+            silent_ms: leader.sessions.silence(id).as_millis() as u64,
+            report: reported.map(|mount| mount.report.clone()),
+            rate: reported.map(|mount| mount.rate),
+        });
+    }
+    Ok(mounts)
+}
+
+/// Active servers whose full report of their current boot has not arrived, or has not been compared to its end.
+pub(crate) fn unreported(shared: &Shared) -> Vec<ServerId> {
+    // If a table can not be read, the next access that reports the error ends this master.
+    let rows = chunkservers::rows(shared).unwrap_or_default().into_iter();
+    let active = rows.filter(|row| row.state() == pb::ServerState::Active);
+    let leader = shared.leader_state();
+    let is_compared = |id: ServerId| {
+        leader.beats.get(id).is_some_and(|beat| leader.reports.is_compared(id, beat.incarnation()))
+    };
+    active.map(|row| ServerId(row.id)).filter(|id| !is_compared(*id)).collect()
+}

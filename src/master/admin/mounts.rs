@@ -1,0 +1,42 @@
+//! The administrator's calls about mounts and their locks.
+
+use super::failure::Failure;
+use super::{files, linearizable_view};
+use crate::ids::{InodeId, SessionId};
+use crate::master::Shared;
+use crate::master::mounts::sessions;
+use crate::namespace::tables::{Locks, Sessions};
+use crate::pb;
+use crate::tables::Read;
+use std::sync::Arc;
+use tonic::Code;
+
+/// Ends a session, with its locks, leases and pins.
+pub(super) async fn evict(shared: &Arc<Shared>, session: SessionId) -> Result<u64, Failure> {
+    let row = linearizable_view(shared).await?.get::<Sessions>(&session);
+    match row.map_err(|error| Failure::broken(shared, &error))? {
+        Some(row) if row.ended => {}
+        Some(_) => _ = sessions::end(shared, session, true).await?,
+        None => {
+            let text = format!("there is no mount {session}: see `mooseng mounts`");
+            return Err(Failure::new(Code::NotFound, text));
+        }
+    }
+    Ok(session.get())
+}
+
+/// The locks on a file, and the requests that wait. Resolving the path makes a holder hand its locks over (rule F6).
+pub(super) async fn locks(
+    shared: &Shared,
+    request: &pb::FileInfoRequest,
+) -> Result<pb::LocksReply, Failure> {
+    let (view, attr) = files::resolve(shared, request.base, &request.path).await?;
+    let (mut reply, broken) = (pb::LocksReply::default(), |error| Failure::broken(shared, &error));
+    for row in view.range::<Locks>(&(InodeId(attr.inode), 0), Some(&(InodeId(attr.inode + 1), 0))) {
+        let (_, row) = row.map_err(broken)?;
+        let session = view.get::<Sessions>(&SessionId(row.session)).map_err(broken)?;
+        reply.hosts.insert(row.session, session.unwrap_or_default().host);
+        reply.locks.push(row);
+    }
+    Ok(reply)
+}

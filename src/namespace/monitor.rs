@@ -1,0 +1,74 @@
+//! What the tables keep for administrators: the latest events, samples of space and load, and times of maintenance.
+
+use super::state::{Outcome, State};
+use super::tables::{Events, Samples, Servers};
+use crate::errno::Errno;
+use crate::ids::ServerId;
+use crate::pb;
+use crate::tables::Read;
+
+/// Number of events that are kept.
+pub const EVENTS_KEPT: u64 = 4096;
+const MINUTE_NS: u64 = 60_000_000_000;
+const DAY: u64 = 24 * 60;
+/// Samples that are older than the first number of minutes are thinned to one in the second number of minutes.
+const THINNED: [(u64, u64); 2] = [(DAY, 15), (30 * DAY, 360)];
+/// Samples are kept for this many minutes.
+const SAMPLES_KEPT: u64 = 730 * DAY;
+
+impl State<'_> {
+    /// Appends events and a sample, at the time of the command.
+    pub fn monitor(&mut self, cmd: &pb::MonitorCmd) -> Outcome<()> {
+        let time_ns = self.now.max(0).cast_unsigned();
+        for event in &cmd.events {
+            let number = self.counters.events;
+            self.counters.events += 1;
+            self.db.put::<Events>(&number, &pb::EventRow { time_ns, ..event.clone() })?;
+            if let Some(oldest) = number.checked_sub(EVENTS_KEPT) {
+                self.db.delete::<Events>(&oldest)?;
+            }
+        }
+        cmd.sample.map_or(Ok(()), |sample| self.add_sample(pb::SampleRow { time_ns, ..sample }))
+    }
+
+    /// The key is the minute. If the clock has gone back, the sample replaces the newest one.
+    fn add_sample(&mut self, mut sample: pb::SampleRow) -> Outcome<()> {
+        let last = self.counters.sampled_minute;
+        let minute = last.max(sample.time_ns / MINUTE_NS);
+        let before = self.db.get::<Samples>(&last)?.and_then(|row| row.load);
+        sample.load.get_or_insert_default().add(&before.unwrap_or_default());
+        self.db.put::<Samples>(&minute, &sample)?;
+        self.counters.sampled_minute = minute;
+        for (age, step) in THINNED {
+            let from = last.saturating_sub(age) / step * step;
+            let old = self.minutes(from, minute.saturating_sub(age))?;
+            for pair in old.windows(2).filter(|pair| pair[0] / step == pair[1] / step) {
+                self.db.delete::<Samples>(&pair[1])?;
+            }
+        }
+        for old in self.minutes(0, minute.saturating_sub(SAMPLES_KEPT))? {
+            self.db.delete::<Samples>(&old)?;
+        }
+        Ok(())
+    }
+
+    fn minutes(&self, from: u64, to: u64) -> Outcome<Vec<u64>> {
+        let rows = self.db.range::<Samples>(&from, Some(&to));
+        Ok(rows.map(|row| row.map(|(minute, _)| minute)).collect::<Result<_, _>>()?)
+    }
+
+    /// Begins or ends the maintenance of servers. ENOENT if one of them is unknown.
+    pub fn maintain(&mut self, cmd: &pb::MaintainCmd) -> Outcome<()> {
+        let mut rows = Vec::new();
+        for server in &cmd.servers {
+            rows.push(self.db.get::<Servers>(&ServerId(*server))?.ok_or(Errno::ENOENT)?);
+        }
+        let until =
+            self.now.max(0).cast_unsigned().saturating_add(cmd.for_ms.saturating_mul(1_000_000));
+        for mut row in rows {
+            row.maintained_until_ns = if cmd.for_ms == 0 { 0 } else { until };
+            self.db.put::<Servers>(&ServerId(row.id), &row)?;
+        }
+        Ok(())
+    }
+}
