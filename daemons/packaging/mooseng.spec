@@ -1,0 +1,51 @@
+# `build rpm` defines `tree`, the files to pack, and `release_version`.
+%global debug_package %{nil}
+%global __os_install_post %{nil}
+%global _build_id_links none
+%global units mooseng-master.service mooseng-chunkserver.service
+
+Name: mooseng
+Version: %{release_version}
+Release: 1
+Summary: POSIX filesystem over many machines
+License: Apache-2.0
+Requires(post): /usr/bin/systemd-sysusers
+Recommends: fuse3
+
+%description
+Masters replicate the namespace, chunkservers store the bytes of files as
+copies or erasure-coded, and applications use a FUSE mount. This package has
+both daemons, the mount and the administrator's command.
+
+%install
+cp -a %{tree}/. %{buildroot}
+
+%post
+systemd-sysusers mooseng.conf
+if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
+
+%preun
+if [ "$1" = 0 ]; then
+    systemctl --no-reload disable %{units} || :
+    if [ -d /run/systemd/system ]; then systemctl stop %{units} || :; fi
+fi
+
+%postun
+if [ -d /run/systemd/system ]; then
+    systemctl daemon-reload || :
+    if [ "$1" != 0 ]; then systemctl try-restart %{units} || :; fi
+fi
+
+%files
+%dir /etc/mooseng
+%config(noreplace) /etc/mooseng/mooseng.toml
+/usr/bin/*
+/usr/sbin/*
+/usr/lib/systemd/system/*
+/usr/lib/sysusers.d/*
+/usr/share/bash-completion/completions/*
+/usr/share/fish/vendor_completions.d/*
+/usr/share/zsh/site-functions/*
+/usr/share/mooseng
+%doc /usr/share/doc/mooseng
+%doc /usr/share/man/man?/*
