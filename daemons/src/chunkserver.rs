@@ -94,7 +94,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         .build();
     let runtime = runtime.map_err(Fail::runtime)?;
     let outcome = runtime.block_on(async {
-        signals::reopen_log_at_hangup(cli.config.as_deref())?;
+        signals::reopen_log_at_hangup(cli.config.as_deref(), config.log.clone())?;
         serve(plan, &dirs, metrics.as_deref()).await
     });
     runtime.shutdown_timeout(std::time::Duration::from_secs(5));

@@ -3,6 +3,7 @@
 use crate::config::{Log, LogFormat};
 use crate::fail::Fail;
 use mooseng::seam::Mutex;
+use rustix::fs::Stat;
 use std::fmt::Display;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -11,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
@@ -49,7 +51,7 @@ pub fn start(log: &Log) -> Result<(), Fail> {
     let (filter, level) = reload::Layer::new(targets);
     let layer = fmt::layer().with_writer(Lines).with_ansi(false);
     let layer = match log.format {
-        LogFormat::Text => layer.boxed(),
+        LogFormat::Text => layer.with_timer(Time { is_journal: is_journal() }).boxed(),
         LogFormat::Json => layer.json().boxed(),
     };
     let _ = STARTED.set((level, std::env::current_dir().unwrap_or_default()));
@@ -78,6 +80,25 @@ fn targets(log: &Log) -> Result<Targets, Fail> {
         None => DEFAULT_LEVEL.to_owned(),
     };
     level.parse().map_err(|e| wrong(log.level.as_deref().unwrap_or_default(), &e))
+}
+
+/// Whether standard error leads to the journal. A program may have inherited the variable without the stream.
+fn is_journal() -> bool {
+    let named = |stream: Stat| format!("{}:{}", stream.st_dev, stream.st_ino);
+    let own = rustix::fs::fstat(io::stderr()).ok().map(named);
+    own.is_some() && own == std::env::var("JOURNAL_STREAM").ok()
+}
+
+/// Writes the time of a line, unless syslog or the journal add it themselves.
+struct Time {
+    is_journal: bool,
+}
+
+impl FormatTime for Time {
+    fn format_time(&self, to: &mut fmt::format::Writer<'_>) -> std::fmt::Result {
+        let is_added = matches!(&*SINK.lock(), Sink { file: None, syslog } if syslog.is_some() || self.is_journal);
+        if is_added { Ok(()) } else { SystemTime.format_time(to) }
+    }
 }
 
 struct Lines;

@@ -107,7 +107,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         alone::go(&plan, lost)?;
     }
     runtime.block_on(async {
-        signals::reopen_log_at_hangup(cli.config.as_deref())?;
+        signals::reopen_log_at_hangup(cli.config.as_deref(), config.log.clone())?;
         serve(plan, metrics.as_deref(), failed).await
     })
 }

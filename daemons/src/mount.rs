@@ -25,6 +25,8 @@ const NAME: &str = "mooseng-mount";
 const REMOUNT: &str = "remount";
 /// Line by which the background process reports that the mount is up.
 const READY: &str = "mounted";
+/// After a signal the mount stays in place for at most this time, while it writes back.
+const WRITTEN_BACK_WITHIN: Duration = Duration::from_secs(10);
 /// After an unmount the process serves open files for at most this time.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -164,6 +166,11 @@ fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
         ));
     }
     flags.metrics = nodes::metrics_address(flags.metrics.as_deref(), address::MOUNT_METRICS_PORT)?;
+    if let Some(region) = flags.region.as_ref().filter(|it| it.is_empty() || it.contains('=')) {
+        return Err(Fail::usage(format!(
+            "region={region}: name a region as `mooseng region list` shows it"
+        )));
+    }
     mooseng_fuse::check_options(&options).map_err(Fail::usage)?;
     let mount = mooseng_fuse::check_mount_point(dir.as_ref()).map_err(Fail::new)?;
     let detach = if !cli.background_child {
@@ -236,7 +243,7 @@ fn is_known(option: &str) -> bool {
 
 async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
     let mut stop = Stop::catch()?;
-    signals::reopen_log_at_hangup(plan.flags.config.as_deref())?;
+    signals::reopen_log_at_hangup(plan.flags.config.as_deref(), config.log.clone())?;
     let listener = metrics::listen(plan.flags.metrics.as_deref(), "the option metrics=").await?;
     let limits = Arc::new(config.limits.limits()?);
     let (admission, report) = waiting::watched(plan.admission, &plan.masters);
@@ -283,7 +290,7 @@ async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
     let sample =
         || Sample { client: client.stats(), open_files: client.open_files(), requests: requests() };
     tokio::select! {
-        () = serve_until_unmounted(mounted, &mut stop) => {}
+        () = serve_until_unmounted(mounted, &client, &mut stop) => {}
         never = metrics::serve(listener, METRICS, sample) => match never {},
     }
     let outcome = client.end().await;
@@ -313,7 +320,7 @@ async fn prepare(client: &Client, flags: &OptionFlags) -> Result<(), Fail> {
 }
 
 /// Serves the mount until umount(8) has removed it, or a signal makes this process unmount.
-async fn serve_until_unmounted(mut mounted: Mounted, stop: &mut Stop) {
+async fn serve_until_unmounted(mut mounted: Mounted, client: &Client, stop: &mut Stop) {
     let signal = tokio::select! {
         biased;
         signal = stop.wait() => signal,
@@ -326,6 +333,8 @@ async fn serve_until_unmounted(mut mounted: Mounted, stop: &mut Stop) {
         }
     };
     tracing::info!(signal, "signal received: the mount ends");
+    // A supervisor that sees the mount gone may stop the network or the local daemons. `Client::end` reports a failure.
+    _ = tokio::time::timeout(WRITTEN_BACK_WITHIN, client.write_back_all()).await;
     if let Err(error) = mounted.unmount(PATIENCE).await {
         tracing::warn!(%error, "the unmount is not complete: the process ends all the same");
     }

@@ -1,6 +1,6 @@
 //! SIGTERM and SIGINT ask a program to end cleanly, and SIGHUP to reopen its log. A daemon tells systemd when it serves.
 
-use crate::config::Config;
+use crate::config::{Config, Log};
 use crate::fail::Fail;
 use crate::logging;
 use std::os::linux::net::SocketAddrExt;
@@ -31,16 +31,22 @@ impl Stop {
     }
 }
 
-/// From now on SIGHUP reads this configuration again, and applies its `[log]`. Needs a tokio runtime.
-pub fn reopen_log_at_hangup(file: Option<&Path>) -> Result<(), Fail> {
+/// From now on SIGHUP reads this configuration again, and applies its `[log]`. `log` is the one in force. Needs a
+/// tokio runtime.
+pub fn reopen_log_at_hangup(file: Option<&Path>, mut log: Log) -> Result<(), Fail> {
     let mut hangups = catch(SignalKind::hangup())?;
     // A mount leaves its directory later.
     let file = file.map(|file| std::path::absolute(file).unwrap_or(file.to_owned()));
     tokio::spawn(async move {
         while hangups.recv().await.is_some() {
-            match Config::load(file.as_deref()).and_then(|config| logging::start(&config.log)) {
+            let apply = |config: Config| logging::start(&config.log).map(|()| log = config.log);
+            match Config::load(file.as_deref()).and_then(apply) {
                 Ok(()) => tracing::info!("SIGHUP received: the log is reopened"),
-                Err(fail) => tracing::error!("SIGHUP received, but the log stays as it is: {fail}"),
+                Err(fail) => {
+                    // logrotate has moved the file away all the same.
+                    _ = logging::start(&log);
+                    tracing::error!("SIGHUP received, but the log keeps its settings: {fail}");
+                }
             }
         }
     });

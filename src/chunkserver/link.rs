@@ -233,6 +233,7 @@ impl Link {
             disks: self.shared.disks(),
             pending_writes: self.shared.pending(),
             bad: bad.iter().map(|id| id.to_pb()).collect(),
+            leaving: self.shared.leaving().iter().map(|id| id.to_pb()).collect(),
             starting: false,
             highest_term: self.shared.terms.highest().get(),
             roster_version: self.shared.pool.trust().credential().roster().version,
@@ -246,6 +247,7 @@ impl Link {
             Some(reply) if reply.errno == 0 => {
                 self.shared.terms.obey(Term(reply.term));
                 self.shared.tickets.learn(&reply.ticket_keys, &self.shared.limits);
+                self.shared.drain(&reply.draining_disks);
                 self.masters.heard(reply.roster_version);
                 // The leader asks until it has a complete report. One that is under way for this leader goes on.
                 let under_way = self.report.as_ref().is_some_and(|r| r.term == reply.term);

@@ -5,6 +5,7 @@
 //! ([`scrub`]). It decides nothing about chunks: the masters' committed state says which replicas exist, how long they
 //! are and which are deleted.
 
+mod draining;
 mod handler;
 mod link;
 mod masters;
@@ -128,6 +129,7 @@ struct Shared {
     paused: paused::Paused,
     /// One for each disk.
     scrubs: Vec<Mutex<scrub::Progress>>,
+    draining: Mutex<draining::Draining>,
     counters: Counters,
 }
 
@@ -216,6 +218,7 @@ impl Chunkserver {
             scrubs: writers.iter().map(|_| Mutex::default()).collect(),
             writers,
             placing: Mutex::default(),
+            draining: Mutex::default(),
             pool,
             known: Mutex::new(known),
             rebuilds: Semaphore::new(config.limits.rebuilds_at_once),
@@ -464,7 +467,9 @@ impl Shared {
     /// promptly and have `wanted` bytes free. If there are none, it is among all disks with that much room, and if
     /// there are none of these either, among all with any room.
     fn disk_with_room(&self, wanted: u64) -> Result<usize, StoreError> {
-        let free: Vec<u64> = self.writers.iter().map(|writer| writer.store().load().free).collect();
+        let free =
+            |disk| if self.is_draining(disk) { 0 } else { self.writers[disk].store().load().free };
+        let free: Vec<u64> = (0..self.writers.len()).map(free).collect();
         let roomy: Vec<u64> = free.iter().map(|f| if *f >= wanted { *f } else { 0 }).collect();
         let answers = |disk: usize| !self.writers[disk].store().lags();
         let prompt = roomy.iter().enumerate().map(|(i, free)| if answers(i) { *free } else { 0 });
@@ -493,8 +498,8 @@ impl Shared {
     }
 
     fn disks(&self) -> Vec<pb::DiskStatus> {
-        let status = |(writer, scrub): (&Arc<Writer>, &Mutex<scrub::Progress>)| {
-            let (load, scrub) = (writer.store().load(), *scrub.lock());
+        let status = |(disk, writer): (usize, &Arc<Writer>)| {
+            let (load, scrub) = (writer.store().load(), *self.scrubs[disk].lock());
             pb::DiskStatus {
                 disk: load.disk.0.to_vec().into(),
                 total_bytes: load.total,
@@ -502,12 +507,13 @@ impl Shared {
                 failed: load.failed,
                 replicas: load.replicas,
                 path: writer.store().describe(),
+                draining: self.is_draining(disk),
                 scrubbed: scrub.checked.unwrap_or(0),
                 scrubbing: scrub.checked.is_some(),
                 scrub_age_ms: scrub.ended.map(|at| seam::now().since(at).as_millis() as u64),
             }
         };
-        self.writers.iter().zip(&self.scrubs).map(status).collect()
+        self.writers.iter().enumerate().map(status).collect()
     }
 
     fn pending(&self) -> u64 {

@@ -31,7 +31,7 @@ mod testing;
 pub use node::alone::{AloneError, go_alone};
 pub use node::superblock::{IdentityError, format, found};
 
-use crate::admission::{Admission, Keeper, Keeping, Process};
+use crate::admission::{Admission, Keeper, Keeping, NotAdmitted, Process};
 use crate::ids::{NodeId, Term, Uuid};
 use crate::latency::Latency;
 use crate::limits::Limits;
@@ -157,6 +157,7 @@ struct LeaderState {
     bad: chunks::bad_replicas::BadReplicas,
     claims: chunks::claims::Claims,
     due: chunks::due::Due,
+    leaving: chunks::leaving::Leaving,
     unsent_seals: chunks::seals::UnsentSeals,
     newest_key: access::authority::NewestKey,
     signed: access::gate::Signed,
@@ -403,7 +404,15 @@ async fn enter(
     if member.node == 0 {
         let refused =
             |why| StartError::Credential(format!("no master has admitted this one: {why}"));
-        keeper.enter(superblock::JOIN_DEADLINE).await.map_err(refused)?;
+        // The first reason goes to the log, because the start would otherwise be silent for a minute.
+        match keeper.enter(superblock::JOIN_DEADLINE / 12).await {
+            Err(why @ NotAdmitted::Unreachable(_)) => {
+                tracing::warn!("no master has admitted this one yet: {why}");
+                keeper.enter(superblock::JOIN_DEADLINE).await
+            }
+            decided => decided,
+        }
+        .map_err(refused)?;
     }
     Ok((keeper.pool().clone(), Some(keeper.spawn())))
 }

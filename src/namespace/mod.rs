@@ -158,13 +158,14 @@ impl State<'_> {
             {
                 return Err(Errno::EINVAL.into());
             }
-            Kind::Monitor(_) | Kind::Maintain(_) | Kind::RemoveClass(_)
+            Kind::Monitor(_) | Kind::Maintain(_) | Kind::DrainDisk(_) | Kind::RemoveClass(_)
                 if self.rules < RULES_MONITOR =>
             {
                 return Err(Errno::EINVAL.into());
             }
             Kind::Monitor(cmd) => return self.monitor(cmd).map(|()| None),
             Kind::Maintain(cmd) => return self.maintain(cmd).map(|()| None),
+            Kind::DrainDisk(cmd) => return self.drain_disk(cmd).map(|()| None),
             Kind::RemoveClass(name) => Reply::Id(self.remove_class(name)?),
             Kind::PromoteCopy(cmd) => Reply::Chunk(self.promote_copy(cmd)?),
             Kind::Regions(cmd) => return self.change_regions(cmd).map(|()| None),

@@ -141,8 +141,23 @@ impl State<'_> {
         }
         row.labels.clone_from(&cmd.labels);
         row.disks.clone_from(&cmd.disks);
+        row.draining_disks.retain(|disk| cmd.disks.contains(disk));
         self.db.put::<Servers>(&ServerId(row.id), &row)?;
         Ok(row.id)
+    }
+
+    /// Begins or ends the drain of a disk. ENOENT if the server has no such disk, EBUSY if it would have no other one left.
+    pub fn drain_disk(&mut self, cmd: &pb::DrainDiskCmd) -> Outcome<()> {
+        let row = self.db.get::<Servers>(&ServerId(cmd.server))?;
+        let mut row = row.filter(|row| row.disks.contains(&cmd.disk)).ok_or(Errno::ENOENT)?;
+        row.draining_disks.retain(|disk| *disk != cmd.disk);
+        if !cmd.cancel {
+            row.draining_disks.push(cmd.disk.clone());
+            if row.draining_disks.len() >= row.disks.len() {
+                return Err(Errno::EBUSY.into());
+            }
+        }
+        Ok(self.db.put::<Servers>(&ServerId(row.id), &row)?)
     }
 
     /// Declares a server active, draining or dead. Only the server's row changes, however many chunks it has: repair

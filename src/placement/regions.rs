@@ -196,6 +196,40 @@ impl Regions<'_> {
         self.moving(chunk, bad, moved, target)
     }
 
+    /// The step that takes a replica or copy off a disk that is being drained. It goes to another disk of its server if
+    /// one has room, which keeps the chunk's failure domains, and otherwise to another server.
+    pub fn vacate(
+        &self,
+        chunk: &pb::Chunk,
+        bad: &BTreeSet<ReplicaKey>,
+        moved: &pb::Replica,
+        seed: u64,
+    ) -> Repair {
+        match chunk.state() {
+            pb::ChunkState::Open => return Repair::Seal,
+            pb::ChunkState::Sealed => {}
+            _ => return Repair::Nothing,
+        }
+        let layout = Layout::try_from(&chunk.layout.unwrap_or_default());
+        let length = layout.map_or(0, |layout| layout.shard_len(chunk.committed_len));
+        let own = ServerId(moved.server);
+        let has_room = self.servers.get(&own).is_some_and(|it| it.candidate(own).can_take(length));
+        let taken = servers_of(chunk.stored());
+        let near =
+            self.candidates(|it| self.region(it) == self.region(own) && !taken.contains(&it));
+        let others = other_shards(chunk, self.servers, bad, moved.shard);
+        let target =
+            if has_room { Some(own) } else { choose_one(&near, &others, length, seed).ok() };
+        match target.and_then(|target| self.moving(chunk, bad, moved, target)) {
+            Some(Repair::Rebuild { shard, old, target, sources })
+                if chunk.copies.contains(moved) =>
+            {
+                Repair::Copy { shard, old, target, sources }
+            }
+            step => step.unwrap_or(Repair::Blocked),
+        }
+    }
+
     fn moving(
         &self,
         chunk: &pb::Chunk,

@@ -166,6 +166,8 @@ impl Masters {
             if round > 0 {
                 tokio::time::sleep(PAUSE).await;
             }
+            // What a master has said explains more than the silence of a later one.
+            let mut said = None;
             for Service { grpc, master } in &self.services {
                 let failed = |reason: &str, answered| {
                     let line = format!("the last one tried was {grpc}: {reason}");
@@ -185,11 +187,11 @@ impl Masters {
                         last = failed(&root_cause(&status), false);
                     }
                     Err(status) if may_succeed_later(status.code()) => {
-                        last = failed(status.message(), true);
+                        said = Some(failed(status.message(), true));
                     }
                     Err(status) if status.code() == Code::Unauthenticated => {
                         login.refused(status.message()).await?;
-                        last = failed(status.message(), true);
+                        said = Some(failed(status.message(), true));
                     }
                     Err(status) if status.code() == Code::Unimplemented => {
                         return Err(Fail::new(format!(
@@ -199,6 +201,7 @@ impl Masters {
                     Err(status) => return Err(Fail::new(status.message())),
                 }
             }
+            last = said.unwrap_or(last);
         }
         if last.answered {
             return Err(Fail::new(format!("no master could carry this out; {}", last.line)));

@@ -1,11 +1,11 @@
 //! Mounts, locks, events, samples, files at risk, and maintenance.
 
-use super::regions::Unreadable;
 use super::status::{Status, severity_name};
 use super::{Masters, Target};
 use crate::fail::Fail;
+use bytes::Bytes;
 use mooseng::pb::{self, region_of};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use std::collections::BTreeSet;
 
 /// The session of a mount. The optional fields are unknown for mounts of older versions.
@@ -57,7 +57,7 @@ impl From<pb::MountStatus> for Mount {
             mount: mount.session,
             locked_files: mount.locked_files,
             silent_seconds: if is_heard { 0 } else { mount.silent_ms / 1000 },
-            dir: report.map(|report| report.dir.clone()),
+            dir: report.map(|report| report.dir.clone()).filter(|dir| !dir.is_empty()),
             version: report.map(|report| report.version.clone()),
             open_files: report.map(|report| report.open_files),
             dirty_bytes: report.map(|report| report.dirty_bytes),
@@ -116,10 +116,16 @@ pub(crate) struct Sample {
 /// The paths of the files that cannot be read, and of those that can but have no redundancy.
 #[derive(Serialize)]
 pub(crate) struct AtRisk {
-    pub unreadable: Vec<String>,
-    pub no_redundancy: Vec<String>,
+    #[serde(serialize_with = "as_texts")]
+    pub unreadable: Vec<Bytes>,
+    #[serde(serialize_with = "as_texts")]
+    pub no_redundancy: Vec<Bytes>,
     /// False if there may be more.
     pub complete: bool,
+}
+
+fn as_texts<S: Serializer>(paths: &[Bytes], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(paths.iter().map(|path| String::from_utf8_lossy(path)))
 }
 
 /// The servers whose maintenance a call has begun or ended.
@@ -168,7 +174,9 @@ impl Masters {
     pub(crate) async fn list_mounts(&self) -> Result<Vec<Mount>, Fail> {
         let status = self.status().await?;
         if status.leader == 0 {
-            return Err(Fail::new(format!("only a leader knows the mounts: {}", status.warning)));
+            return Err(Fail::new(
+                "no master leads, and only a leader knows the mounts: see `mooseng health`",
+            ));
         }
         if status.mounts.len() as u64 != status.sessions {
             return Err(Fail::new("the leader is too old to list mounts: upgrade the masters"));
@@ -226,7 +234,7 @@ impl Masters {
             let request = pb::AtRiskRequest { without: without.to_vec(), spare };
             self.call(request, |mut to, request| async move { to.list_at_risk(request).await })
         };
-        let (lost, mut bare) = (Unreadable::from(list(0).await?), Unreadable::from(list(1).await?));
+        let (lost, mut bare) = (list(0).await?, list(1).await?);
         let known: BTreeSet<_> = lost.unreadable.iter().collect();
         bare.unreadable.retain(|path| !known.contains(path));
         let complete = lost.complete && bare.complete;

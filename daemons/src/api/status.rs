@@ -62,6 +62,12 @@ impl Problem {
         Problem { check, severity: severity_name(severity), subject: String::new(), text, remedy }
     }
 
+    /// This machine's credential is of no use.
+    pub(crate) fn not_asked(why: &Fail) -> Problem {
+        let remedy = "correct that on this machine; the cluster itself may be fine";
+        Problem::own("not_asked", pb::Severity::Unknown, why.to_string(), remedy)
+    }
+
     /// The status is not to be had.
     pub(crate) fn no_answer(why: &Fail) -> Problem {
         let remedy = "check that the masters run, and that this machine reaches them";
@@ -153,6 +159,7 @@ pub(crate) struct Disk {
     pub total_bytes: u64,
     pub free_bytes: u64,
     pub failed: bool,
+    pub draining: bool,
     pub replicas: u64,
     pub path: Option<String>,
     /// While a scrub runs: the replicas that it has checked.
@@ -247,6 +254,7 @@ impl From<pb::ServerStatus> for Server {
             total_bytes: disk.total_bytes,
             free_bytes: disk.free_bytes,
             failed: disk.failed,
+            draining: disk.draining,
             replicas: disk.replicas,
             path: known(disk.path.clone()),
             scrubbed: disk.scrubbing.then_some(disk.scrubbed),

@@ -43,6 +43,9 @@ pub(super) enum ChunkserverCommand {
     Drain {
         /// Number of the chunkserver, as `chunkserver list` shows it
         server: String,
+        /// Drain only this disk, named by its path or id as `chunkserver disks` shows them
+        #[arg(long, value_name = "PATH|ID")]
+        disk: Option<String>,
         /// End the drain: the chunkserver keeps its replicas and gets new ones again
         #[arg(long)]
         cancel: bool,
@@ -100,7 +103,21 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
                 status::servers_table(&status);
             }
         }
-        ChunkserverCommand::Drain { server, cancel } => {
+        ChunkserverCommand::Drain { server, disk: Some(disk), cancel } => {
+            let changed =
+                common.connect()?.drain_disk(number(&server, 's')?, &disk, cancel).await?;
+            let what = if cancel {
+                "gets new replicas again"
+            } else {
+                "is draining: `mooseng status` says when it can be removed"
+            };
+            out::result(
+                common.json,
+                &changed,
+                &format!("disk {disk} of s{} {what}", changed.server),
+            );
+        }
+        ChunkserverCommand::Drain { server, disk: None, cancel } => {
             let server = number(&server, 's')?;
             let changed = common.connect()?.drain_server(server, cancel).await?;
             let text = if cancel {
@@ -132,7 +149,7 @@ async fn maintain(common: &Common, words: &[String], time: &str) -> Result<(), F
     let names = servers.iter().map(|server| format!("s{server}")).collect::<Vec<_>>().join(", ");
     let done = masters.maintain(servers, for_ms).await?;
     let text = match for_ms {
-        0 => format!("maintenance has ended for {names}"),
+        0 => format!("not in maintenance any more: {names}"),
         _ => format!(
             "in maintenance for {}: {names}; `mooseng file at-risk --without {}` shows what cannot be read while they are off",
             mooseng::master::admin::span(for_ms),

@@ -49,7 +49,7 @@ pub(super) async fn at_risk(common: &Common, without: &[String]) -> Result<(), F
     for (state, paths) in
         [("unreadable   ", &files.unreadable), ("no redundancy", &files.no_redundancy)]
     {
-        paths.iter().for_each(|path| say!("{state}  {}", out::plain(path)));
+        paths.iter().for_each(|path| say!("{state}  {}", out::path(path)));
     }
     let (lost, bare) = (files.unreadable.len(), files.no_redundancy.len());
     let verb = if gone.is_empty() { "are" } else { "would be" };

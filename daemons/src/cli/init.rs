@@ -56,6 +56,7 @@ pub(super) fn run(common: &Common, args: &InitArgs) -> Result<(), Fail> {
     } else {
         say!("cluster {cluster}");
         say!("start its first master: mooseng-master --data {}", dir.display());
+        say!("  or with the package: systemctl enable --now mooseng-master");
         if !args.without_identity {
             say!("then each of these prints the one command for another machine:");
             say!("  mooseng token master");

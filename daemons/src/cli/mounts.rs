@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// Time between two looks of `top` and of `stats`.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// Longest wait of `stats` for the mount.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 /// Most mounts that `top` shows.
 const TOP_MAX: usize = 20;
 
@@ -142,15 +144,27 @@ pub(super) async fn locks(common: &Common, path: &Path) -> Result<(), Fail> {
     Ok(())
 }
 
+/// The kernel asks for the directory's attributes first, for which the mount may need the masters.
+fn counters(path: &Path) -> Result<Value, Fail> {
+    let ((sender, answer), own) = (std::sync::mpsc::channel(), path.to_owned());
+    std::thread::spawn(move || sender.send(crate::api::stats_of_mount(&own)));
+    answer.recv_timeout(ANSWERED_WITHIN).unwrap_or_else(|_| {
+        Err(Fail::new(format!(
+            "{}: the mount does not answer; `mooseng health` shows whether it waits for the masters",
+            path.display()
+        )))
+    })
+}
+
 /// Prints the counters of the mount that has this path, and by how much they change in a second.
 pub(super) fn stats(common: &Common, path: &Path) -> Result<(), Fail> {
-    let before = crate::api::stats_of_mount(path)?;
+    let before = counters(path)?;
     if common.json {
         out::json(&before);
         return Ok(());
     }
     std::thread::sleep(Duration::from_secs(1));
-    let after = crate::api::stats_of_mount(path)?;
+    let after = counters(path)?;
     for (part, title) in [("client", "COUNTER"), ("requests", "REQUEST OF THE KERNEL")] {
         let number = |all: &Value, name: &str| all[part][name].as_i64().unwrap_or(0);
         let row = |name: &String| {

@@ -4,6 +4,7 @@ use comfy_table::{Table, presets};
 use serde::Serialize;
 use std::fmt::Arguments;
 use std::io::{ErrorKind, Write};
+use std::str::Utf8Chunk;
 
 /// Prints a line of results, as `println!` does.
 macro_rules! say {
@@ -19,8 +20,20 @@ pub(crate) fn line(text: Arguments<'_>) {
 
 /// A user's text as one line, with its control characters written as escapes.
 pub(crate) fn plain(text: &str) -> String {
-    let shown = |c: char| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() };
+    // These would turn the direction of the rest of the line.
+    let turns = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let shown = |c: char| {
+        if c.is_control() || turns(c) { c.escape_debug().to_string() } else { c.to_string() }
+    };
     text.chars().map(shown).collect()
+}
+
+/// A path as one line that no other path has.
+pub(crate) fn path(bytes: &[u8]) -> String {
+    let shown = |part: Utf8Chunk| {
+        plain(&part.valid().replace('\\', r"\\")) + &part.invalid().escape_ascii().to_string()
+    };
+    bytes.utf8_chunks().map(shown).collect()
 }
 
 /// Empties the terminal.
@@ -80,6 +93,12 @@ pub(crate) fn size(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn different_paths_look_different() {
+        let paths: [&[u8]; 4] = [b"a\n", br"a\n", b"a\xff", "a\u{202e}".as_bytes()];
+        assert_eq!(paths.map(path), [r"a\n", r"a\\n", r"a\xff", r"a\u{202e}"]);
+    }
 
     #[test]
     fn sizes_have_units() {

@@ -48,10 +48,13 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
 
 /// Prints the verdict and the problems. Returns the exit code: 0 if all is well, 2 if it is critical, and otherwise 1.
 pub(super) async fn health(common: &Common) -> Result<u8, Fail> {
-    let (word, problems) = match async { common.connect()?.status().await }.await {
-        Ok(status) => (status.verdict, status.problems),
+    let (word, problems) = match common.connect() {
+        Ok(masters) => match masters.status().await {
+            Ok(status) => (status.verdict, status.problems),
+            Err(fail) => ("critical", vec![Problem::no_answer(&fail)]),
+        },
         Err(fail) if fail.code() == 2 => return Err(fail),
-        Err(fail) => ("critical", vec![Problem::no_answer(&fail)]),
+        Err(fail) => ("unknown", vec![Problem::not_asked(&fail)]),
     };
     if common.json {
         out::json(&json!({ "verdict": word, "problems": problems }));
@@ -150,7 +153,13 @@ pub(super) fn disks_table(status: &Status) {
             (Some(checked), _) => format!("{checked} of {} replicas", disk.replicas.max(checked)),
             (None, age) => known(age.map(|age| format!("ended {} ago", span(age * 1000)))),
         };
-        let state = if disk.failed { "failed" } else { "works" };
+        let state = if disk.failed {
+            "failed"
+        } else if disk.draining {
+            "draining"
+        } else {
+            "works"
+        };
         let names = [format!("s{}", server.server), known(disk.path.as_ref()), disk.disk.clone()];
         let facts =
             [state.to_owned(), space(std::slice::from_ref(disk)), disk.replicas.to_string(), scrub];

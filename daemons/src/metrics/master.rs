@@ -9,6 +9,10 @@ use mooseng::master::admin::CHECKS;
 use mooseng::pb::{self, StatusReply};
 use mooseng::raft::RaftCounters;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A leader that no majority has answered for this time is not ready.
+const UNHEARD_MAX: Duration = Duration::from_secs(5);
 
 /// A master at one moment.
 pub(crate) struct Sample {
@@ -27,7 +31,7 @@ impl Sample {
             log: master.raft().metrics(),
             behind: master.copies_behind(),
             applied_index: master.raft().applied().get(),
-            leads: master.raft().is_leader_ready(),
+            leads: master.raft().is_leader_ready() && !master.raft().is_unheard_for(UNHEARD_MAX),
             batches: master.latencies().batches.histogram(),
             queries: master.latencies().queries.histogram(),
             checked: master.admin().checked(),

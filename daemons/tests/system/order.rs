@@ -58,7 +58,7 @@ fn chunkservers_and_masters_sync_before_fsync_returns() {
     // A program that another test starts inherits the open file and closes it, which begins a write-back.
     let _turn = common::alone();
     need_fuse();
-    let cluster = Cluster::start("order", Options::new(MASTERS, 3));
+    let cluster = Cluster::start("order", Options::new(MASTERS, 3).limit("check_period_ms", 0));
     let mount = cluster.mount("mount");
     let majority = MASTERS / 2 + 1;
     for round in 0..3u8 {
@@ -220,7 +220,7 @@ fn strace_sees_chunks_synced_before_the_log_and_the_log_before_the_answer() {
     }
     let _turn = turn();
     need_fuse();
-    let cluster = Cluster::start("strace", Options::new(MASTERS, 3));
+    let cluster = Cluster::start("strace", Options::new(MASTERS, 3).limit("check_period_ms", 0));
     let mount = cluster.mount("mount");
     std::fs::write(mount.path("first"), [1; DATA_BYTES]).unwrap();
     let pids = |daemons: &[Option<common::Daemon>]| -> Vec<u32> {

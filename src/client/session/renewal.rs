@@ -30,6 +30,9 @@ impl Session {
             state.losing = bound.first().map(|entry| entry.place);
             bound
         };
+        tracing::warn!(
+            "the masters have ended this mount's session: its locks are lost, and it opens a new one"
+        );
         self.cache.keep_nothing();
         self.cache.session_lost(nth);
         self.lose(bound, Lost::Expired);

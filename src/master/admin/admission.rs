@@ -117,7 +117,7 @@ pub(super) async fn decide(
             let shown = pb::TokenRow { role: request.role, hash: fingerprint(&request.token) };
             if !authority.tokens.contains(&shown) {
                 return Err(refused(format!(
-                    "the token was rotated away: get a new one with `mooseng token {}`",
+                    "the token has ended, as all do when a master is removed or the root is rotated: get a new one with `mooseng token {}`",
                     request.role().word()
                 )));
             }

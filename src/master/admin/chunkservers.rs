@@ -1,4 +1,4 @@
-//! The administrator's calls that drain a chunkserver, put one into maintenance, and remove one that will never come back.
+//! The administrator's calls that drain a chunkserver or a disk, put one into maintenance, and remove one that will never come back.
 
 use super::classes::vet_width;
 use super::failure::Failure;
@@ -160,6 +160,23 @@ pub(super) async fn drain(
             Err(Failure::new(Code::FailedPrecondition, text))
         }
     }
+}
+
+/// Has all replicas moved off one disk, or cancels that.
+pub(super) async fn drain_disk(shared: &Shared, request: pb::DrainDiskCmd) -> Result<u64, Failure> {
+    vet_rules(shared, crate::posix::RULES_MONITOR)?;
+    let server = ServerId(request.server);
+    let (_, _, outcome) = shared.propose(proposal::Kind::DrainDisk(request)).await?;
+    let (code, text) = match Errno::check(outcome.errno) {
+        Ok(()) => return Ok(server.get()),
+        Err(Errno::ENOENT) => (Code::NotFound, "has no such disk: see `mooseng chunkserver disks`"),
+        Err(Errno::EBUSY) => (
+            Code::FailedPrecondition,
+            "would have no other disk left: leave out --disk, and drain the whole server",
+        ),
+        Err(errno) => return Err(Failure::errno("drain", errno)),
+    };
+    Err(Failure::new(code, format!("chunkserver {server} {text}")))
 }
 
 /// Refuses to drain a server if the others are too few for the chunks that it holds, or for new files of the default

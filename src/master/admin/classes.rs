@@ -79,7 +79,7 @@ pub(super) async fn remove_class(shared: &Shared, name: String) -> Result<u64, F
     each_row::<Inodes>(&view, ROOT, count).await.map_err(broken)?;
     if users > 0 {
         return refused(format!(
-            "{users} files and directories have class {name}, such as the one that `find -inum {one}` \
+            "class {name} is in use by files or directories ({users}), such as the one that `find -inum {one}` \
              names: give them another one with `mooseng class set`"
         ));
     }

@@ -10,9 +10,9 @@ use crate::master::access::authority;
 use crate::master::chunks::seals;
 use crate::master::chunkservers;
 use crate::master::mounts::sessions;
-use crate::namespace::tables::{Exports, Inodes, Volumes};
+use crate::namespace::tables::{Dentries, Exports, Inodes, Volumes};
 use crate::pb::{self, AccessReply, access_cmd::Kind, op::Op};
-use crate::tables::{Read, View};
+use crate::tables::{Read, TableError, View};
 use crate::trust::fingerprint;
 use bytes::Bytes;
 use ipnet::IpNet;
@@ -52,10 +52,9 @@ pub(super) async fn create_volume(
     }
     let (view, pb::Attr { inode, .. }) =
         files::resolve(shared, request.base, &request.path).await?;
-    let above = view
-        .get::<Volumes>(&InodeId(request.base))
-        .map_err(|error| Failure::broken(shared, &error))?;
-    let path = Bytes::from([&above.unwrap_or_default().path[..], &names.join(&b'/')].join(&b'/'));
+    let above =
+        path_of(&view, InodeId(request.base)).map_err(|error| Failure::broken(shared, &error))?;
+    let path = Bytes::from([&above[..], &names.join(&b'/')].join(&b'/'));
     let made = files::one_operation(
         shared,
         Op::MakeVolume(pb::MakeVolumeOp { inode, path: path.clone() }),
@@ -74,6 +73,27 @@ pub(super) async fn create_volume(
         volumes: vec![pb::VolumeRow { volume: inode, parent: 0, path }],
         ..Default::default()
     })
+}
+
+/// The path of a directory at which a mount begins. With `subdir=` that is no volume.
+fn path_of(view: &View, mut dir: InodeId) -> Result<Vec<u8>, TableError> {
+    let mut below = Vec::new();
+    while dir > ROOT {
+        if let Some(volume) = view.get::<Volumes>(&dir)? {
+            return Ok([&volume.path[..], &below].concat());
+        }
+        let parent = InodeId(view.get::<Inodes>(&dir)?.unwrap_or_default().parent);
+        let (from, to) = ((parent, Vec::new()), (InodeId(parent.get() + 1), Vec::new()));
+        for row in view.range::<Dentries>(&from, Some(&to)) {
+            let ((_, name), row) = row?;
+            if row.inode == dir.get() {
+                below = [b"/", &name[..], &below].concat();
+                break;
+            }
+        }
+        dir = parent;
+    }
+    Ok(below)
 }
 
 /// Removes an empty volume that has no export, with its directory.

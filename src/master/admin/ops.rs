@@ -5,7 +5,7 @@ use super::{
     access, admission, chunkservers, classes, files, linearizable_view, masters, monitor, mounts,
     regions, status, unreadable,
 };
-use crate::ids::{NodeId, ServerId, SessionId};
+use crate::ids::{NodeId, ServerId, SessionId, Uuid};
 use crate::master::Shared;
 use crate::pb;
 use crate::pb::admin_answer::Answer;
@@ -17,7 +17,11 @@ pub(super) async fn carry_out(shared: &Arc<Shared>, call: Call) -> Result<Answer
     let change = describe(&call);
     let answer = dispatch(shared, call).await?;
     if let Some(change) = change {
-        shared.monitor.happened("command", &format!("an administrator has {change}"));
+        shared.monitor.happened(
+            "command",
+            pb::Severity::Note,
+            &format!("an administrator has {change}"),
+        );
     }
     Ok(answer)
 }
@@ -60,8 +64,17 @@ fn describe(call: &Call) -> Option<String> {
             Kind::RemoveExport(it) => format!("removed export {}", it.name),
             Kind::List(_) | Kind::Token(_) => return None,
         },
-        // The check `server_maintained` tells of maintenance.
-        Call::Maintain(_) | Call::SetClass(_) | Call::Enrol(_) => return None,
+        Call::DrainDisk(it) => {
+            let (verb, disk) =
+                (if it.cancel { "ended" } else { "begun" }, Uuid::from_bytes(&it.disk)?);
+            format!("{verb} the drain of disk {disk} of chunkserver s{}", it.server)
+        }
+        Call::Maintain(it) => {
+            let verb = if it.for_ms == 0 { "ended" } else { "begun" };
+            let servers: Vec<_> = it.servers.iter().map(|server| format!("s{server}")).collect();
+            format!("{verb} the maintenance of {}", servers.join(", "))
+        }
+        Call::SetClass(_) | Call::Enrol(_) => return None,
         Call::Status(_) | Call::ListClasses(_) | Call::FileInfo(_) | Call::ListLocks(_) => {
             return None;
         }
@@ -106,6 +119,7 @@ async fn dispatch(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
         Call::ListLocks(request) => Answer::Locks(mounts::locks(shared, &request).await?),
         Call::Evict(request) => done(mounts::evict(shared, SessionId(request.session)).await?),
         Call::Maintain(request) => done(chunkservers::maintain(shared, request).await?),
+        Call::DrainDisk(request) => done(chunkservers::drain_disk(shared, request).await?),
         Call::RemoveClass(request) => done(classes::remove_class(shared, request.name).await?),
         Call::OrderRegions(request) => done(regions::order(shared, request).await?),
         Call::LimitRegion(request) => done(regions::limit(shared, request).await?),

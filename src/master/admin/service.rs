@@ -76,6 +76,7 @@ service! {
     list_locks: ListLocks(FileInfoRequest) -> Locks(LocksReply);
     evict: Evict(EvictRequest) -> Done(AdminReply);
     maintain: Maintain(MaintainCmd) -> Done(AdminReply);
+    drain_disk: DrainDisk(DrainDiskCmd) -> Done(AdminReply);
     remove_class: RemoveClass(RemoveClassRequest) -> Done(AdminReply);
 }
 

@@ -3,5 +3,6 @@
 pub(super) mod bad_replicas;
 pub(super) mod claims;
 pub(super) mod due;
+pub(super) mod leaving;
 pub(super) mod replicas;
 pub(super) mod seals;

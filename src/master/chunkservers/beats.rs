@@ -29,9 +29,9 @@ impl Beat {
         &self.disks
     }
 
-    /// Free bytes on each working disk.
+    /// Free bytes on each working disk that takes new replicas.
     fn free(&self) -> impl Iterator<Item = u64> {
-        self.disks.iter().filter(|d| !d.failed).map(|d| d.free_bytes)
+        self.disks.iter().filter(|d| !d.failed && !d.draining).map(|d| d.free_bytes)
     }
 
     /// Free bytes on all working disks together.

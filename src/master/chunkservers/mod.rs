@@ -279,6 +279,7 @@ pub(crate) fn heartbeat(
     };
     let known =
         shared.raft.view().get::<Servers>(&server).map_err(|error| shared.broken(&error))?;
+    reply.draining_disks = known.iter().flat_map(|row| row.draining_disks.clone()).collect();
     let active = known.is_some_and(|row| {
         matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining)
             && request.addresses.split_first().is_none_or(|(first, others)| {
@@ -304,6 +305,7 @@ pub(crate) fn heartbeat(
         leader.beats.note_about(server, &request.version, request.clock_ms);
         leader.beats.note_keys(server, request.roster_version, request.ticket_epoch);
         leader.beats.take_beat(server, request.incarnation, request.disks);
+        leader.leaving.take(server, &request.leaving, !reply.draining_disks.is_empty());
         leader.reports.has_reported(server, request.incarnation)
     };
     // Every reply asks for the report until the server has sent one since its last start, because replies may be lost.

@@ -20,8 +20,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Rows compared in one round, which takes about 10 ms.
+/// Rows of one part, whose comparison takes about 10 ms. A round ends when it has compared so many.
 const ROWS: usize = 1024;
+/// Most reports in one round.
+const REPORTS_MAX: usize = 32;
 /// Deadline of asking a server for the replicas that it did not name.
 const DEADLINE: Duration = Duration::from_secs(5);
 
@@ -129,11 +131,23 @@ impl Reports {
     }
 }
 
-/// Compares a part of one report with the chunks' rows.
+/// Compares parts of reports with the chunks' rows. Many short reports share a round, so that a new leader of many
+/// servers soon knows them all.
 pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
-    let Some((server, report)) = shared.leader_state().reports.next_to_compare() else {
-        return Ok(());
-    };
+    let mut rows = 0;
+    while rows < ROWS {
+        let Some((server, report)) = shared.leader_state().reports.next_to_compare() else { break };
+        rows += compare(shared, server, report)?.max(ROWS / REPORTS_MAX);
+    }
+    Ok(())
+}
+
+/// Compares a part of one report, and returns the number of its rows.
+fn compare(
+    shared: &Arc<Shared>,
+    server: ServerId,
+    report: CompleteReport,
+) -> Result<usize, TableError> {
     let view = shared.raft.view();
     let (from, end) = ((server, report.next), (ServerId(server.get() + 1), ChunkId(0)));
     let (mut rows, mut next, mut lacking) = (0, report.next, Vec::new());
@@ -149,7 +163,7 @@ pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
     let rest = (rows == ROWS).then(|| CompleteReport { next, ..report.clone() });
     if lacking.is_empty() {
         shared.leader_state().reports.update(server, rest, &named);
-        return Ok(());
+        return Ok(rows);
     }
     let asking = CompleteReport { asking: true, ..report.clone() };
     shared.leader_state().reports.update(server, Some(asking), &named);
@@ -160,7 +174,7 @@ pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
         let rest = if answered { rest } else { Some(report) };
         shared.leader_state().reports.update(server, rest, &named);
     });
-    Ok(())
+    Ok(rows)
 }
 
 /// The chunk's replicas that this server should hold and did not name, each with the least length that it must have. An

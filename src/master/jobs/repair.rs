@@ -104,7 +104,14 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
         // be bad too, and a replica on a failed disk may be good again after its server has restarted.
         let bad = known_bad(shared, &chunk);
         let regions = policies.of(chunk.class, &views);
-        let step = regions.plan(&chunk, &bad, seam::rng::random_u64());
+        let seed = seam::rng::random_u64();
+        let step =
+            match (regions.plan(&chunk, &bad, seed), shared.leader_state().leaving.of(&chunk)) {
+                (Repair::Nothing | Repair::Blocked, Some(replica)) => {
+                    regions.vacate(&chunk, &bad, &replica, seed)
+                }
+                (step, _) => step,
+            };
         if matches!(step, Repair::Nothing | Repair::Blocked) && !audit::is_watched(&regions, &chunk)
         {
             shared.leader_state().due.remove(chunk.id, regions.is_unsettled(&chunk, &bad));
@@ -189,8 +196,8 @@ fn change_copies(
     });
 }
 
-/// Chunks that may need repair: degraded ones, those on dead or draining servers, and those with a bad replica. Each
-/// of the three scans goes on where it stopped in the last round.
+/// Chunks that may need repair: degraded ones, those on dead or draining servers or disks, and those with a bad replica.
+/// Each scan goes on where it stopped in the last round.
 fn chunks_to_check(
     shared: &Shared,
     views: &BTreeMap<ServerId, ServerView>,
@@ -198,6 +205,7 @@ fn chunks_to_check(
     let view = shared.raft.view();
     let mut leader = shared.leader_state();
     let mut chunks: BTreeSet<u64> = leader.bad.some(SCAN_CHUNKS).into_iter().collect();
+    chunks.extend(leader.leaving.chunks());
     let from = leader.repair.degraded.take();
     for row in view.range::<Degraded>(&from, None).take(SCAN_CHUNKS) {
         let (id, _) = row?;

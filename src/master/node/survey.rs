@@ -59,6 +59,16 @@ pub(crate) fn describe(shared: &Shared) -> pb::LeaderReply {
     }
 }
 
+/// Whether this master was a member of its group, and is none any more. It may not have got the entry that says so; then
+/// the others deny its calls, or name a leader's roster without it.
+pub(crate) async fn is_removed(shared: &Shared) -> bool {
+    let (me, members) = (shared.raft.node(), shared.raft.members());
+    let credential = shared.pool.trust().credential();
+    let roster = credential.roster();
+    let is_listed = roster.masters.is_empty() || roster.has_key(&credential.key());
+    !members.is_empty() && (!is_listed || members.iter().all(|member| member.node != me))
+}
+
 /// What these masters say about themselves. Those that do not answer within `deadline` are left out.
 pub(crate) async fn survey(
     pool: &Arc<Pool>,

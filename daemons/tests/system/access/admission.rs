@@ -110,7 +110,7 @@ fn a_token_admits_and_bad_ones_name_the_remedy() {
     };
     for (token, code, why) in [
         (&token[..token.len() - 1], 2, "wrong or missing letter"),
-        (&old, 1, "rotated away"),
+        (&old, 1, "the token has ended"),
         (&foreign.to_word(), 1, "another cluster"),
         (&cluster.token("master"), 1, "admits a master"),
     ] {

@@ -30,8 +30,10 @@ fn is_refusal(error: &CallError) -> bool {
 
 impl Trial {
     fn new() -> Trial {
-        let cluster =
-            Cluster::start("callers", Options::new(1, 1).limit("session_ttl_ms", 600_000));
+        // The leader's checks would commit events and samples.
+        let options =
+            Options::new(1, 1).limit("session_ttl_ms", 600_000).limit("check_period_ms", 0);
+        let cluster = Cluster::start("callers", options);
         cluster.join_master("removed");
         for words in ["class create default 1+0", "volume create /a", "volume create /b"] {
             cluster.admin(words);

@@ -1,7 +1,7 @@
 //! The commands about mounts, locks, classes, volumes, credentials and maintenance.
 
 use crate::common::cluster::{Cluster, Options, count};
-use crate::common::{json, need_fuse, noise, ok, one_line, pause, text, turn, until};
+use crate::common::{Daemon, json, need_fuse, noise, ok, one_line, pause, text, turn, until};
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 
@@ -61,7 +61,7 @@ fn classes_and_volumes_are_removed_only_when_they_are_unused() {
     cluster.admin("class set /file three");
     let said = ok("mooseng", &["class", "get", &path]);
     assert!(said.contains("three 1+2") && said.contains("97.7 KiB are stored as 1+1"), "{said}");
-    assert!(cluster.refusal("class remove three").contains("1 files and directories have class"));
+    assert!(cluster.refusal("class remove three").contains("in use by files or directories (1)"));
     assert!(cluster.refusal("class remove default").contains("stays"));
     cluster.admin("class set /file default");
     cluster.admin("class remove three");
@@ -99,6 +99,8 @@ fn a_further_credential_mounts_a_subdirectory_even_from_a_readable_file() {
     fs::write(part.path("file"), noise(1, 50_000)).unwrap();
     assert_eq!(fs::read(whole.path("a/b/file")).unwrap(), noise(1, 50_000));
     assert_eq!(fs::read_dir(&part.dir).unwrap().count(), 1);
+    ok("mooseng", &["volume", "create", part.path("team").to_str().unwrap()]);
+    assert_eq!(cluster.admin("volume list")[0]["path"], "/a/b/team");
 }
 
 #[test]
@@ -123,4 +125,68 @@ fn a_server_in_maintenance_is_declared_dead_only_afterwards() {
     until("the server is dead", 20, || {
         (count(&cluster.status()["servers"], is_dead) == 1).then_some(())
     });
+}
+
+#[test]
+fn a_drained_disk_can_be_taken_out_with_the_only_copies() {
+    let _turn = turn();
+    need_fuse();
+    let mut cluster =
+        Cluster::start("drain-disk", Options::new(1, 1).limit("server_heartbeat_ms", 200));
+    let (first, second) = (cluster.chunkserver_dir(0), cluster.temp.dir("second"));
+    cluster.admin("class create one 1+0");
+    cluster.admin("class set / one");
+    let mount = cluster.mount("mount");
+    fs::write(mount.path("file"), noise(1, 3 << 20)).unwrap();
+    mount.unmount();
+    let drain = format!("chunkserver drain s1 --disk {}/", first.display());
+    assert!(cluster.refusal(&drain).contains("drain the whole server"));
+    assert!(cluster.refusal("chunkserver drain s1 --disk /none").contains("no disk /none"));
+    let restart = |cluster: &mut Cluster, data: String, flags: &[&str]| {
+        cluster.chunkservers[0].take().unwrap().stop();
+        let mut command = cluster.command("mooseng-chunkserver");
+        command.args(["--data", &data, "--listen", &cluster.chunkserver_address(0)]);
+        command.args(["--masters", &cluster.masters_flag()]).args(flags);
+        let log = cluster.temp.path().join("restarted.log");
+        cluster.chunkservers[0] = Some(Daemon::start("chunkserver", &mut command, &log));
+    };
+    restart(&mut cluster, format!("{},{}", first.display(), second.display()), &[]);
+    until("the second disk is known", 20, || {
+        cluster.status()["servers"][0]["disks"].get(1).cloned()
+    });
+    cluster.admin(&drain);
+    let remedy = until("the disk is drained", 30, || {
+        let said = text(&cluster.tool("health").stdout);
+        Some(said.split_once("is drained")?.1.split_once("--forget-disk ")?.1[..32].to_owned())
+    });
+    restart(&mut cluster, second.display().to_string(), &["--forget-disk", &remedy]);
+    fs::remove_dir_all(first).unwrap();
+    let mount = cluster.mount("again");
+    assert!(fs::read(mount.path("file")).unwrap() == noise(1, 3 << 20));
+    assert!(text(&cluster.tool("events").stdout).contains("begun the drain of disk"));
+}
+
+#[test]
+fn a_removed_master_that_still_runs_reports_no_outage() {
+    let _turn = turn();
+    let options =
+        Options::new(3, 2).limit("check_period_ms", 300).limit("server_heartbeat_ms", 200);
+    let cluster = Cluster::start("removed", options.limit("server_suspect_ms", 1000));
+    let index = (cluster.leader() + 1) % 3;
+    let (address, masters) = (cluster.master_address(index), cluster.admin("master list"));
+    let removed = masters.as_array().unwrap().iter().find(|one| one["address"] == *address);
+    cluster.admin(&format!("master remove m{}", removed.unwrap()["node"]));
+    until("the master logs its removal", 30, || {
+        cluster.masters[index]
+            .as_ref()?
+            .log()
+            .contains("removed from its group: stop it")
+            .then_some(())
+    });
+    assert!(!super::scrape(&cluster.master_metrics(index)).contains("no_leader"));
+    let said = crate::common::run(
+        "mooseng",
+        &["--masters", &format!("{address},{}", cluster.masters_flag()), "health"],
+    );
+    assert!(!text(&said.stdout).contains("no master leads"), "{}", text(&said.stdout));
 }

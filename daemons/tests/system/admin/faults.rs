@@ -2,7 +2,7 @@
 
 use super::{Pages, scrape};
 use crate::common::cluster::{Cluster, Options, count};
-use crate::common::{need_fuse, noise, pause, text, turn, until};
+use crate::common::{alone, need_fuse, noise, pause, text, turn, until};
 use crate::programs::is_installed;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -155,7 +155,8 @@ fn racks_regions_and_clocks_are_named() {
 
 #[test]
 fn slow_full_and_failed_disks_are_named() {
-    let _turn = turn();
+    // Beside other clusters the server that is not stopped may be as slow.
+    let _turn = alone();
     need_fuse();
     let cluster =
         Cluster::start("disks", Options { chunkserver_disk: Some(160 << 20), ..options(1, 2) });
@@ -184,7 +185,7 @@ fn slow_full_and_failed_disks_are_named() {
             scope.spawn(|| {
                 file.write_all(&noise(1, 20_000)).and_then(|()| file.sync_data()).unwrap()
             });
-            pause(200);
+            pause(400);
             slow.signal(Signal::CONT);
         });
     });

@@ -311,7 +311,8 @@ fn a_master_without_a_free_block_loses_nothing() {
     let refused = std::fs::create_dir(mount.path("dir")).unwrap_err();
     assert_eq!(refused.raw_os_error(), Some(enospc()), "{refused}");
     let status = common::ok("mooseng", &["--masters", &cluster.masters_flag(), "status"]);
-    assert!(status.contains("\nwarning: the disk of master m1 "), "{status}");
+    assert!(status.starts_with("CRITICAL: the disk of master m1 "), "{status}");
+    assert!(cluster.status()["warning"].as_str().unwrap().starts_with("the disk of master m1 "));
     assert_up(&cluster);
     assert_files(&files, 4000);
     for (_, path) in &files[..100] {

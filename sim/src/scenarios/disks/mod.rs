@@ -1,5 +1,6 @@
 //! Disks rot, hang, are slow, are lost, or move to other machines.
 
+mod drained_disk;
 mod hung_disk;
 mod hung_disk_repaired;
 mod master_disk_damage;
@@ -19,6 +20,7 @@ pub(super) static SUBJECT: Subject = Subject {
         hung_disk_repaired::SCENARIO,
         slow_server_start::SCENARIO,
         moved_disks::SCENARIO,
+        drained_disk::SCENARIO,
         too_many_disks_lost::SCENARIO,
         master_disk_damage::SCENARIO,
     ],

@@ -74,12 +74,12 @@ async fn run(seed: u64) {
 }
 
 /// The disks of a machine that is down, as its next process sees them.
-fn disks(world: &World, machine: &str) -> Vec<Arc<dyn Disk>> {
+pub(super) fn disks(world: &World, machine: &str) -> Vec<Arc<dyn Disk>> {
     world.disks(machine).iter().map(|disk| disk.handle(world.incarnation(machine) + 1)).collect()
 }
 
 /// The ids of those disks of a machine that have one.
-fn ids(world: &World, machine: &str) -> Vec<Uuid> {
+pub(super) fn ids(world: &World, machine: &str) -> Vec<Uuid> {
     let id = |disk: Arc<dyn Disk>| {
         let read = codec::read_file(&*disk, "superblock", codec::kind::CHUNK_DISK_SUPERBLOCK);
         read.expect("intact").and_then(|it: pb::ChunkDiskSuperblock| Uuid::from_bytes(&it.disk))

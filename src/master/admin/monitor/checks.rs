@@ -63,6 +63,7 @@ checks! {
     not_counted, Unknown, "A new leader does not know the state of all chunkservers and chunks yet.";
     server_starting, Note, "A chunkserver is opening its disks.";
     server_draining, Note, "A chunkserver is being drained.";
+    disk_draining, Note, "A disk of a chunkserver is being drained.";
     server_maintained, Note, "A chunkserver is in maintenance.";
     master_without_vote, Note, "A master has joined, and has no vote.";
     mixed_versions, Note, "Masters and chunkservers run different versions.";
@@ -114,6 +115,24 @@ fn of_servers(
     status.servers.iter().filter_map(found).collect()
 }
 
+/// The same for the disks of chunkservers that answer.
+fn of_disks(
+    status: &StatusReply,
+    find: impl Fn(&pb::DiskStatus) -> Option<(String, String)>,
+) -> Vec<Found> {
+    let found = |(server, disk): (u64, &pb::DiskStatus)| {
+        let (text, remedy) = find(disk)?;
+        let name = if disk.path.is_empty() { disk.id() } else { disk.path.clone() };
+        Some([
+            format!("s{server} {name}"),
+            format!("disk {name} of chunkserver s{server} {text}"),
+            remedy,
+        ])
+    };
+    let alive = status.servers.iter().filter(|server| server.alive);
+    alive.flat_map(|it| it.disks.iter().map(|disk| (it.server, disk))).filter_map(found).collect()
+}
+
 /// A time for people, from milliseconds.
 pub fn span(ms: u64) -> String {
     match ms / 1000 {
@@ -138,8 +157,9 @@ fn no_leader(status: &StatusReply, _: &Limits) -> Vec<Found> {
     } else {
         "start the missing masters; only if they are gone for good, see `mooseng-master --alone`"
     };
+    // A leader answers for a moment after it has lost its majority.
     whole(
-        status.leader == 0,
+        status.leader == 0 || answer * 2 <= all,
         format!("no master leads, and {answer} of {all} voters answer"),
         remedy,
     )
@@ -251,6 +271,17 @@ fn is_missed(server: &ServerStatus) -> bool {
     server.silent_ms > 0 && server.maintenance_ms == 0 && server.state() != ServerState::Removed
 }
 
+/// Whether a maintenance may be all that keeps the checks from finding this earlier problem, which is not over then.
+pub(super) fn is_excused(status: &StatusReply, problem: &pb::Problem) -> bool {
+    let mut off = status.servers.iter().filter(|it| it.silent_ms > 0 && it.maintenance_ms > 0);
+    match problem.check.as_str() {
+        "server_silent" => off.any(|server| problem.subject == format!("s{}", server.server)),
+        "rack_silent" | "region_silent" => off.next().is_some(),
+        "chunks_under_replicated" => status.in_maintenance > 0,
+        _ => false,
+    }
+}
+
 /// Whether the leader knows of each server that it serves or that it does not.
 fn has_heard_all(status: &StatusReply) -> bool {
     let is_known = |server: &ServerStatus| server.alive || server.starting || server.silent_ms > 0;
@@ -348,22 +379,13 @@ fn one_rack(status: &StatusReply, _: &Limits) -> Vec<Found> {
 }
 
 fn disk_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
-    let mut found = Vec::new();
-    for ServerStatus { server, disks, .. } in status.servers.iter().filter(|server| server.alive) {
-        for disk in disks.iter().filter(|disk| disk.failed) {
-            let name = if disk.path.is_empty() { disk.id() } else { disk.path.clone() };
-            let remedy = format!(
-                "check the disk; if it is lost, restart the chunkserver without it and with --forget-disk {}",
-                disk.id()
-            );
-            found.push([
-                format!("s{server} {name}"),
-                format!("disk {name} of chunkserver s{server} has failed"),
-                remedy,
-            ]);
-        }
-    }
-    found
+    of_disks(status, |disk| {
+        let remedy = format!(
+            "check the disk; if it is lost, restart the chunkserver without it and with --forget-disk {}",
+            disk.id()
+        );
+        disk.failed.then(|| ("has failed".to_owned(), remedy))
+    })
 }
 
 fn server_slow(status: &StatusReply, _: &Limits) -> Vec<Found> {
@@ -393,6 +415,22 @@ fn server_draining(status: &StatusReply, _: &Limits) -> Vec<Found> {
             left => (format!("is being drained, and has {left} replicas left"), "leave it running"),
         };
         (server.state() == ServerState::Draining).then(|| (text, remedy.to_owned()))
+    })
+}
+
+fn disk_draining(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_disks(status, |disk| {
+        let (text, remedy) = match disk.replicas {
+            0 => (
+                "is drained".to_owned(),
+                format!("restart the chunkserver without it and with --forget-disk {}", disk.id()),
+            ),
+            left => (
+                format!("is being drained, and has {left} replicas left"),
+                "leave it in place; if the number does not fall, add space".to_owned(),
+            ),
+        };
+        (disk.draining && !disk.failed).then_some((text, remedy))
     })
 }
 

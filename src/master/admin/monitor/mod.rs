@@ -12,11 +12,11 @@ use super::failure::Failure;
 use crate::ids::Term;
 use crate::master::Shared;
 use crate::master::node::survey::Outage;
-use crate::namespace::tables::{Events, Samples};
+use crate::namespace::tables::{Counters, Events, Samples};
 use crate::pb::{self, EventKind, EventRow, Problem, Severity, clip};
 use crate::posix::RULES_MONITOR;
 use crate::seam::{self, Mono, Mutex};
-use crate::tables::View;
+use crate::tables::{Read, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,9 +45,9 @@ impl Monitor {
     }
 
     /// Records something that has no end, such as an administrator's command.
-    pub(super) fn happened(&self, check: &str, text: &str) {
+    pub(super) fn happened(&self, check: &str, severity: Severity, text: &str) {
         tracing::info!("{}", text.escape_debug());
-        let (check, text, severity) = (check.to_owned(), text.to_owned(), Severity::Note.into());
+        let (check, text, severity) = (check.to_owned(), text.to_owned(), severity.into());
         let mut all = self.happened.lock();
         if all.len() < EVENTS_AT_ONCE {
             all.push(event(
@@ -95,7 +95,9 @@ impl Open {
         let new = status.problems.iter().filter(|one| !self.problems.contains_key(&key(one)));
         // A leader that does not know all servers yet cannot tell that a problem is over.
         let is_sure = status.problems.iter().all(|one| one.severity() != Severity::Unknown);
-        let over = self.problems.iter().filter(|(key, _)| is_sure && !found.contains(key));
+        let over = self.problems.iter().filter(|(key, one)| {
+            is_sure && !found.contains(key) && !checks::is_excused(status, one)
+        });
         let mut changes: Vec<_> = new.map(|one| (EventKind::Began, one.clone())).collect();
         changes.extend(over.map(|(_, one)| (EventKind::Ended, one.clone())));
         let before = std::mem::replace(
@@ -119,6 +121,8 @@ struct Watcher {
     leaderless: Option<Mono>,
     /// Whether an event of this term tells of the time without a leader.
     told_outage: bool,
+    /// Whether the log tells that this master is no member any more.
+    told_removal: bool,
 }
 
 /// Runs for as long as the master does.
@@ -142,7 +146,14 @@ impl Watcher {
     async fn check(&mut self, shared: &Shared) -> Result<(), Failure> {
         let (monitor, patience) = (&shared.monitor, shared.limits.server_suspect);
         if shared.raft.is_unheard_for(patience) {
-            let status = Arc::new(status::own(shared, "no leader is known").await?);
+            let status = status::own(shared, "no leader is known").await;
+            if let Err(failure) = &status {
+                *monitor.latest.lock() = None;
+                if !std::mem::replace(&mut self.told_removal, true) {
+                    tracing::error!("{}", failure.message);
+                }
+            }
+            let status = Arc::new(status?);
             if self.leaderless.is_none() {
                 self.leaderless = Some(seam::now() - patience);
                 status.problems.first().inspect(|problem| log(EventKind::Began, problem));
@@ -174,7 +185,7 @@ impl Watcher {
         {
             let (node, time) = (master.node, checks::span(master.leaderless_ms));
             let text = format!("master m{node} has known no leader for about {time}");
-            shared.monitor.happened("no_leader", &text);
+            shared.monitor.happened("no_leader", Severity::Critical, &text);
             self.told_outage = true;
         }
     }
@@ -184,12 +195,24 @@ impl Watcher {
         let (node, term) = (shared.raft.node(), shared.raft.term());
         if self.term != term {
             *self = Watcher { term, ..Watcher::default() };
-            for row in events(shared, &shared.raft.view())?.events {
+            let view = shared.raft.view();
+            for row in events(shared, &view)?.events {
                 self.open.record(row.kind(), &row.problem.clone().unwrap_or_default());
             }
-            shared
-                .monitor
-                .happened("new_leader", &format!("master {node} leads in term {}", term.get()));
+            // If all masters have restarted, none remembers the outage.
+            let counters = view.get::<Counters>(&0).map_err(|it| Failure::broken(shared, &it))?;
+            let sampled_ms = counters.unwrap_or_default().sampled_minute * 60_000;
+            let gap_ms = (shared.raft.clock_ns() / 1_000_000).saturating_sub(sampled_ms);
+            if sampled_ms > 0 && u128::from(gap_ms) > (SAMPLED_EVERY * 3).as_millis() {
+                let text =
+                    format!("no leader has recorded a sample for about {}", checks::span(gap_ms));
+                shared.monitor.happened("no_leader", Severity::Critical, &text);
+            }
+            shared.monitor.happened(
+                "new_leader",
+                Severity::Note,
+                &format!("master {node} leads in term {}", term.get()),
+            );
         }
         Ok(())
     }

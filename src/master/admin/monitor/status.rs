@@ -61,6 +61,11 @@ pub(in crate::master::admin) async fn own(
     shared: &Shared,
     why: &str,
 ) -> Result<pb::StatusReply, Failure> {
+    // Such a master hears no leader however healthy the cluster is, and must not recommend `--alone`.
+    if survey::is_removed(shared).await {
+        let text = format!("master {} was removed from its group: stop it", shared.raft.node());
+        return Err(Failure::new(tonic::Code::Unavailable, text));
+    }
     let (view, broken) = (shared.raft.view(), |error: TableError| Failure::broken(shared, &error));
     let mut status = local(shared, &view).map_err(broken)?;
     access::describe(shared, &view, &mut status)?;
