@@ -5,7 +5,7 @@ use super::linearizable_view;
 use crate::errno::Errno;
 use crate::ids::{ROOT, SessionId};
 use crate::master::Shared;
-use crate::master::mounts::{queries, recall, sessions};
+use crate::master::mounts::{queries, recall, sessions, settle};
 use crate::namespace;
 use crate::pb::{self, outcome, proposal};
 use crate::seam;
@@ -168,12 +168,14 @@ async fn in_session(shared: &Shared, session: SessionId, op: pb::op::Op) -> Resu
             ops: vec![pb::Op { op: Some(op.clone()), ..pb::Op::default() }],
             settles: false,
         };
-        let (_, _, outcome) = shared.propose(proposal::Kind::Batch(batch)).await?;
-        let Some(outcome::Kind::Batch(reply)) = outcome.kind else {
+        let (_, index, outcome) = shared.propose(proposal::Kind::Batch(batch)).await?;
+        let Some(outcome::Kind::Batch(mut reply)) = outcome.kind else {
             return Ok(Errno::new(outcome.errno).get());
         };
         let result = reply.results.first().copied().unwrap_or_default();
         if result.held == 0 || seam::now() >= give_up {
+            // When the command has returned, every mount sees its change.
+            settle::finish(shared, (session, false), index, &mut reply).await?;
             return Ok(if reply.errno == 0 { result.errno } else { reply.errno });
         }
         sessions::renew(shared, session);

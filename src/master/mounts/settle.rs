@@ -140,7 +140,7 @@ fn attrs_in(result: &pb::QueryResult) -> impl Iterator<Item = &Attr> {
 
 /// Completes the reply to a batch that was applied, or repeated, at `index`. If notices are open, and unless the client
 /// `settles` by itself, the reply waits for them (rule S7).
-pub(super) async fn finish(
+pub(crate) async fn finish(
     shared: &Shared,
     (session, settles): (SessionId, bool),
     index: LogIndex,

@@ -183,7 +183,8 @@ fn slow_full_and_failed_disks_are_named() {
         slow.signal(Signal::STOP);
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                file.write_all(&noise(1, 20_000)).and_then(|()| file.sync_data()).unwrap()
+                // So few bytes go in one call, also when the mount takes the link for slow.
+                file.write_all(&noise(1, 5_000)).and_then(|()| file.sync_data()).unwrap()
             });
             pause(400);
             slow.signal(Signal::CONT);
