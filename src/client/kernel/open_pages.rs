@@ -238,13 +238,20 @@ impl OpenPages {
     }
 
     /// Gives the kernel a size by storing the file's last byte. A write may have replaced that, so its page goes again.
-    /// Only drops the attributes if the file has become shorter, or if the kernel has a page with an earlier end.
-    pub async fn store_last(&self, ino: InodeId, size: u64, last: u8) {
+    /// Only drops the attributes if the file has become shorter, if the kernel has a page with an earlier end, or if it
+    /// `may_append` at that end.
+    pub async fn store_last(
+        &self,
+        ino: InodeId,
+        size: u64,
+        last: u8,
+        may_append: impl Fn() -> bool,
+    ) {
         let upset = self.begin(ino).await;
         // From now on a read that finds an earlier end waits for this upset.
         self.view.races(ino, |races| races.stores(size));
         let is_cut = self.client.known_attr(ino).is_none_or(|attr| attr.size < size);
-        if is_cut || self.view.outdated_tail(ino, size).is_some() {
+        if is_cut || may_append() || self.view.outdated_tail(ino, size).is_some() {
             return self.cache.drop_attributes(ino);
         }
         self.cache.store(ino, size - 1, last).await;

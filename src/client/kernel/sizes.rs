@@ -60,12 +60,17 @@ impl Frontend {
         if least >= size && open.inode.lock().last_notice().is_none() {
             return None;
         }
-        // The kernel may have chosen the old end for an append already. A larger size would show the record there.
-        let is_old = !self.direct_io.load(Ordering::Relaxed);
-        if is_old && self.opens(call.ino).any_page_appender() {
-            return None;
-        }
         crate::guard!(DROP_HIDES_NEW_SIZE, open.uses_pages() && open.readable()).then_some(handle)
+    }
+
+    /// Whether the kernel may have chosen its old end of the file for an append through the pages. A larger size would
+    /// show the record there. The append may wait for the page of a read before the mount hears of it.
+    fn may_append(&self, ino: InodeId) -> bool {
+        let floats =
+            || self.client.cache.table.peek(ino).is_some_and(|inode| inode.lock().floats());
+        !self.direct_io.load(Ordering::Relaxed)
+            && self.opens(ino).any_page_appender()
+            && (floats() || self.view.races(ino, |races| races.has_waiting(now())) == Some(true))
     }
 
     /// Raises the kernel's size for a read by storing the file's last byte in its pages, which it never ignores (rule P3).
@@ -78,7 +83,7 @@ impl Frontend {
             if let Some(last) = found.first().and_then(|piece| piece.first().copied()) {
                 crate::mark!("size raised by its last byte");
                 self.drop_tail(call.ino, size).await;
-                self.pages.store_last(call.ino, size, last).await;
+                self.pages.store_last(call.ino, size, last, || self.may_append(call.ino)).await;
             }
             size = size.min(self.client.known_attr(call.ino).map_or(0, |attr| attr.size));
         }

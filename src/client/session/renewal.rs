@@ -19,6 +19,9 @@ impl Session {
                 return;
             }
             crate::mark!("client session expired");
+            tracing::warn!(
+                "this mount's session has ended, and its locks with it: it opens a new one"
+            );
             state.ended = true;
             // Do this under the state lock, so that a lock request and its operation belong to the same session.
             self.grants.end_session();
@@ -30,9 +33,6 @@ impl Session {
             state.losing = bound.first().map(|entry| entry.place);
             bound
         };
-        tracing::warn!(
-            "the masters have ended this mount's session: its locks are lost, and it opens a new one"
-        );
         self.cache.keep_nothing();
         self.cache.session_lost(nth);
         self.lose(bound, Lost::Expired);
