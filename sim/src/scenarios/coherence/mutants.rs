@@ -59,7 +59,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a client is told only once that it has got a lock, and the answer may be lost";
     ENDED_SESSION_KEEPS_LEASES in [leases 20, namespace_model 20]:
         "what an ended session held stays held";
-    APPLIED_AFTER_FAILED_EARLY_OP in [leases 20, namespace_model 20]:
+    APPLIED_AFTER_FAILED_EARLY_OP in [namespace_model 20, leases 60]:
         "operations are applied that follow a failed one, which a program took for done";
     RECALL_SENT_ONCE in [holder_cut_off 4]:
         "a holder is told only once that others want an inode, and the answer may be lost";
