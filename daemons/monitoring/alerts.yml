@@ -62,6 +62,11 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations: { summary: "A chunkserver was declared dead, and is not removed. `mooseng health` names the remedy." }
+      - alert: MooseNGClassTooWide
+        expr: max without (instance) (mooseng_cluster_problems{check="class_too_wide"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "Too few chunkservers serve for new files of another class than the default. `mooseng health` names the remedy." }
       - alert: MooseNGDiskFailed
         expr: max without (instance) (mooseng_cluster_problems{check="disk_failed"}) > 0
         for: 15s

@@ -76,7 +76,7 @@ impl Keeper {
         } else if self.admission.token.is_some() {
             Err(NotAdmitted::Refused(format!(
                 "the token is of another cluster than the master {master}, or that cluster's \
-                 root was rotated since: get a new one with `mooseng token {}`",
+                 root was rotated since, as when a master is removed: get a new one with `mooseng token {}`",
                 self.process.identity.role.to_pb().word()
             )))
         } else {

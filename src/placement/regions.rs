@@ -213,6 +213,10 @@ impl Regions<'_> {
         let layout = Layout::try_from(&chunk.layout.unwrap_or_default());
         let length = layout.map_or(0, |layout| layout.shard_len(chunk.committed_len));
         let own = ServerId(moved.server);
+        // A server that restarts has room again in a moment.
+        if self.servers.get(&own).is_none_or(|it| !it.alive) {
+            return Repair::Nothing;
+        }
         let has_room = self.servers.get(&own).is_some_and(|it| it.candidate(own).can_take(length));
         let taken = servers_of(chunk.stored());
         let near =

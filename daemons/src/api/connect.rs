@@ -204,7 +204,10 @@ impl Masters {
             last = said.unwrap_or(last);
         }
         if last.answered {
-            return Err(Fail::new(format!("no master could carry this out; {}", last.line)));
+            return Err(Fail::new(format!(
+                "no master could carry this out; {}; `mooseng health` shows whether one leads",
+                last.line
+            )));
         }
         let wrong_port = self.wrong_port().await;
         let why = wrong_port.unwrap_or(format!("{}; name a running one with --masters", last.line));

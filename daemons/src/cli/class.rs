@@ -34,14 +34,14 @@ pub(super) enum ClassCommand {
     List,
     /// Choose the class of a file, or of a directory for everything created in it from now on
     Set {
-        /// A file or directory on a mount
+        /// A file or directory on a mount; with --masters or --grpc, its path from the root of the cluster's filesystem
         path: PathBuf,
         /// Name of a class, or a layout such as 4+2
         class: String,
     },
     /// Show the class of a file or directory, and the bytes of a file that are stored otherwise
     Get {
-        /// A file or directory on a mount
+        /// A file or directory on a mount; with --masters or --grpc, its path from the root of the cluster's filesystem
         path: PathBuf,
     },
 }

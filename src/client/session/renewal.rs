@@ -20,7 +20,7 @@ impl Session {
             }
             crate::mark!("client session expired");
             tracing::warn!(
-                "this mount's session has ended, and its locks with it: it opens a new one"
+                "this mount's session has ended, with its locks and unsynced writes: it opens a new one"
             );
             state.ended = true;
             // Do this under the state lock, so that a lock request and its operation belong to the same session.

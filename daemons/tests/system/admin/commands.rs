@@ -114,6 +114,7 @@ fn a_server_in_maintenance_is_declared_dead_only_afterwards() {
         cluster.refusal("chunkserver maintain rack=none --for 1h").contains("no chunkserver has")
     );
     assert!(cluster.refusal("chunkserver maintain s1 --for 8d").contains("7 days at most"));
+    cluster.admin("class create wide 2+1");
     cluster.admin("chunkserver maintain s1,s2,s3 --for 1h");
     cluster.chunkservers[0] = None;
     pause(3_000);
@@ -121,6 +122,7 @@ fn a_server_in_maintenance_is_declared_dead_only_afterwards() {
         (cluster.status(), |server: &serde_json::Value| server["state"] == "dead");
     assert_eq!(count(&status["servers"], is_dead), 0);
     assert_eq!(count(&status["problems"], |one| one["check"] == "server_silent"), 0, "{status}");
+    assert_eq!(count(&status["problems"], |one| one["check"] == "class_too_wide"), 1, "{status}");
     cluster.admin("chunkserver maintain s1 s2 s3 --end");
     until("the server is dead", 20, || {
         (count(&cluster.status()["servers"], is_dead) == 1).then_some(())
@@ -163,7 +165,9 @@ fn a_drained_disk_can_be_taken_out_with_the_only_copies() {
     fs::remove_dir_all(first).unwrap();
     let mount = cluster.mount("again");
     assert!(fs::read(mount.path("file")).unwrap() == noise(1, 3 << 20));
-    assert!(text(&cluster.tool("events").stdout).contains("begun the drain of disk"));
+    until("the drain is an event", 20, || {
+        text(&cluster.tool("events").stdout).contains("begun the drain of disk").then_some(())
+    });
 }
 
 #[test]

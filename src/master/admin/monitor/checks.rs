@@ -50,6 +50,7 @@ checks! {
     rack_silent, Warning, "All chunkservers with another label, such as a rack, are silent.";
     server_silent, Warning, "A chunkserver sends no heartbeats, and is not in maintenance.";
     server_dead, Warning, "A chunkserver was declared dead, and is not removed.";
+    class_too_wide, Warning, "Too few chunkservers serve for new files of another class than the default.";
     disk_failed, Warning, "A disk of a chunkserver has failed or does not answer.";
     server_slow, Warning, "A chunkserver makes most writes take twice as long as the others do.";
     wrong_clock, Warning, "The clock of a master or chunkserver is far from those of the others.";
@@ -445,8 +446,8 @@ fn server_maintained(status: &StatusReply, _: &Limits) -> Vec<Found> {
 // ---- space and data ----
 
 /// How many servers could take shards, and how many a new file needs (rule A8).
-fn servers_for_files(status: &StatusReply) -> (usize, usize) {
-    let pb::Layout { data, parity } = status.default_layout.unwrap_or_default();
+fn servers_for_files(status: &StatusReply, layout: Option<pb::Layout>) -> (usize, usize) {
+    let pb::Layout { data, parity } = layout.unwrap_or_default();
     let works = |server: &&ServerStatus| {
         server.alive
             && server.state() == ServerState::Active
@@ -457,13 +458,24 @@ fn servers_for_files(status: &StatusReply) -> (usize, usize) {
 }
 
 fn too_few_servers(status: &StatusReply, _: &Limits) -> Vec<Found> {
-    let (have, needed) = servers_for_files(status);
+    let (have, needed) = servers_for_files(status, status.default_layout);
     let text = format!("new files need {needed} chunkservers, and {have} can take data");
     whole(has_heard_all(status) && have < needed, text, "start or add chunkservers")
 }
 
+fn class_too_wide(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let found = |class: &pb::StorageClass| {
+        let (name, (have, needed)) = (&class.name, servers_for_files(status, class.layout));
+        let text = format!(
+            "writes of class {name} wait: they need {needed} chunkservers, and {have} can take data"
+        );
+        (have < needed).then(|| [name.clone(), text, "start or add chunkservers".to_owned()])
+    };
+    status.classes.iter().filter(|_| has_heard_all(status)).filter_map(found).collect()
+}
+
 fn disks_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
-    let (have, needed) = servers_for_files(status);
+    let (have, needed) = servers_for_files(status, status.default_layout);
     let text = "the chunkservers have no room for new files: writes fail with ENOSPC".to_owned();
     whole(
         has_heard_all(status) && have >= needed && status.free_bytes == 0,

@@ -17,12 +17,15 @@ use crate::pb::{self, EventKind, EventRow, Problem, Severity, clip};
 use crate::posix::RULES_MONITOR;
 use crate::seam::{self, Mono, Mutex};
 use crate::tables::{Read, View};
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Time between two samples.
 const SAMPLED_EVERY: Duration = Duration::from_secs(60);
+/// The log tells of a missing leader at this check in a row. A removed master takes a moment to learn of its removal.
+const UNHEARD_CHECKS: u64 = 3;
 /// Most events in one command, and most that wait for one.
 const EVENTS_AT_ONCE: usize = 64;
 /// Longest subject and text of an event, bytes.
@@ -49,12 +52,17 @@ impl Monitor {
         tracing::info!("{}", text.escape_debug());
         let (check, text, severity) = (check.to_owned(), text.to_owned(), severity.into());
         let mut all = self.happened.lock();
-        if all.len() < EVENTS_AT_ONCE {
-            all.push(event(
-                EventKind::Happened,
-                &Problem { check, text, severity, ..Default::default() },
-            ));
-        }
+        let text = match all.len().cmp(&(EVENTS_AT_ONCE - 1)) {
+            Ordering::Less => text,
+            Ordering::Equal => {
+                "more has happened at once than events can hold: see the leader's log".to_owned()
+            }
+            Ordering::Greater => return,
+        };
+        all.push(event(
+            EventKind::Happened,
+            &Problem { check, text, severity, ..Default::default() },
+        ));
     }
 }
 
@@ -119,6 +127,8 @@ struct Watcher {
     sampled: Option<(Mono, pb::Load)>,
     /// Since when this master has known no leader.
     leaderless: Option<Mono>,
+    /// Number of checks in that time.
+    unheard: u64,
     /// Whether an event of this term tells of the time without a leader.
     told_outage: bool,
     /// Whether the log tells that this master is no member any more.
@@ -154,8 +164,9 @@ impl Watcher {
                 }
             }
             let status = Arc::new(status?);
-            if self.leaderless.is_none() {
-                self.leaderless = Some(seam::now() - patience);
+            self.leaderless.get_or_insert(seam::now() - patience);
+            self.unheard += 1;
+            if self.unheard == UNHEARD_CHECKS {
                 status.problems.first().inspect(|problem| log(EventKind::Began, problem));
             }
             *monitor.latest.lock() = Some(status);
@@ -163,6 +174,7 @@ impl Watcher {
         }
         if let Some(since) = self.leaderless.take_if(|_| shared.raft.leader().is_some()) {
             tracing::info!("the masters have a leader again");
+            self.unheard = 0;
             let (length, ended_by) = (seam::now().since(since), shared.raft.term());
             *shared.outage.lock() = Outage { length, ended_by };
         }
@@ -184,7 +196,7 @@ impl Watcher {
         if let Some(master) = longest.filter(|master| master.leaderless_ms > 0 && !self.told_outage)
         {
             let (node, time) = (master.node, checks::span(master.leaderless_ms));
-            let text = format!("master m{node} has known no leader for about {time}");
+            let text = format!("a leader is back; master m{node} knew none for about {time}");
             shared.monitor.happened("no_leader", Severity::Critical, &text);
             self.told_outage = true;
         }
@@ -204,8 +216,10 @@ impl Watcher {
             let sampled_ms = counters.unwrap_or_default().sampled_minute * 60_000;
             let gap_ms = (shared.raft.clock_ns() / 1_000_000).saturating_sub(sampled_ms);
             if sampled_ms > 0 && u128::from(gap_ms) > (SAMPLED_EVERY * 3).as_millis() {
-                let text =
-                    format!("no leader has recorded a sample for about {}", checks::span(gap_ms));
+                let text = format!(
+                    "a leader is back; none has recorded a sample for about {}",
+                    checks::span(gap_ms)
+                );
                 shared.monitor.happened("no_leader", Severity::Critical, &text);
             }
             shared.monitor.happened(

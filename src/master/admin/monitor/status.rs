@@ -46,6 +46,9 @@ pub(in crate::master::admin) async fn of_cluster(
     status.regions = census.lag.regions();
     status.servers = servers(shared, &view, true).map_err(broken)?;
     status.mounts = mounts(shared, &view).map_err(broken)?;
+    status.classes = access::rows::<Classes>(shared, &view, &1)?;
+    // A removed class keeps its row.
+    status.classes.retain(|class| !class.name.is_empty());
     status.sessions = status.mounts.len() as u64;
     status.free_bytes = statfs::free_bytes(shared, &view)?;
     status.load = Some(shared.leader_state().loads.total());
