@@ -151,7 +151,7 @@ pub struct Limits {
     /// Garbage in a chunk at which the leader turns its dead ranges into holes. While a chunkserver is nearly full, one
     /// block of garbage is enough.
     pub punch_garbage_bytes: u64,
-    /// Repairs that the leader runs at the same time. Twice as many copies go into each region beside them.
+    /// Replicas that the leader has each chunkserver rebuild at the same time. Twice as many copies go into each region beside them.
     pub repairs_at_once: usize,
     /// A client seals a chunk after this time if its class has copies in other regions.
     pub copy_seal: Duration,

@@ -3,7 +3,7 @@
 //!
 //! A follower that is being sent a snapshot will need all entries after that snapshot. So these are kept until it has
 //! caught up. Otherwise, under steady load, it would need the next snapshot as soon as it has installed this one. If
-//! the log gets too long, they are purged all the same.
+//! the log takes more space than the disk has left, they are purged all the same.
 //!
 //! openraft's own policy (0.9.25) does not consider snapshots that are being sent. It is switched off, and this
 //! module decides instead.
@@ -17,8 +17,8 @@ use openraft::RaftMetrics;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// If the log has more segments than this, it keeps no entries for followers that are being sent a snapshot.
-const SEGMENTS_HELD_MAX: u64 = 32;
+/// The log keeps so many segments for followers even if the disk has less space left.
+const SEGMENTS_ALWAYS_HELD: u64 = 32;
 
 /// Followers that are being sent a snapshot or are catching up after one. For each of them the last entry that it does
 /// not need any more (openraft's index). Shared by its clones.
@@ -82,7 +82,9 @@ fn target<M: Machine>(core: &Core<M>) -> Option<(u64, u64)> {
         return Some((covered, 0));
     };
     let segments = core.log.with_wal(|wal| wal.segments());
-    if segments <= SEGMENTS_HELD_MAX && !core.space.is_low() {
+    let has_room = segments * core.limits.wal_segment_bytes <= core.space.spare_bytes();
+    let may_grow = segments <= SEGMENTS_ALWAYS_HELD || crate::guard!(HELD_LOG_IS_SHORT, has_room);
+    if may_grow && !core.space.is_low() {
         mark!("raft: the log is kept for a follower that is being sent a snapshot");
         return Some((held, kept));
     }

@@ -72,6 +72,8 @@ pub struct Cluster {
     pub survivors: Survivors,
     /// How daemons find their addresses.
     pub roaming: Roaming,
+    /// The size of each disk of these chunkservers, if they are added later. Others have [`DISK_BYTES`].
+    pub server_bytes: Arc<Mutex<BTreeMap<u32, u64>>>,
 }
 
 impl Default for Cluster {
@@ -97,6 +99,7 @@ impl Cluster {
             appliers,
             survivors: Survivors::default(),
             roaming: Roaming::default(),
+            server_bytes: Arc::default(),
         }
     }
 
@@ -142,9 +145,10 @@ impl Cluster {
     /// Adds a chunkserver's machine.
     pub fn add_server(&self, world: &Arc<World>, number: u32) {
         let name = format!("s{number}");
+        let bytes = self.server_bytes.lock().get(&number).copied().unwrap_or(DISK_BYTES);
         let disk = |index: u32| {
             let label = if index == 0 { name.clone() } else { format!("{name} disk {index}") };
-            SimDisk::new(&label, DISK_BYTES, world.options.seed)
+            SimDisk::new(&label, bytes, world.options.seed)
         };
         let disks = (0..world.options.server_disks).map(disk).collect();
         let (limits, masters) = (world.limits(), world.options.masters);
@@ -589,7 +593,8 @@ impl Operator for Hands {
     }
 }
 
-async fn set_state(leader: &RaftNode, server: ServerId, state: ServerState) {
+/// Commits the state of a chunkserver.
+pub async fn set_state(leader: &RaftNode, server: ServerId, state: ServerState) {
     let command = pb::ServerStateCmd { server: server.0, state: state as i32 };
     let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::ServerState(command)) };
     if let Err(error) = leader.propose(proposal).await {

@@ -29,6 +29,7 @@ mod regions;
 mod repair;
 mod sessions;
 mod support;
+mod upkeep;
 mod writeback;
 
 pub use coherence::conformance;
@@ -57,6 +58,7 @@ static SUBJECTS: &[&Subject] = &[
     &networks::SUBJECT,
     &access::SUBJECT,
     &regions::SUBJECT,
+    &upkeep::SUBJECT,
 ];
 
 /// Every scenario.

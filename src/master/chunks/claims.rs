@@ -1,39 +1,48 @@
 //! Claims let one task at a time work on a chunk, and bound the number of such tasks.
 
-use crate::ids::Term;
+use crate::ids::{ServerId, Term};
+use crate::limits::Limits;
 use crate::master::Shared;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Most chunks that tasks claim at the same time.
-const CLAIMS_MAX: usize = 256;
+/// Most chunks that tasks claim at the same time. Tasks that build replicas leave a quarter of them to the others.
+const CLAIMS_MAX: usize = 1024;
+/// A server is a source of at most this many times as many repairs as it may be the target of.
+const READS_PER_REPAIR: usize = 4;
 
 /// The chunks on which tasks work, and how many of these tasks build replicas.
 #[derive(Default)]
 pub(crate) struct Claims {
     chunks: BTreeSet<u64>,
-    /// Repairs under way.
-    repairs: usize,
-    /// Copies under way into each region.
-    copies: BTreeMap<String, usize>,
+    under_way: BTreeMap<Load, usize>,
 }
 
-impl Claims {
-    fn under_way(&mut self, build: &Build) -> &mut usize {
-        match build {
-            Build::Repair => &mut self.repairs,
-            Build::CopyInto(region) => self.copies.entry(region.clone()).or_default(),
+/// What a task that has a replica built takes up. Copies have room of their own, so that they neither delay a repair
+/// nor one another's regions.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Load {
+    /// The leader, which commits two commands for a repair.
+    Repair,
+    /// The server that builds a replica of the chunk's set.
+    Target(ServerId),
+    /// A server that it may read from.
+    Source(ServerId),
+    /// The way into the region that gets a copy.
+    CopyInto(String),
+}
+
+impl Load {
+    fn most(&self, limits: &Limits) -> usize {
+        match self {
+            Load::Repair if crate::guard!(REPAIRS_BOUND_FOR_CLUSTER, true) => {
+                (CLAIMS_MAX * 3 / 4).min(limits.proposals_waiting_max / 2)
+            }
+            Load::Repair | Load::Target(_) => limits.repairs_at_once,
+            Load::Source(_) => limits.repairs_at_once * READS_PER_REPAIR,
+            Load::CopyInto(_) => limits.repairs_at_once * 2,
         }
     }
-}
-
-/// Why a task has a replica built. Copies have room of their own, so that they neither delay a repair nor one
-/// another's regions.
-pub(crate) enum Build {
-    /// The replica belongs to the chunk's set.
-    Repair,
-    /// The replica is a copy in this region.
-    CopyInto(String),
 }
 
 /// The claim of a task on a chunk: no other task works on the chunk meanwhile. The claim ends when it is dropped, or
@@ -42,8 +51,8 @@ pub(crate) struct Claim {
     shared: Arc<Shared>,
     chunk: u64,
     term: Term,
-    /// What the task has built, if anything. That counts in [`Claims`].
-    build: Option<Build>,
+    /// What the task counts for in [`Claims`].
+    loads: Vec<Load>,
 }
 
 impl Claim {
@@ -63,7 +72,9 @@ impl Drop for Claim {
         let mut leader = self.shared.leader_state();
         if leader.term == self.term {
             leader.claims.chunks.remove(&self.chunk);
-            self.build.iter().for_each(|build| *leader.claims.under_way(build) -= 1);
+            for load in self.loads.drain(..) {
+                leader.claims.under_way.entry(load).and_modify(|count| *count -= 1);
+            }
         }
     }
 }
@@ -73,20 +84,22 @@ pub(crate) fn claim_chunk(shared: &Arc<Shared>, chunk: u64) -> Option<Claim> {
     let mut leader = shared.leader_state();
     let term = leader.term;
     let free = leader.claims.chunks.len() < CLAIMS_MAX && leader.claims.chunks.insert(chunk);
-    free.then(|| Claim { shared: shared.clone(), chunk, term, build: None })
+    free.then(|| Claim { shared: shared.clone(), chunk, term, loads: Vec::new() })
 }
 
 /// [`claim_chunk`] for a task that has a replica built; also `None` while too many such tasks are under way.
-pub(crate) fn claim_to_build(shared: &Arc<Shared>, chunk: u64, build: Build) -> Option<Claim> {
-    let most = match build {
-        Build::Repair => shared.limits.repairs_at_once,
-        Build::CopyInto(_) => shared.limits.repairs_at_once * 2,
+pub(crate) fn claim_to_build(shared: &Arc<Shared>, chunk: u64, loads: Vec<Load>) -> Option<Claim> {
+    let is_full = |load: &Load| {
+        let claims = &shared.leader_state().claims;
+        claims.under_way.get(load).is_some_and(|count| *count >= load.most(&shared.limits))
     };
-    if *shared.leader_state().claims.under_way(&build) >= most {
+    if loads.iter().any(is_full) {
         return None;
     }
     let mut claim = claim_chunk(shared, chunk)?;
-    *shared.leader_state().claims.under_way(&build) += 1;
-    claim.build = Some(build);
+    for load in &loads {
+        *shared.leader_state().claims.under_way.entry(load.clone()).or_default() += 1;
+    }
+    claim.loads = loads;
     Some(claim)
 }

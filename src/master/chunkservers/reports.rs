@@ -20,29 +20,32 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Rows of one part, whose comparison takes about 10 ms. A round ends when it has compared so many.
-const ROWS: usize = 1024;
+/// A round compares the rows of so many pages, which takes about 10 ms.
+const PAGES_IN_ROUND: usize = 4;
 /// Most reports in one round.
 const REPORTS_MAX: usize = 32;
+/// Most replicas in one question to a server.
+const ASKED_MAX: usize = 1024;
 /// Deadline of asking a server for the replicas that it did not name.
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Full reports, in which chunkservers list the replicas that they hold.
 #[derive(Default)]
 pub(crate) struct Reports {
-    /// Reports that are still arriving, by server, with the replicas named so far.
-    arriving: BTreeMap<ServerId, (ReportId, NamedReplicas)>,
+    /// Reports that are still arriving, by server, with the chunks named so far.
+    arriving: BTreeMap<ServerId, (ReportId, Named)>,
     /// Complete reports that are being compared with the replicas that each server should hold.
-    complete: BTreeMap<ServerId, CompleteReport>,
+    complete: BTreeMap<ServerId, Comparison>,
     /// The incarnation in which each server has sent its last complete report.
     reported: BTreeMap<ServerId, u64>,
+    /// The incarnation in which all chunks of each server were compared.
+    compared: BTreeMap<ServerId, u64>,
     /// The server whose report was compared last.
     last_compared: ServerId,
 }
 
-/// The replicas that a report names, each by chunk, generation and shard. The chunk alone is not enough: a server may
-/// hold a second replica of it that an unfinished repair left behind.
-type NamedReplicas = BTreeSet<(u64, u64, u32)>;
+/// The chunks of which a report names all that the server should hold. The comparison need not read their rows.
+type Named = BTreeSet<u64>;
 
 /// Identifies a full report of a server: the server's incarnation, and the report's number.
 type ReportId = (u64, u64);
@@ -54,12 +57,15 @@ struct PagePosition {
     last: bool,
 }
 
-/// The replicas that a complete report names, and how far it has been compared.
+/// A server's newest complete report, and how far the server's chunks have been compared.
 #[derive(Clone)]
-struct CompleteReport {
-    named: Arc<NamedReplicas>,
+struct Comparison {
+    incarnation: u64,
+    named: Arc<Named>,
     /// The next chunk to compare.
     next: ChunkId,
+    /// Whether the chunks before `next` were compared with an older report, so that another pass must follow.
+    is_repeated: bool,
     /// Whether a task is asking the server for replicas that it did not name. The comparison waits for the answer.
     asking: bool,
 }
@@ -72,30 +78,43 @@ impl Reports {
         server: ServerId,
         report: ReportId,
         position: PagePosition,
-        replicas: impl Iterator<Item = (u64, u64, u32)>,
+        chunks: impl IntoIterator<Item = u64>,
     ) {
         let is_new = self.arriving.get(&server).is_none_or(|(current, _)| *current != report);
         if position.first && is_new {
-            self.arriving.insert(server, (report, NamedReplicas::new()));
+            self.arriving.insert(server, (report, Named::new()));
         }
         let Some((_, named)) =
             self.arriving.get_mut(&server).filter(|(current, _)| *current == report)
         else {
             return;
         };
-        named.extend(replicas);
+        named.extend(chunks);
         if position.last {
-            self.reported.insert(server, report.0);
-            let arrived = self.arriving.remove(&server);
-            let named = Arc::new(arrived.map_or_else(NamedReplicas::new, |(_, named)| named));
-            self.complete.insert(server, CompleteReport { named, next: ChunkId(0), asking: false });
+            let named = Arc::new(std::mem::take(named));
+            self.arriving.remove(&server);
+            self.take_complete(server, report.0, named);
         }
+    }
+
+    fn take_complete(&mut self, server: ServerId, incarnation: u64, named: Arc<Named>) {
+        self.reported.insert(server, incarnation);
+        // If each report began the comparison anew, it would never reach the newest chunks of a large server.
+        let goes_on = |old: &&mut Comparison| {
+            crate::guard!(REPORT_RESTARTS_COMPARISON, old.incarnation == incarnation)
+        };
+        if let Some(old) = self.complete.get_mut(&server).filter(goes_on) {
+            (old.named, old.is_repeated) = (named, true);
+            return;
+        }
+        let (next, is_repeated, asking) = (ChunkId(0), false, false);
+        self.complete.insert(server, Comparison { incarnation, named, next, is_repeated, asking });
     }
 
     /// The next report to compare. Reports take turns, so that one whose server does not answer does not hold up the
     /// others.
-    fn next_to_compare(&mut self) -> Option<(ServerId, CompleteReport)> {
-        let is_ready = |(_, report): &(&ServerId, &CompleteReport)| !report.asking;
+    fn next_to_compare(&mut self) -> Option<(ServerId, Comparison)> {
+        let is_ready = |(_, report): &(&ServerId, &Comparison)| !report.asking;
         let mut after =
             self.complete.range((Bound::Excluded(self.last_compared), Bound::Unbounded));
         let next = after.find(is_ready).or_else(|| self.complete.iter().find(is_ready));
@@ -104,25 +123,24 @@ impl Reports {
         Some((server, report))
     }
 
-    /// Replaces the state of the report that names these replicas, and with `None` removes the report. Does nothing if
-    /// a newer report has arrived meanwhile.
-    fn update(
-        &mut self,
-        server: ServerId,
-        now: Option<CompleteReport>,
-        named: &Arc<NamedReplicas>,
-    ) {
-        let is_same = |report: &&mut CompleteReport| Arc::ptr_eq(&report.named, named);
-        match (self.complete.get_mut(&server).filter(is_same), now) {
-            (Some(report), Some(now)) => *report = now,
-            (Some(_), None) => _ = self.complete.remove(&server),
-            (None, _) => {}
+    /// The comparison `from` goes on at the chunk `next`; `None` ends its pass. Does nothing if another comparison has
+    /// begun meanwhile.
+    fn advance(&mut self, server: ServerId, from: &Comparison, next: Option<ChunkId>) {
+        let is_same =
+            |now: &&mut Comparison| (now.incarnation, now.next) == (from.incarnation, from.next);
+        let Some(now) = self.complete.get_mut(&server).filter(is_same) else { return };
+        (now.next, now.asking) = (next.unwrap_or_default(), false);
+        if next.is_none() {
+            self.compared.insert(server, from.incarnation);
+            if !std::mem::take(&mut now.is_repeated) {
+                self.complete.remove(&server);
+            }
         }
     }
 
-    /// Whether the server has sent a complete report in this incarnation, and the report was compared to its end.
+    /// Whether all chunks of the server were compared with reports of this incarnation.
     pub(crate) fn is_compared(&self, server: ServerId, incarnation: u64) -> bool {
-        self.has_reported(server, incarnation) && !self.complete.contains_key(&server)
+        self.compared.get(&server) == Some(&incarnation)
     }
 
     /// Whether the server has sent a complete report in this incarnation.
@@ -134,64 +152,63 @@ impl Reports {
 /// Compares parts of reports with the chunks' rows. Many short reports share a round, so that a new leader of many
 /// servers soon knows them all.
 pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
-    let mut rows = 0;
-    while rows < ROWS {
+    let mut rows_left = shared.limits.report_page * PAGES_IN_ROUND;
+    for _ in 0..REPORTS_MAX {
         let Some((server, report)) = shared.leader_state().reports.next_to_compare() else { break };
-        rows += compare(shared, server, report)?.max(ROWS / REPORTS_MAX);
+        rows_left -= compare(shared, server, report, rows_left)?;
+        if rows_left == 0 {
+            break;
+        }
     }
     Ok(())
 }
 
-/// Compares a part of one report, and returns the number of its rows.
+/// Compares at most `most` chunks with one report, and returns how many.
 fn compare(
     shared: &Arc<Shared>,
     server: ServerId,
-    report: CompleteReport,
+    report: Comparison,
+    most: usize,
 ) -> Result<usize, TableError> {
     let view = shared.raft.view();
     let (from, end) = ((server, report.next), (ServerId(server.get() + 1), ChunkId(0)));
-    let (mut rows, mut next, mut lacking) = (0, report.next, Vec::new());
-    for row in view.range::<ServerChunks>(&from, Some(&end)).take(ROWS) {
+    let (mut rows, mut unnamed, mut next, mut lacking) = (0, 0, None, Vec::new());
+    for row in view.range::<ServerChunks>(&from, Some(&end)) {
         let ((_, id), _) = row?;
-        (rows, next) = (rows + 1, ChunkId(id.get() + 1));
-        if let Some(chunk) = view.get::<Chunks>(&id)? {
-            lacking.extend(unnamed(&chunk, server, &report.named));
+        if rows == most || unnamed == ASKED_MAX {
+            (rows, next) = (most, Some(id));
+            break;
+        }
+        rows += 1;
+        if !report.named.contains(&id.get()) {
+            unnamed += 1;
+            lacking.extend(view.get::<Chunks>(&id)?.iter().flat_map(|it| expected(it, server)));
         }
     }
-    let named = report.named.clone();
-    // What is left to compare after this part; `None` at the end of the report.
-    let rest = (rows == ROWS).then(|| CompleteReport { next, ..report.clone() });
     if lacking.is_empty() {
-        shared.leader_state().reports.update(server, rest, &named);
+        shared.leader_state().reports.advance(server, &report, next);
         return Ok(rows);
     }
-    let asking = CompleteReport { asking: true, ..report.clone() };
-    shared.leader_state().reports.update(server, Some(asking), &named);
+    shared.leader_state().reports.complete.entry(server).and_modify(|now| now.asking = true);
     let shared = shared.clone();
     seam::spawn(async move {
-        let answered = ask(&shared, server, lacking).await;
         // Without an answer a later round compares the same part again.
-        let rest = if answered { rest } else { Some(report) };
-        shared.leader_state().reports.update(server, rest, &named);
+        let next = if ask(&shared, server, lacking).await { next } else { Some(report.next) };
+        shared.leader_state().reports.advance(server, &report, next);
     });
     Ok(rows)
 }
 
-/// The chunk's replicas that this server should hold and did not name, each with the least length that it must have. An
-/// open chunk has such a length, too, because committed bytes are durable on every server of the chunk.
-fn unnamed(
-    chunk: &pb::Chunk,
-    server: ServerId,
-    named: &NamedReplicas,
-) -> Vec<(pb::ReplicaId, u64)> {
+/// The chunk's replicas that this server should hold, each with the least length that it must have. An open chunk has
+/// such a length, too, because committed bytes are durable on every server of the chunk.
+fn expected(chunk: &pb::Chunk, server: ServerId) -> Vec<(pb::ReplicaId, u64)> {
     let length = replicas::shard_len(chunk);
     let in_use = matches!(chunk.state(), pb::ChunkState::Open | pb::ChunkState::Sealed);
     if !in_use || length == 0 {
         return Vec::new();
     }
     let here = chunk.stored().filter(|r| r.server == server.get());
-    let missing = here.filter(|r| !named.contains(&(chunk.id, r.r#gen, r.shard)));
-    missing.map(|replica| (replicas::replica_id(chunk, replica), length)).collect()
+    here.map(|replica| (replicas::replica_id(chunk, replica), length)).collect()
 }
 
 /// Asks the server for these replicas, and records those that are missing or too short as bad. Returns `false` if the
@@ -236,7 +253,7 @@ pub(crate) async fn report(
     let server = ServerId(request.server);
     let view = shared.raft.view();
     let fatal = |error: TableError| shared.broken(&error);
-    let (mut too_short, mut unknown) = (BTreeSet::new(), Vec::new());
+    let (mut named, mut unknown) = (Vec::new(), Vec::new());
     for state in &request.replicas {
         let Some(id) = &state.replica else { continue };
         let Some(chunk) = view.get::<Chunks>(&ChunkId(id.chunk)).map_err(fatal)? else {
@@ -248,10 +265,11 @@ pub(crate) async fn report(
         }
         let sealed = chunk.state() == pb::ChunkState::Sealed;
         let short = state.length < replicas::shard_len(&chunk);
+        // A server with an adopted disk may hold two replicas of a chunk. The leader asks for these.
+        let is_only = chunk.stored().filter(|r| r.server == server.get()).count() == 1;
+        named.extend((is_only && (sealed || !short)).then_some(chunk.id));
         if state.corrupt || (sealed && short) {
             bad_replicas::found_bad(shared, id);
-        } else if short {
-            too_short.insert((id.chunk, id.r#gen, id.shard));
         } else if sealed && bad_replicas::is_bad(shared, id) {
             bad_replicas::recheck_bad(shared, &chunk, id);
         } else if sealed && !state.sealed {
@@ -260,8 +278,6 @@ pub(crate) async fn report(
     }
     delete_foreign(shared, server, unknown);
     let report = (request.incarnation, request.report);
-    let named = request.replicas.iter().filter_map(|state| state.replica.as_ref());
-    let named = named.map(|r| (r.chunk, r.r#gen, r.shard)).filter(|r| !too_short.contains(r));
     let position = PagePosition { first: request.first, last: request.last };
     shared.leader_state().reports.add_page(server, report, position, named);
     Ok(Outgoing::new::<calls::Report>(&pb::ReportReply { errno: 0 }))
@@ -299,7 +315,7 @@ mod tests {
         let mut reports = Reports::default();
         let only = PagePosition { first: true, last: true };
         for server in [1, 2, 3] {
-            reports.add_page(ServerId(server), (1, 1), only, [(5, server, 0)].into_iter());
+            reports.add_page(ServerId(server), (1, 1), only, [5]);
         }
         let order: Vec<u64> = (0..4)
             .filter_map(|_| reports.next_to_compare())
@@ -315,15 +331,14 @@ mod tests {
     #[test]
     fn a_complete_report_has_the_replicas_of_all_its_pages() {
         let (mut reports, server) = (Reports::default(), ServerId(1));
-        let page = |reports: &mut Reports, first, last, named: &[(u64, u64, u32)]| {
+        let page = |reports: &mut Reports, first, last, named: &[u64]| {
             reports.add_page(server, (1, 1), PagePosition { first, last }, named.iter().copied())
         };
-        page(&mut reports, true, false, &[(5, 9, 0)]);
+        page(&mut reports, true, false, &[5]);
         assert!(reports.next_to_compare().is_none(), "the last page is missing");
-        page(&mut reports, true, false, &[(5, 9, 0)]);
-        page(&mut reports, false, true, &[(6, 7, 1)]);
+        page(&mut reports, true, false, &[5]);
+        page(&mut reports, false, true, &[6]);
         let named = reports.next_to_compare().expect("the report is complete").1.named;
-        assert!(named.contains(&(6, 7, 1)) && named.contains(&(5, 9, 0)));
-        assert!(!named.contains(&(5, 7, 0)), "another generation of the same chunk");
+        assert_eq!(*named, Named::from([5, 6]));
     }
 }

@@ -8,7 +8,7 @@ use crate::ids::{ChunkId, Generation, ReplicaKey, ServerId};
 use crate::master::Shared;
 use crate::master::access::authority;
 use crate::master::chunks::bad_replicas::{forget_bad, found_bad, known_bad, recheck_bad};
-use crate::master::chunks::claims::{self, Build, Claim, claim_chunk};
+use crate::master::chunks::claims::{self, Claim, Load, claim_chunk};
 use crate::master::chunks::replicas::{address, replica_id, shard_len};
 use crate::master::chunks::seals::{seal, send_seals};
 use crate::master::chunkservers;
@@ -259,9 +259,12 @@ pub(crate) struct Rebuild {
 }
 
 fn start_rebuild(shared: &Arc<Shared>, work: Rebuild) {
-    let copies_into = work.region.clone().filter(|_| work.is_copy);
-    let build = copies_into.map_or(Build::Repair, Build::CopyInto);
-    let Some(claim) = claims::claim_to_build(shared, work.chunk.id, build) else { return };
+    let sources = work.sources.iter().map(|source| Load::Source(ServerId(source.server)));
+    let loads = match work.region.clone().filter(|_| work.is_copy) {
+        Some(region) => vec![Load::CopyInto(region)],
+        None => sources.chain([Load::Repair, Load::Target(work.target)]).collect(),
+    };
+    let Some(claim) = claims::claim_to_build(shared, work.chunk.id, loads) else { return };
     let shared = shared.clone();
     seam::spawn(async move {
         let (id, shard, target) = (work.chunk.id, work.shard, work.target);

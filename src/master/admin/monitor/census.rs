@@ -40,8 +40,6 @@ pub(super) struct Census {
 #[derive(Default)]
 pub(crate) struct Counting {
     last: Option<Census>,
-    /// The start of each server whose full report this leader has compared with the tables.
-    compared: BTreeMap<ServerId, u64>,
 }
 
 fn is_small(shared: &Shared, view: &View) -> bool {
@@ -80,14 +78,11 @@ pub(super) async fn run(shared: &Shared) {
 /// all that are alive.
 fn servers(shared: &Shared) -> Result<(Servers, bool), TableError> {
     let (mut servers, mut is_informed) = (chunkservers::views(shared)?, true);
-    let leader = &mut *shared.leader_state();
+    let leader = shared.leader_state();
     for (id, server) in servers.iter_mut().filter(|(_, server)| server.counts()) {
         let start = leader.beats.get(*id).map(|beat| beat.incarnation());
-        if let Some(start) = start.filter(|start| leader.reports.is_compared(*id, *start)) {
-            leader.counting.compared.insert(*id, start);
-        }
         server.alive = leader.beats.alive(*id, &shared.limits);
-        let is_compared = start.is_some() && leader.counting.compared.get(id) == start.as_ref();
+        let is_compared = start.is_some_and(|start| leader.reports.is_compared(*id, start));
         is_informed &= is_compared || !server.alive;
     }
     Ok((servers, is_informed && leader.term == shared.raft.term()))

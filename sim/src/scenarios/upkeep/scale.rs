@@ -1,0 +1,152 @@
+//! Three limits that only large or busy clusters reach. Small limits and tiny chunks bring them near.
+//!
+//! Checked: a missing replica is found although reports come faster than the leader compares them (O6); repair uses all
+//! servers; a master catches up under a load that fills many segments during its snapshot (O7). Not checked: faults
+//! meanwhile.
+
+use crate::cluster::full::{connect, set_state};
+use crate::cluster::rows::machine;
+use crate::failure::violation;
+use crate::harness::Scenario;
+use crate::oracles::liveness::within;
+use crate::oracles::{chunks, garbage};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::files::{calm, make_long};
+use crate::{stats, trace};
+use mooseng::client::ClientConfig;
+use mooseng::ids::{ChunkId, ROOT, ServerId};
+use mooseng::limits::{BLOCK_BYTES, Limits};
+use mooseng::namespace::tables::{Chunks, ServerChunks};
+use mooseng::pb::ServerState;
+use mooseng::tables::Read;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const PATIENCE: Duration = Duration::from_secs(120);
+
+pub const NEWEST_CHUNK_LOST: Scenario = Scenario {
+    name: "newest_chunk_lost",
+    about: "a server loses its newest replica, and has more than the leader compares between two reports",
+    seeds: 1,
+    limit: Duration::from_secs(600),
+    must_count: &["O6 chunks checked"],
+    run: |seed| Box::pin(newest_chunk_lost(seed)),
+};
+
+pub const HUNDRED_SERVERS: Scenario = Scenario {
+    name: "hundred_servers",
+    about: "one of 100 servers is lost, and all others repair at once",
+    must_count: &[REPAIRED],
+    run: |seed| Box::pin(hundred_servers(seed)),
+    ..NEWEST_CHUNK_LOST
+};
+
+pub const BUSY_GROUP_CATCHES_UP: Scenario = Scenario {
+    name: "busy_group_catches_up",
+    about: "a master gets a snapshot while the others write many segments of the log",
+    must_count: &[CAUGHT_UP],
+    run: |seed| Box::pin(busy_group_catches_up(seed)),
+    ..NEWEST_CHUNK_LOST
+};
+
+const REPAIRED: &str = "chunks repaired in a second";
+const CAUGHT_UP: &str = "ms until a master caught up under load";
+
+/// Makes a file whose blocks lie in a chunk each.
+async fn make_chunks(day: &Day, count: usize) {
+    let program = move |machine: Machine| async move {
+        let (chunk_bytes, append_bytes_max) = (BLOCK_BYTES, BLOCK_BYTES);
+        let limits = Limits { chunk_bytes, append_bytes_max, ..(*machine.config.limits).clone() };
+        let config = ClientConfig { limits: Arc::new(limits), ..machine.config };
+        let client = connect(&machine.context, &config).await;
+        for file in 0..count / 10 {
+            make_long(&client, &format!("f{file}"), 10 * BLOCK_BYTES).await;
+        }
+        calm(client.shutdown().await);
+    };
+    day.program(1, program).ends(PATIENCE, "the chunks are not made").await;
+}
+
+async fn newest_chunk_lost(seed: u64) {
+    let day = CalmDay::new(seed).chunkservers(2).begin().await;
+    let Day { world, cluster, .. } = &day;
+    make_chunks(&day, 400).await;
+    let view = cluster.calm_view(world);
+    let newest = view.last_before::<Chunks>(&ChunkId(u64::MAX)).expect("tables");
+    let (_, chunk) = newest.expect("there are chunks");
+    let name = machine(world, &view, ServerId(chunk.replicas[0].server));
+    drop(view);
+    // The server does not miss a replica that goes while it is off.
+    world.kill(&name);
+    let disk = world.disks(&name)[0].handle(world.incarnation(&name) + 1);
+    disk.remove(&garbage::path(&chunk, &chunk.replicas[0])).expect("the replica's file");
+    world.restart(&name).await;
+    cluster.converge(world).await;
+    chunks::check(world, cluster).await;
+}
+
+async fn hundred_servers(seed: u64) {
+    /// Four repairs in each round of 200 ms make 20 in a second.
+    const WANTED: u64 = 10 * 20;
+    const CHUNKS: usize = 400;
+    let day = CalmDay::new(seed).chunkservers(100).production_limits().prepare();
+    let Day { world, cluster, .. } = &day;
+    // Nearly each chunk gets a replica on the large server.
+    cluster.server_bytes.lock().insert(1, 1 << 44);
+    day.form().await;
+    make_chunks(&day, CHUNKS).await;
+    let held = |server: ServerId| {
+        let (from, to) = ((server, ChunkId(0)), (ServerId(server.0 + 1), ChunkId(0)));
+        cluster.calm_view(world).range::<ServerChunks>(&from, Some(&to)).count() as u64
+    };
+    let lost = (0..=100).map(ServerId).max_by_key(|server| held(*server)).expect("servers");
+    let before = held(lost);
+    world.kill("s1");
+    set_state(&cluster.leader(world).expect("a leader"), lost, ServerState::Dead).await;
+    let began = trace::now_ns();
+    cluster.repaired(world, lost).await;
+    let rate = before * 1_000_000_000 / (trace::now_ns() - began);
+    stats::add(REPAIRED, rate);
+    if rate < WANTED {
+        violation("O7", format!("{before} chunks are repaired at {rate} a second"));
+    }
+    cluster.check_tables(world);
+}
+
+async fn busy_group_catches_up(seed: u64) {
+    const FILLED: u8 = 1;
+    const ENOUGH: u8 = 2;
+    // A piece of a snapshot has 1 KiB, and takes 20 to 40 ms.
+    let plan = CalmDay::new(seed).masters(3).latency_us(10_000, 20_000).patience(PATIENCE);
+    let day = plan.begin().await;
+    let Day { world, cluster, steps } = &day;
+    let follower = day.followers().remove(0);
+    world.kill(&follower);
+    day.program(1, async |machine: Machine| {
+        let client = machine.mount().await;
+        for number in 0..250 {
+            let name = format!("user.{number}");
+            calm(client.setxattr(ROOT, name.as_bytes(), &[1; 1_100], 0).await);
+        }
+        machine.steps.reach(FILLED);
+        while !machine.steps.is_reached(ENOUGH) {
+            calm(client.setxattr(ROOT, b"user.load", &vec![2; 40_000], 0).await);
+            sleep(Duration::from_millis(50)).await;
+        }
+    });
+    steps.wait_for(FILLED).await;
+    world.restart(&follower).await;
+    let is_close = || {
+        let own = cluster.get(&follower).map_or(0, |node| node.applied().0);
+        let leaders = cluster.leader(world).ok_or("no master leads")?.applied().0;
+        if own + 5 >= leaders {
+            Ok(())
+        } else {
+            Err(format!("{follower} is at {own} of {leaders}"))
+        }
+    };
+    within(CAUGHT_UP, Duration::from_secs(40), trace::now_ns(), is_close).await;
+    steps.reach(ENOUGH);
+    cluster.converge(world).await;
+}
