@@ -4,7 +4,8 @@
 use prost::Message;
 use std::path::PathBuf;
 
-const FILES: [&str; 9] = [
+const FILES: [&str; 10] = [
+    "proto/upkeep.proto",
     "proto/monitor.proto",
     "proto/trust.proto",
     "proto/fs.proto",

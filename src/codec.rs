@@ -38,6 +38,8 @@ pub mod kind {
     pub const HIGHEST_TERM: u16 = 9;
     /// The part of a credential file that is neither key nor certificate.
     pub const CREDENTIAL: u16 = 10;
+    /// A piece of a backup.
+    pub const BACKUP_PIECE: u16 = 11;
     /// First number that tests may use.
     pub const TEST: u16 = 0xff00;
 }

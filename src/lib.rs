@@ -30,6 +30,8 @@ pub mod trust;
 // The unit tests of the modules with this condition do the same in both worlds, so they run only in the real one. To
 // compile them for the simulated one as well would take a minute.
 #[cfg(not(all(test, feature = "sim")))]
+pub mod backup;
+#[cfg(not(all(test, feature = "sim")))]
 pub mod namespace;
 #[cfg(not(all(test, feature = "sim")))]
 pub mod placement;

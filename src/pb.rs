@@ -32,6 +32,14 @@ impl Roster {
     }
 }
 
+impl UpkeepRow {
+    /// How fast bytes may move, bytes per second. While the cluster is being restored, none may.
+    pub fn move_limit(&self) -> u64 {
+        let set = self.move_bytes_per_second.unwrap_or(crate::limits::MOVE_BYTES_PER_SECOND);
+        if self.restoring { 0 } else { set }
+    }
+}
+
 impl ReplicaId {
     /// Names this replica among those of its chunk.
     pub fn key(&self) -> ReplicaKey {

@@ -26,8 +26,8 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 
 %preun
 if [ "$1" = 0 ]; then
-    systemctl --no-reload disable %{units} || :
-    if [ -d /run/systemd/system ]; then systemctl stop %{units} || :; fi
+    systemctl --no-reload disable mooseng-backup.timer %{units} || :
+    if [ -d /run/systemd/system ]; then systemctl stop mooseng-backup.timer %{units} || :; fi
 fi
 
 %postun

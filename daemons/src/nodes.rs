@@ -25,7 +25,7 @@ pub fn format_master(
     limits: &Limits,
     has_identity: bool,
 ) -> Result<Option<String>, Fail> {
-    let disk: Arc<dyn Disk> = RealDisk::create(dir).map_err(|e| unusable(dir, &e))?;
+    let disk = create(dir)?;
     if !has_identity {
         return master::format(&disk, cluster, layout, limits).map_err(Fail::new).map(|()| None);
     }
@@ -94,6 +94,11 @@ impl RunningMaster {
         self.admin.stop().await;
         self.master.stop().await;
     }
+}
+
+/// Opens a data directory, and creates it if it is missing.
+pub fn create(dir: &Path) -> Result<Arc<dyn Disk>, Fail> {
+    Ok(RealDisk::create(dir).map_err(|e| unusable(dir, &e))?)
 }
 
 /// Opens a data directory that exists.

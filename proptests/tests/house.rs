@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const FLOORS: [&[&str]; 6] = [
     &["errno", "ids", "limits", "marks", "pb"],
     &["checksum", "seam", "latency", "codec", "erasure", "posix", "trust"],
-    &["tables", "namespace", "placement"],
+    &["tables", "namespace", "placement", "backup"],
     &["wal", "wire", "admission"],
     &["raft", "store"],
     &["master", "chunkserver", "client"],

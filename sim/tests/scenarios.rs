@@ -38,6 +38,7 @@ const REGRESSIONS: &[(&str, &str, u64)] = &[
     ("a_raised_size_shows_no_record_at_the_old_end", "shared_log", 10),
     ("a_read_beside_a_longer_overwrite_may_end_at_the_old_size", "leases", 33),
     ("a_read_that_hangs_may_lose_a_file_that_was_not_pinned", "exact_caches", 21),
+    ("the_disk_to_drain_is_chosen_when_a_new_leader_knows_it", "drained_disk", 356_218_607),
 ];
 
 fn main() {

@@ -394,6 +394,10 @@ pub async fn refresh(
     // The process obeys each master of a roster that a majority has lately vouched for, and so also one that goes on
     // alone. Otherwise that master might be one that was removed meanwhile, and only a person can tell.
     let vouched = trust.credential();
+    if follow_restored(trust, &answers, survivor)? {
+        trust.vouched(limits.ticket_period);
+        return Ok(());
+    }
     if let Some((key, roster)) = vouch::by_survivor(vouched.roster(), &answers) {
         let key = trust::short(key);
         if crate::guard!(CLAIMED_EPOCH_BELIEVED, !trust.is_usable() && key != survivor) {
@@ -416,6 +420,33 @@ pub async fn refresh(
     Err(not_vouched(&errors, masters.len()))
 }
 
+/// Takes the roster of a restored master, which is in no earlier roster. So an administrator must have named its whole
+/// key (rule U2). Returns whether the roster was taken.
+fn follow_restored(
+    trust: &Trust,
+    answers: &vouch::Answers,
+    survivor: &str,
+) -> Result<bool, NotAdmitted> {
+    let own = trust.credential();
+    let (known, epoch) = (own.roster(), own.roster().epoch());
+    let is_named = |(key, roster): &(&Bytes, &pb::Roster)| {
+        trust::hex(key) == survivor && roster.has_key(key) && roster.cluster == known.cluster
+    };
+    let Some((key, roster)) = answers.iter().find(is_named) else { return Ok(false) };
+    if roster.epoch() > epoch {
+        trust.adopt(roster);
+        return Ok(true);
+    }
+    if known.has_key(key) {
+        return Ok(false);
+    }
+    Err(NotAdmitted::Unreachable(format!(
+        "this process knows epoch {epoch} already, so it cannot follow the restored master: restore \
+         the backup again with --epoch {}",
+        epoch + 1
+    )))
+}
+
 fn not_vouched(errors: &[CallError], asked: usize) -> NotAdmitted {
     match errors.last() {
         Some(error) if errors.len() == asked && errors.iter().all(CallError::wrong_cluster) => {
@@ -425,7 +456,7 @@ fn not_vouched(errors: &[CallError], asked: usize) -> NotAdmitted {
         }
         last => NotAdmitted::Unreachable(format!(
             "no majority of the masters in the credential answers ({}); start them; if they \
-             have moved, name one's new address; if they were replaced, get a new token or credential",
+             have moved, name one's new address; if they were restored, set `survivor`; if they were replaced, get a new token or credential",
             last.map_or("other keys answer".to_owned(), CallError::to_string)
         )),
     }

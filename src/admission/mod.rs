@@ -23,8 +23,8 @@ pub struct Admission {
     pub token: Option<pb::JoinToken>,
     /// The open export that a mount wants; empty for any.
     pub export: String,
-    /// The short key of a master that has gone on alone, and that an administrator wants the process to follow; or
-    /// empty (rule R4).
+    /// The short key of a master that has gone on alone, and that an administrator wants the process to follow; the
+    /// whole key of a restored one; or empty (rules R4 and U2).
     pub survivor: String,
     /// The credentials that this user has on this machine.
     pub shelf: Option<Shelf>,

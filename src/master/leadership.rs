@@ -1,8 +1,11 @@
 //! What calls and jobs check before they act as the leader: that this master leads, and that it has not stood still.
 
 use crate::master::Shared;
+use crate::namespace::tables::Upkeep;
+use crate::pb;
 use crate::raft::ProposeError;
 use crate::seam::{self, Mono};
+use crate::tables::Read;
 use crate::wire::{Outgoing, Refusal, RefusalCode};
 
 /// When this leader last knew that it runs, and that a majority follows it. After a gap in either, the silence of
@@ -42,6 +45,18 @@ pub(super) fn must_lead(shared: &Shared) -> Result<(), Refusal> {
     }
     let hint = shared.raft.leader().map(|(_, address)| address).unwrap_or_default();
     Err(Refusal::new(RefusalCode::NotLeader, hint))
+}
+
+/// The settings of backups and moves. Tables that cannot be read end this master, which deletes nothing meanwhile.
+pub(super) fn upkeep(shared: &Shared) -> pb::UpkeepRow {
+    let row = shared.raft.view().get::<Upkeep>(&0).map_err(|error| shared.broken(&error));
+    row.map_or(pb::UpkeepRow { restoring: true, ..Default::default() }, Option::unwrap_or_default)
+}
+
+/// Whether the cluster is being restored. Then no byte on a chunkserver may change, because the administrator may yet
+/// choose another backup (rule U2).
+pub(super) fn is_restoring(shared: &Shared) -> bool {
+    crate::guard!(RESTORE_DELETES_AT_ONCE, upkeep(shared).restoring)
 }
 
 /// Confirms that a majority follows this leader.

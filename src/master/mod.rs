@@ -29,6 +29,7 @@ mod rpc;
 mod testing;
 
 pub use node::alone::{AloneError, go_alone};
+pub use node::restore::{RestoreError, RestorePlan, Restored, restore, vet_restore};
 pub use node::superblock::{IdentityError, format, found};
 
 use crate::admission::{Admission, Keeper, Keeping, NotAdmitted, Process};
@@ -133,6 +134,7 @@ pub(crate) struct Shared {
     monitor: admin::monitor::Monitor,
     outage: Mutex<node::survey::Outage>,
     latencies: Latencies,
+    backups: admin::Backups,
 }
 
 /// How long this master has taken to answer mounts.
@@ -164,6 +166,7 @@ struct LeaderState {
     beats: chunkservers::beats::Beats,
     holders: chunkservers::clones::Holders,
     reports: chunkservers::reports::Reports,
+    strays: chunkservers::strays::Strays,
     silent_regions: chunkservers::silent_regions::SilentRegions,
     sessions: mounts::sessions::LiveSessions,
     cleared: mounts::recall::Cleared,
@@ -172,6 +175,8 @@ struct LeaderState {
     /// As of the last audit.
     lag: jobs::audit::Lag,
     repair: jobs::repair::RepairState,
+    balance: jobs::balance::Balance,
+    pace: jobs::pace::Pace,
     links: jobs::transfer::Links,
     garbage: jobs::garbage::GarbageState,
     punch: jobs::punch::PunchState,
@@ -257,6 +262,7 @@ impl Shared {
             monitor: Default::default(),
             outage: Default::default(),
             latencies: Latencies::default(),
+            backups: Default::default(),
         }))
     }
 
@@ -475,6 +481,7 @@ fn raft_config(
         bootstrap: member.founder,
         epoch: member.epoch,
         began_epoch: member.began_epoch,
+        restore: member.restore.clone(),
         fatal: config.fatal.clone(),
         observe: config.observe.clone(),
     }

@@ -59,7 +59,8 @@ impl State<'_> {
             return Ok(false);
         }
         let replica = Some(Replica { r#gen: id.r#gen, shard: id.shard, server });
-        self.db.put::<Doomed>(&key, &PendingReplicaRow { replica, data_shards: id.data_shards })?;
+        let row = PendingReplicaRow { replica, data_shards: id.data_shards, since_ns: 0 };
+        self.db.put::<Doomed>(&key, &row)?;
         Ok(true)
     }
 

@@ -1,14 +1,17 @@
-//! Verifies every invariant of the state machine. It reads all rows, so it is for tests, simulations and tools.
+//! Verifies every invariant of the state machine. It reads all rows, so it is for tests, simulations and tools. Only
+//! the numbers of directories, and the rows about sessions, locks and servers, stay in memory.
 
 mod chunks;
 mod files;
 mod leases;
 mod locks;
+mod sessions;
+mod tally;
 mod tree;
-mod volumes;
 
-use crate::tables::{Read, Table, TableError};
+use crate::tables::{Read, Scan, Table, TableError};
 use std::collections::BTreeMap;
+use tally::Tally;
 
 /// An invariant that does not hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +31,9 @@ impl From<TableError> for Violation {
     }
 }
 
+/// Most violations that [`violations`] lists.
+pub const VIOLATIONS_MAX: usize = 1000;
+
 type Verdict = Result<(), Violation>;
 
 /// Returns a violation unless the condition holds.
@@ -39,6 +45,11 @@ macro_rules! hold {
     };
 }
 use hold;
+
+/// The first of the [`violations`].
+pub fn check(read: &impl Read) -> Result<(), Violation> {
+    violations(read).into_iter().next().map_or(Ok(()), Err)
+}
 
 /// Checks over all rows:
 ///
@@ -57,22 +68,35 @@ use hold;
 /// - Volumes: an inode is in the volume of its directories or is the root of one inside it, and its bytes are in chunks
 ///   of its volume. Each open session has the present grant of its export.
 /// - Totals agree with the rows.
-pub fn check(read: &impl Read) -> Result<(), Violation> {
-    let inodes = tree::check(read)?;
-    files::check(read, &inodes)?;
-    chunks::check(read)?;
-    leases::check(read, &inodes)?;
-    volumes::check(read, &inodes)?;
-    locks::check(read, &inodes)
+pub fn violations(read: &impl Read) -> Vec<Violation> {
+    let mut tally = Tally::new();
+    pass(read, &mut tally);
+    if tally.begin_naming() {
+        pass(read, &mut tally);
+    }
+    tally.finish()
 }
 
-/// All rows of a table.
+fn pass(read: &impl Read, tally: &mut Tally) {
+    for part in [tree::check, files::check, chunks::check, sessions::check] {
+        let verdict = part(read, tally);
+        tally.note(verdict);
+    }
+    tally.note(leases::check(read));
+    tally.note(locks::check(read));
+}
+
+/// The rows of a table, one at a time.
+fn each<T: Table>(read: &impl Read) -> Result<Scan<'_, T>, Violation> {
+    Ok(read.range::<T>(&first_key::<T>()?, None))
+}
+
+/// All rows of a table that does not grow with the number of files.
 fn all<T: Table>(read: &impl Read) -> Result<BTreeMap<T::Key, T::Row>, Violation>
 where
     T::Key: Ord,
 {
-    let first = first_key::<T>()?;
-    Ok(read.range::<T>(&first, None).collect::<Result<_, _>>()?)
+    Ok(each::<T>(read)?.collect::<Result<_, _>>()?)
 }
 
 /// The smallest key of a table: the shortest run of zero bytes that decodes to a key.

@@ -42,7 +42,7 @@ pub(super) fn is_degraded(chunk: &Chunk) -> bool {
 /// replica id, because it may outlive the chunk's row.
 fn pending_row(chunk: &Chunk, replica: Replica) -> PendingReplicaRow {
     let data_shards = chunk.layout.map_or(0, |layout| layout.data);
-    PendingReplicaRow { replica: Some(replica), data_shards }
+    PendingReplicaRow { replica: Some(replica), data_shards, since_ns: 0 }
 }
 
 impl State<'_> {
@@ -224,7 +224,7 @@ impl State<'_> {
         }
         self.db.delete::<Deletable>(&id)?;
         self.forget_holes(id)?;
-        self.db.put::<Deleting>(&id, &EmptyRow {})?;
+        self.db.put::<Deleting>(&id, &self.given_up())?;
         self.put_chunk(&chunk)?;
         self.forget_if_no_replicas(&chunk)?;
         Ok(chunk)
@@ -325,7 +325,11 @@ impl State<'_> {
             return Ok(());
         }
         let key = (ServerId(replica.server), ChunkId(chunk.id), Generation(replica.r#gen));
-        Ok(self.db.put::<Doomed>(&key, &pending_row(chunk, replica))?)
+        // A backup finds a replica that has moved in its new place, so only those of a deleted chunk wait.
+        let since_ns = if chunk.state() == ChunkState::Deleting { self.given_up().ns } else { 0 };
+        Ok(self
+            .db
+            .put::<Doomed>(&key, &PendingReplicaRow { since_ns, ..pending_row(chunk, replica) })?)
     }
 
     /// Adds a verified repair replica to the set of a sealed chunk (rule A7). It takes the place of the replica with

@@ -15,7 +15,7 @@ use crate::erasure::Layout;
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{ChunkId, InodeId};
-use crate::pb::{self, ChunkState, EmptyRow, Hole};
+use crate::pb::{self, ChunkState, Hole};
 use crate::tables::{Read, TableError};
 
 /// Holes of this chunk begin and end at multiples of this, bytes: one block for copies, one stripe for k+m. Because
@@ -84,8 +84,8 @@ impl State<'_> {
 
     /// Has the leader ask the chunk's servers again to free its holes, because a new replica may not have them.
     pub fn punch_again(&mut self, id: ChunkId) -> Outcome<()> {
-        if !self.holes(id)?.holes.is_empty() {
-            self.db.put::<Punching>(&id, &EmptyRow {})?;
+        if !self.holes(id)?.holes.is_empty() && !self.db.contains::<Punching>(&id)? {
+            self.db.put::<Punching>(&id, &pb::SinceRow::default())?;
         }
         Ok(())
     }
@@ -131,7 +131,7 @@ impl State<'_> {
             row.holes.clone_from(&cmd.holes);
             row.version += 1;
             self.db.put::<Holes>(&id, &row)?;
-            self.db.put::<Punching>(&id, &EmptyRow {})?;
+            self.db.put::<Punching>(&id, &self.given_up())?;
         }
         Ok(row.version)
     }

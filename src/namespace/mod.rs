@@ -34,17 +34,18 @@ mod state;
 pub mod tables;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod usage;
 mod volumes;
 mod xattrs;
 
-pub use check::{Violation, check};
+pub use check::{VIOLATIONS_MAX, Violation, check, violations};
 pub use holes::{dead_ranges, hole_unit};
 pub use leases::holder;
 pub use locks::{has_wanted_lock, sessions_in_the_way};
 pub use monitor::EVENTS_KEPT;
 pub use query::{chunk_info, cluster, query, query_by, query_settled, time_ns};
-pub use regions::first_id;
+pub use regions::{EPOCHS, first_id};
 pub use servers::DEFAULT_CLASS;
 pub use state::apply_limits;
 
@@ -52,7 +53,7 @@ use crate::errno::Errno;
 use crate::ids::{LogIndex, Term};
 use crate::limits::Limits;
 use crate::pb::{self, outcome, proposal};
-use crate::posix::{RULES_COPIES, RULES_MONITOR};
+use crate::posix::{RULES_COPIES, RULES_MONITOR, RULES_UPKEEP};
 use crate::tables::{Db, Read, TableError};
 use state::{Outcome, State, settle};
 use std::sync::Arc;
@@ -163,6 +164,11 @@ impl State<'_> {
             {
                 return Err(Errno::EINVAL.into());
             }
+            Kind::Upkeep(_) | Kind::InheritReplicas(_) if self.rules < RULES_UPKEEP => {
+                return Err(Errno::EINVAL.into());
+            }
+            Kind::Upkeep(cmd) => return self.upkeep(cmd).map(|()| None),
+            Kind::InheritReplicas(cmd) => Reply::Id(self.inherit_replicas(cmd)?),
             Kind::Monitor(cmd) => return self.monitor(cmd).map(|()| None),
             Kind::Maintain(cmd) => return self.maintain(cmd).map(|()| None),
             Kind::DrainDisk(cmd) => return self.drain_disk(cmd).map(|()| None),

@@ -320,7 +320,11 @@ fn statfs(read: &impl Read) -> Outcome<StatfsResult> {
 fn chunks(read: &impl Read, q: &pb::ChunksQuery) -> Outcome<ChunksResult> {
     let ids = q.chunks.iter().take(ROWS_MAX);
     let infos = ids.map(|&id| chunk_info(read, ChunkId(id))).collect::<Result<Vec<_>, _>>()?;
-    Ok(ChunksResult { chunks: infos.into_iter().flatten().collect() })
+    // A reader of a deleted chunk must ask for the file's extents again, even if a server of the chunk is silent.
+    let is_deleted = |info: &ChunkInfo| {
+        info.chunk.as_ref().is_some_and(|chunk| chunk.state() == pb::ChunkState::Deleting)
+    };
+    Ok(ChunksResult { chunks: infos.into_iter().flatten().filter(|it| !is_deleted(it)).collect() })
 }
 
 fn classes(read: &impl Read) -> Outcome<ClassesResult> {

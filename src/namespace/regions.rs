@@ -12,7 +12,7 @@ use crate::tables::Read;
 const ID_SHIFT: u32 = 40;
 const CLASS_SHIFT: u32 = 16;
 /// Epochs end below this, so that they fit into the numbers of classes.
-const EPOCHS: u64 = 1 << (u32::BITS - CLASS_SHIFT);
+pub const EPOCHS: u64 = 1 << (u32::BITS - CLASS_SHIFT);
 
 /// The lowest id of an epoch. It is above all that masters of earlier epochs have given or will give (rule B4).
 pub fn first_id(epoch: u64) -> u64 {

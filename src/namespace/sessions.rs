@@ -64,7 +64,7 @@ impl State<'_> {
             errno: 0,
             rules: self.rules,
             grant: session.grant,
-            epoch: 0,
+            ..Default::default()
         }
     }
 

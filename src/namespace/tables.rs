@@ -71,7 +71,7 @@ tables! {
     /// Sealed chunks that no extent refers to.
     Deletable = 22: ChunkId => pb::EmptyRow;
     /// Chunks whose replicas are being deleted.
-    Deleting = 23: ChunkId => pb::EmptyRow;
+    Deleting = 23: ChunkId => pb::SinceRow;
     /// (chunk, generation) -> an unfinished repair replica.
     PendingReplicas = 24: (ChunkId, Generation) => pb::PendingReplicaRow;
     /// (server, chunk, generation) -> a replica that was taken out of its chunk's set and is to be deleted.
@@ -93,7 +93,7 @@ tables! {
     /// Sealed chunks -> their holes, the ranges that no extent may refer to ever again.
     Holes = 33: ChunkId => pb::HolesRow;
     /// Chunks with holes that some of their servers may not have freed.
-    Punching = 34: ChunkId => pb::EmptyRow;
+    Punching = 34: ChunkId => pb::SinceRow;
     /// (inode, number) -> a lock, or a request that waits for one. Requests are in the order in which they came.
     Locks = 35: (InodeId, u64) => pb::LockRow;
     /// (session, inode): the session has locks or requests there.
@@ -116,4 +116,6 @@ tables! {
     Events = 44: u64 => pb::EventRow;
     /// Samples of space and load by the minute since 1970; older ones are thinned.
     Samples = 45: u64 => pb::SampleRow;
+    /// One row, key 0, once anything in it is set: backups, the delay of freeing, and the speed of moves.
+    Upkeep = 46: u64 => pb::UpkeepRow;
 }

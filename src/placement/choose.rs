@@ -102,9 +102,20 @@ fn spread(
             }
         };
         let weights: Vec<u64> = pool.iter().zip(shared).map(weight).collect();
-        placed.push(pool.remove(pick(&weights, split_mix(&mut random))).server);
+        let left = beside.len() + wanted - placed.len();
+        let drawn = pick(&weights, split_mix(&mut random));
+        placed.push(pool.remove(needed_by_all(&weights, left).unwrap_or(drawn)).server);
     }
     Ok(placed.split_off(beside.len()))
+}
+
+/// The server that must get one of the `left` shards of every chunk, if its free space is ever to be used up: the others
+/// together have no more than the other shards need.
+fn needed_by_all(weights: &[u64], left: usize) -> Option<usize> {
+    let (at, most) = weights.iter().enumerate().max_by_key(|(_, weight)| **weight)?;
+    let total: u128 = weights.iter().map(|w| u128::from(*w)).sum();
+    let has_choice = weights.iter().filter(|weight| **weight > 0).count() > left;
+    (has_choice && u128::from(*most) * left as u128 >= total).then_some(at)
 }
 
 /// A random index, each with a probability in proportion to its weight. `random` is evenly distributed.

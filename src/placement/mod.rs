@@ -1,12 +1,14 @@
 //! Pure decisions: on which servers shards lie, and which shard is repaired next. The leader passes what it knows of
 //! the servers and puts the decision into a command, so that every master applies the same one.
 
+mod balance;
 mod choose;
 mod copies;
 mod domains;
 mod regions;
 mod repair;
 
+pub use balance::Fill;
 pub use choose::{Candidate, NoRoom, choose, choose_one, has_room};
 pub use domains::Domains;
 pub use regions::Regions;

@@ -224,17 +224,10 @@ impl Regions<'_> {
         let others = other_shards(chunk, self.servers, bad, moved.shard);
         let target =
             if has_room { Some(own) } else { choose_one(&near, &others, length, seed).ok() };
-        match target.and_then(|target| self.moving(chunk, bad, moved, target)) {
-            Some(Repair::Rebuild { shard, old, target, sources })
-                if chunk.copies.contains(moved) =>
-            {
-                Repair::Copy { shard, old, target, sources }
-            }
-            step => step.unwrap_or(Repair::Blocked),
-        }
+        target.and_then(|target| self.moving(chunk, bad, moved, target)).unwrap_or(Repair::Blocked)
     }
 
-    fn moving(
+    pub(super) fn moving(
         &self,
         chunk: &pb::Chunk,
         bad: &BTreeSet<ReplicaKey>,
@@ -246,6 +239,9 @@ impl Regions<'_> {
         }
         let sources = self.nearest(chunk, sources(chunk, self.servers, bad)?, target);
         let old = Some(Generation(moved.r#gen));
+        if chunk.copies.contains(moved) {
+            return Some(Repair::Copy { shard: moved.shard, old, target, sources });
+        }
         Some(Repair::Rebuild { shard: moved.shard, old, target, sources })
     }
 

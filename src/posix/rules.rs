@@ -36,3 +36,6 @@ pub const RULES_LOCAL_LOCKS: u32 = 5;
 pub const RULES_APPENDS: u32 = 5;
 /// From these rules on, the tables keep events, samples and times of maintenance, and a class can be removed.
 pub const RULES_MONITOR: u32 = 6;
+
+/// From these rules on, there are backups, the freeing of bytes can wait, and replicas of another history can count.
+pub const RULES_UPKEEP: u32 = 7;

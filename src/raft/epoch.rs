@@ -4,7 +4,7 @@
 use super::RaftConfig;
 use super::types::{LogCommand, Master, entry_bytes};
 use crate::ids::{EPOCH_SHIFT, LogIndex, Term};
-use crate::posix::RULES_COPIES;
+use crate::posix::{RULES_COPIES, RULES_UPKEEP};
 use crate::wal::{self, Wal, WalError};
 use crate::wire::{CallError, Refusal, RefusalCode};
 use crate::{guard, pb};
@@ -12,6 +12,14 @@ use openraft::{EntryPayload, Membership};
 use std::cmp::Ordering as Is;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The terms of a restored group have random bits from this one on, so that two restores into one epoch differ.
+const RESTORE_SHIFT: u32 = 16;
+
+/// Whether a restored group in the term `own` must take the term `seen` for one of another history that is not older.
+pub fn is_of_other_restore(seen: Term, own: Term) -> bool {
+    seen.epoch() >= own.epoch() && seen.0 >> RESTORE_SHIFT != own.0 >> RESTORE_SHIFT
+}
 
 /// This master's epoch, and whether it has ended.
 pub struct Epoch {
@@ -57,14 +65,20 @@ impl Epoch {
 /// Each entry has a term of its own, so that the next start finds out what a crash has left to do.
 pub fn begin(config: &RaftConfig, wal: &mut Wal) -> Result<(), WalError> {
     let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::BeginEpoch(config.epoch)) };
-    let command =
-        pb::Command { proposals: vec![proposal], rules: RULES_COPIES, ..Default::default() };
+    let (mut first, mut rules) = (config.epoch << EPOCH_SHIFT, RULES_COPIES);
+    if !config.restore.is_empty() {
+        let [low, high, ..] = config.incarnation.0;
+        first += u64::from(u16::from_le_bytes([low, high]) / 2 + 1) << RESTORE_SHIFT;
+        rules = RULES_UPKEEP;
+    }
+    let proposals = [proposal].into_iter().chain(config.restore.clone()).collect();
+    let command = pb::Command { proposals, rules, ..Default::default() };
     let own = Master { address: config.address.clone(), incarnation: config.incarnation };
     let members = BTreeMap::from([(config.node.0, own)]);
     let members = Membership::new(vec![members.keys().copied().collect()], members);
     let payloads =
         [EntryPayload::Normal(LogCommand::new(command)), EntryPayload::Membership(members)];
-    for (term, payload) in (config.epoch << EPOCH_SHIFT..).map(Term).zip(payloads) {
+    for (term, payload) in (first..).map(Term).zip(payloads) {
         let (last, node) = (wal.last(), config.node);
         if last.is_some_and(|last| last.term >= term) {
             continue;

@@ -36,6 +36,7 @@ mod types;
 mod work;
 
 pub use self::core::FatalHook;
+pub use epoch::is_of_other_restore;
 pub use machine::{Applied, Machine, Observe, Taken};
 pub use members::{Joined, Member, join};
 pub use propose::Done;
@@ -86,6 +87,8 @@ pub struct RaftConfig {
     pub epoch: u64,
     /// Whether this node has begun that epoch, as the only member of the group.
     pub began_epoch: bool,
+    /// If the node has begun it from a backup: what the first command does besides (rule U2).
+    pub restore: Vec<pb::Proposal>,
     /// Called once when the node has failed.
     pub fatal: FatalHook,
     /// Called for every applied entry and installed snapshot, in the order of the log. Nothing is applied meanwhile.
@@ -164,6 +167,19 @@ const REPLACE: &str = "remove this master from the group and start a new one in 
 /// a node with an id and without a log refuses to start (rule B4).
 pub fn prepare(disk: &Arc<dyn Disk>, limits: &Limits) -> Result<(), WalError> {
     Wal::open(disk.clone(), limits).map(drop)
+}
+
+/// [`prepare`] for tables that have the state after the entry `last`.
+pub fn prepare_after(
+    disk: &Arc<dyn Disk>,
+    limits: &Limits,
+    last: pb::RaftLogId,
+) -> Result<(), WalError> {
+    let (term, node, index) = (Term(last.term), NodeId(last.node), LogIndex(last.index));
+    let mut wal = Wal::open(disk.clone(), limits)?;
+    wal.purge(wal::LogId { term, node, index })?;
+    wal.sync()?;
+    wal.close()
 }
 
 /// One master's part of the group.

@@ -21,7 +21,7 @@ use crate::seam::{self, Mutex};
 use crate::tables::View;
 use crate::wire::{CallError, FIRST_PIECE_BYTES, Pool, Way, calls};
 use crate::{fault, mark};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use openraft::entry::EntryPayload;
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -413,7 +413,7 @@ impl Link {
             let short = fault!("raft: snapshot piece cut short");
             let piece = self.peers.piece(self.target, &self.master.address);
             let bytes = if short { 1 } else { self.peers.limits.snapshot_piece_bytes.min(piece) };
-            let cut = seam::blocking(move || cut_piece(&view, &from, bytes)).await;
+            let cut = seam::blocking(move || view.piece(&from, bytes)).await;
             let (piece, last) = cut.map_err(|error| {
                 let error = openraft::AnyError::error(error);
                 openraft::StorageError::from(openraft::StorageIOError::read_snapshot(None, error))
@@ -435,34 +435,6 @@ impl Link {
             after = last;
         }
     }
-}
-
-/// One piece of a snapshot: the rows after the key `after`, until they have `bytes` bytes. Each row is encoded as the
-/// lengths of key and row (two little-endian u32), the key, and the row. Also returns the piece's last key, after which
-/// the next piece begins, or `None` if there is no next piece.
-pub(super) fn cut_piece(
-    view: &View,
-    after: &[u8],
-    bytes: usize,
-) -> Result<(Bytes, Option<Vec<u8>>), crate::tables::TableError> {
-    let mut from = after.to_vec();
-    if !from.is_empty() {
-        from.push(0);
-    }
-    let mut out = BytesMut::new();
-    let mut last = None;
-    for row in view.rows_from(&from) {
-        let (key, row) = row?;
-        out.put_u32_le(u32::try_from(key.len()).expect("a key is bounded"));
-        out.put_u32_le(u32::try_from(row.len()).expect("a row is bounded"));
-        out.put_slice(&key);
-        out.put_slice(&row);
-        if out.len() >= bytes {
-            last = Some(key.to_vec());
-            break;
-        }
-    }
-    Ok((out.freeze(), last))
 }
 
 impl RaftNetwork<Types> for Link {

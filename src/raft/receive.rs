@@ -438,25 +438,8 @@ async fn install_received<M: Machine>(
     Ok(installed.map_err(fatal)?.vote)
 }
 
-fn incomplete_row() -> Refusal {
-    bad("a row is incomplete".to_owned())
-}
-
-/// Adds the rows of one piece, which the sender encoded with [`super::network::cut_piece`].
-fn push_rows(mut install: Box<Install>, mut rows: &[u8]) -> Result<Box<Install>, Refusal> {
-    while !rows.is_empty() {
-        let head = rows.get(..8).ok_or_else(incomplete_row)?;
-        let key_len = u32::from_le_bytes(head[..4].try_into().expect("four bytes")) as usize;
-        let row_len = u32::from_le_bytes(head[4..].try_into().expect("four bytes")) as usize;
-        let rest = &rows[8..];
-        let (Some(key), Some(row)) = (
-            rest.get(..key_len).filter(|key| !key.is_empty()),
-            rest.get(key_len..).and_then(|rest| rest.get(..row_len)),
-        ) else {
-            return Err(incomplete_row());
-        };
-        install.push(key, row).map_err(|error| snapshot_refusal(&error))?;
-        rows = &rest[key_len + row_len..];
-    }
+/// Adds the rows of one piece.
+fn push_rows(mut install: Box<Install>, rows: &[u8]) -> Result<Box<Install>, Refusal> {
+    install.push_piece(rows).map_err(|error| snapshot_refusal(&error))?;
     Ok(install)
 }

@@ -81,6 +81,7 @@ impl Home {
             bootstrap,
             epoch: 0,
             began_epoch: false,
+            restore: Vec::new(),
             fatal: Arc::new(|line| panic!("{line}")),
             observe: None,
         };
@@ -434,7 +435,7 @@ fn snapshot_request(from: &Running, to: &Running, id: &str, done: bool) -> Incom
         let inner = from.node.core.shared.lock();
         (inner.last, inner.members.clone(), inner.machine.db().view())
     };
-    let (rows, _) = network::cut_piece(&view, &[], usize::MAX).expect("rows");
+    let (rows, _) = view.piece(&[], usize::MAX).expect("rows");
     let (offset, payload) = if done { (rows.len() as u64, bytes::Bytes::new()) } else { (0, rows) };
     let meta = pb::RaftSnapshotMeta {
         last_log: last.as_ref().map(types::id_to_pb),

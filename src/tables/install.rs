@@ -75,6 +75,11 @@ impl Install {
         if self.level_bytes >= BATCH_BYTES { self.spill() } else { Ok(()) }
     }
 
+    /// Adds the rows of a [piece](super::View::piece).
+    pub fn push_piece(&mut self, piece: &[u8]) -> Result<(), TableError> {
+        super::rows_of(piece).try_for_each(|row| row.and_then(|(key, row)| self.push(key, row)))
+    }
+
     /// Writes the remaining rows and makes all of them durable, beside the tables. Fails if the state hash of the
     /// rows differs from that in `meta`. Blocks.
     pub fn write(mut self, mut meta: pb::CheckpointMeta) -> Result<Received, TableError> {

@@ -22,6 +22,7 @@ mod install;
 mod key;
 mod layout;
 mod merge;
+mod piece;
 mod view;
 
 #[cfg(all(test, not(feature = "sim")))]
@@ -36,6 +37,7 @@ pub use hash::row_hash;
 pub use install::{Install, Installed, Received};
 pub use key::{FixedPart, Key, Part};
 pub use merge::Rows;
+pub use piece::rows_of;
 pub use view::View;
 
 use std::io;

@@ -31,7 +31,8 @@ pub fn short(fingerprint: &[u8]) -> String {
     hex(&fingerprint[..fingerprint.len().min(8)])
 }
 
-fn hex(bytes: &[u8]) -> String {
+/// A whole fingerprint, as the setting `survivor` names a restored master.
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

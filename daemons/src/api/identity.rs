@@ -57,6 +57,20 @@ pub(crate) struct Admitted {
     pub key: String,
 }
 
+impl Key {
+    /// These keys, sorted by role and number.
+    pub(crate) fn list(mut parties: Vec<pb::PartyRow>) -> Vec<Key> {
+        parties.sort_by_key(|party| (party.role, party.node));
+        let key = |party: pb::PartyRow| Key {
+            key: short(&party.key),
+            role: party.role().word(),
+            name: name(&party),
+            from: party.address,
+        };
+        parties.into_iter().map(key).collect()
+    }
+}
+
 impl Masters {
     /// Gives a cluster from version 0.1.0 its identity, and leaves the administrator's credential with this user.
     pub(crate) async fn create_identity(&self) -> Result<NewIdentity, Fail> {
@@ -88,15 +102,7 @@ impl Masters {
 
     /// The admitted keys, sorted by role and number.
     pub(crate) async fn list_keys(&self) -> Result<Vec<Key>, Fail> {
-        let mut parties = self.list_access().await?.parties;
-        parties.sort_by_key(|party| (party.role, party.node));
-        let key = |party: pb::PartyRow| Key {
-            key: short(&party.key),
-            role: party.role().word(),
-            name: name(&party),
-            from: party.address,
-        };
-        Ok(parties.into_iter().map(key).collect())
+        Ok(Key::list(self.list_access().await?.parties))
     }
 
     /// The token for masters or chunkservers. With `rotate` all earlier tokens of the role end.

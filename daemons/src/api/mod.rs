@@ -3,6 +3,7 @@
 //! The methods print no results and ask no questions. They return types whose serialised fields are the keys of `--json`,
 //! so renaming such a field breaks the scripts of users. Fields with `serde(skip)` serve only the text for people.
 
+pub(crate) mod backups;
 mod channel;
 pub(crate) mod classes;
 mod connect;

@@ -1,6 +1,7 @@
 //! The state of the cluster, its masters and its chunkservers.
 
 use super::Masters;
+use super::backups::Upkeep;
 use super::monitor::Mount;
 use crate::fail::Fail;
 use mooseng::pb;
@@ -40,6 +41,8 @@ pub(crate) struct Status {
     pub counted: bool,
     pub counted_seconds: u64,
     pub free_bytes: u64,
+    /// Unknown without a leader, and with older masters.
+    pub upkeep: Option<Upkeep>,
     /// The busiest first.
     #[serde(skip)]
     pub mounts: Vec<Mount>,
@@ -202,6 +205,7 @@ impl From<pb::StatusReply> for Status {
             counted: reply.counted || (is_old && reply.leader != 0),
             counted_seconds: reply.counted_ms / 1000,
             free_bytes: reply.free_bytes,
+            upkeep: reply.upkeep.map(Upkeep::from),
             mounts,
             cluster: reply.cluster,
             leader: reply.leader,

@@ -2,7 +2,9 @@
 //! [`crate::api`] and print its results.
 
 mod admin;
+mod backup;
 mod ca;
+mod check;
 mod class;
 mod events;
 mod export;
@@ -12,6 +14,7 @@ mod manual;
 mod mounts;
 pub(crate) mod out;
 mod region;
+mod restore;
 mod status;
 mod umount;
 
@@ -115,6 +118,18 @@ enum Command {
     /// Show where files are stored, and which are at risk
     #[command(subcommand)]
     File(FileCommand),
+    /// Write the masters' tables to a file: all names, attributes and keys, but not the bytes on the chunkservers
+    Backup(backup::BackupArgs),
+    /// Make a master's data directory from a backup, after those of all masters are lost
+    Restore(restore::RestoreArgs),
+    /// Verify a backup, or the running cluster; the exit code is 1 if anything is damaged
+    Check {
+        /// A file that `mooseng backup` has written [default: the cluster]
+        file: Option<PathBuf>,
+    },
+    /// Set the speed at which stored bytes move
+    #[command(subcommand)]
+    Move(backup::MoveCommand),
     /// Print the word with which a new master or chunkserver joins
     Token(ca::TokenArgs),
     /// Let a process in that waits and has printed its code
@@ -181,6 +196,10 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::File(FileCommand::AtRisk { without }) => wait(file::at_risk(&common, &without)),
         Command::Master(command) => wait(admin::master(&common, command)),
         Command::Chunkserver(command) => wait(admin::chunkserver(&common, command)),
+        Command::Backup(args) => wait(backup::run(&common, args)),
+        Command::Restore(args) => wait(restore::run(&common, args)),
+        Command::Check { file } => wait(check::run(&common, file.as_deref())),
+        Command::Move(command) => wait(backup::limit(&common, command)),
         Command::Token(args) => wait(ca::token(&common, args)),
         Command::Admit(args) => wait(ca::admit(&common, args)),
         Command::Region(command) => wait(region::run(&common, command)),

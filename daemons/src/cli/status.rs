@@ -39,11 +39,35 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
     for (region, copies) in status.copies_behind.iter().filter(|(_, copies)| copies.bytes > 0) {
         say!("the copies in {} are behind by {}", plain(region), behind(copies));
     }
+    status.upkeep.iter().for_each(upkeep);
     say!("");
     masters_table(&status);
     say!("");
     servers_table(&status);
     Ok(())
+}
+
+/// Prints the age of the newest backup, and the bytes that wait.
+fn upkeep(upkeep: &crate::api::backups::Upkeep) {
+    let span = |seconds: u64| mooseng::master::admin::span(seconds.saturating_mul(1000));
+    let backup = upkeep.backup_age_seconds.map(|age| format!("newest backup {} old", span(age)));
+    let kept = match upkeep.keep_seconds {
+        0 => "freed at once".to_owned(),
+        seconds => format!("kept for {}", span(seconds)),
+    };
+    say!("{}  removed bytes are {kept}", backup.as_deref().unwrap_or("no backup"));
+    let speed = match upkeep.move_bytes_per_second {
+        0 => "; moves are paused".to_owned(),
+        limit => format!(", at up to {} a second", out::size(limit)),
+    };
+    for (bytes, what) in [
+        (upkeep.freeing_bytes, "be freed".to_owned()),
+        (upkeep.balancing_bytes, format!("move to emptier servers{speed}")),
+    ] {
+        if bytes > 0 {
+            say!("{} wait to {what}", out::size(bytes));
+        }
+    }
 }
 
 /// Prints the verdict and the problems. Returns the exit code: 0 if all is well, 2 if it is critical, and otherwise 1.

@@ -83,6 +83,11 @@ fn chunks(status: &StatusReply) -> Vec<Series> {
     ]
 }
 
+fn waiting(status: &StatusReply) -> Vec<Series> {
+    let upkeep = status.upkeep.clone().unwrap_or_default();
+    vec![by("freeing", upkeep.freeing_bytes), by("balancing", upkeep.balancing_bytes)]
+}
+
 fn disks(status: &StatusReply) -> impl Iterator<Item = &pb::DiskStatus> {
     status.servers.iter().filter(|server| server.alive).flat_map(|server| &server.disks)
 }
@@ -118,5 +123,8 @@ pub(crate) const METRICS: &[Metric<Sample>] = metrics! {
     Gauge cluster_file_bytes [] "Bytes in all files." |now| now.led(|it| one(it.bytes));
     Gauge cluster_free_bytes [] "Bytes that would fit in new files of the default class." |now| now.counted(|it| one(it.free_bytes));
     Gauge cluster_inodes [] "Files, directories and other inodes." |now| now.led(|it| one(it.inodes));
+    Gauge cluster_backup_age_seconds [] "Age of the newest backup; absent if there is none."
+        |now| now.led(|it| it.upkeep.as_ref().and_then(|it| it.backup_age_ms).map_or(Vec::new(), |ms| one(ms / 1000)));
+    Gauge cluster_waiting_bytes [work] "Bytes that wait for freeing or balancing." |now| now.counted(waiting);
     Gauge cluster_sessions [] "Sessions of mounts." |now| now.led(|it| one(it.sessions));
 };

@@ -195,6 +195,7 @@ impl Cluster {
         self.masters.lock().remove(&context.name);
         let (disk, limits) = (context.disks[0].clone(), self.limits(&context.name, options));
         let text = |error: &dyn std::fmt::Display| error.to_string();
+        self.survivors.obey_restore(&context.name, &disk, &limits);
         let fresh = !disk.exists("superblock").map_err(|e| text(&e))?;
         if number == 1 && fresh && !self.founded.load(Ordering::Relaxed) {
             let layout = Layout::new(options.data, options.parity).map_err(|e| text(&e))?;
@@ -220,7 +221,7 @@ impl Cluster {
             limits,
             fatal: Arc::new(move |why: &str| aborts(why.to_owned())),
             observe: Some(Arc::new(move |applied| {
-                survivors.appliers(&name).unwrap_or(&appliers).applied(&name, applied)
+                survivors.appliers(&name).as_ref().unwrap_or(&appliers).applied(&name, applied)
             })),
         };
         self.survivors.obey(&context.name, &config, &disk).await;
@@ -480,9 +481,14 @@ impl Cluster {
 
     /// Has the leader carry out an administrator's call. If it refuses, the error is its reason.
     pub async fn administer(&self, world: &World, call: Call) -> Result<(), String> {
+        self.ask(world, call).await.map(drop)
+    }
+
+    /// The same for a call whose answer matters.
+    pub async fn ask(&self, world: &World, call: Call) -> Result<pb::admin_answer::Answer, String> {
         let name = self.leader_name(world).ok_or("no master leads")?;
         let admin = self.running(&name).ok_or("no master leads")?.admin;
-        let asked = world.run_on(&name, async move { admin.change(call).await.map(drop) });
+        let asked = world.run_on(&name, async move { admin.answer(call).await });
         let answer = asked.await.ok_or("the leader ended before it answered")?;
         answer.map_err(|status| status.message().to_owned())
     }

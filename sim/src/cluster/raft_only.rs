@@ -122,6 +122,7 @@ impl Masters {
                 bootstrap: founds_cluster,
                 epoch: 0,
                 began_epoch: false,
+                restore: Vec::new(),
                 fatal: Arc::new(move |why: &str| aborts(why.to_owned())),
                 observe: Some(Arc::new(move |applied| appliers.applied(&name, applied))),
             },

@@ -132,6 +132,8 @@ pub struct Masters {
     session: AtomicU64,
     /// What that session may do.
     grant: Mutex<pb::Grant>,
+    /// Whether the session was opened while the cluster was being restored, and so can only read.
+    pub restoring: Mutex<bool>,
     targets: Mutex<Targets>,
     closed: Mutex<bool>,
     retries: AtomicU64,
@@ -149,6 +151,7 @@ impl Masters {
             epoch: AtomicU64::new(0),
             session: AtomicU64::new(0),
             grant: Mutex::default(),
+            restoring: Mutex::default(),
             targets: Mutex::new(targets),
             closed: Mutex::new(false),
             retries: 0.into(),
@@ -174,6 +177,7 @@ impl Masters {
         self.epoch.store(reply.epoch, Ordering::Relaxed);
         self.session.store(reply.session, Ordering::Relaxed);
         *self.grant.lock() = reply.grant.unwrap_or_default();
+        *self.restoring.lock() = reply.restoring;
     }
 
     /// What the client's session may do.

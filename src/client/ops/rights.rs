@@ -45,7 +45,7 @@ impl Client {
 
     /// Refuses the permissions `wanted`, as access(2) names them, if the export does not give them to the present task.
     pub async fn permit(&self, ino: InodeId, wanted: u32) -> Result<(), Errno> {
-        if wanted & WRITE != 0 && self.grant().read_only {
+        if wanted & WRITE != 0 && (self.grant().read_only || *self.masters.restoring.lock()) {
             return Err(Errno::EROFS);
         }
         self.vet(ino, |user, attr| user.may(attr, wanted)).await

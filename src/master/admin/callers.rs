@@ -99,6 +99,8 @@ impl Caller {
         // Until `mooseng ca enforce` strangers may do what they could before, but get nothing that outlasts it.
         let lasts = match call {
             Call::Access(request) => !matches!(request.kind, Some(Kind::CreateAuthority(_))),
+            // A backup has the root's key.
+            Call::Backup(_) => true,
             _ => false,
         };
         Ok(!(authority::is_enforced(shared, &view)?

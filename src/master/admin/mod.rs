@@ -22,6 +22,7 @@ mod service;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
 mod unreadable;
+mod upkeep;
 
 #[cfg(not(feature = "sim"))]
 pub use grpc::AdminServer;
@@ -29,6 +30,7 @@ pub use grpc::AdminServer;
 pub use monitor::checks::{CHECKS, Check, span};
 
 pub(super) use admission::{Waiting, enrol};
+pub(super) use upkeep::Backups;
 
 use crate::ids::ServerId;
 use crate::master::Shared;
@@ -119,6 +121,11 @@ impl Admin {
             (Code::Ok, None) => Err(Failure::new(Code::Internal, "the leader's answer is empty")),
             (code, _) => Err(Failure::new(code, answer.message)),
         }
+    }
+
+    /// Has the leader carry out any call, for callers in this process.
+    pub async fn answer(&self, call: Call) -> Result<Answer, Status> {
+        Ok(self.call(call).await?)
     }
 
     /// The answer to the call Status, for callers in this process.

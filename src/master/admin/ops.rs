@@ -3,7 +3,7 @@
 use super::failure::Failure;
 use super::{
     access, admission, chunkservers, classes, files, linearizable_view, masters, monitor, mounts,
-    regions, status, unreadable,
+    regions, status, unreadable, upkeep,
 };
 use crate::ids::{NodeId, ServerId, SessionId, Uuid};
 use crate::master::Shared;
@@ -74,7 +74,17 @@ fn describe(call: &Call) -> Option<String> {
             let servers: Vec<_> = it.servers.iter().map(|server| format!("s{server}")).collect();
             format!("{verb} the maintenance of {}", servers.join(", "))
         }
-        Call::SetClass(_) | Call::Enrol(_) => return None,
+        Call::SetUpkeep(it) => match it.kind? {
+            pb::upkeep_cmd::Kind::KeepMs(ms) => {
+                format!("set the delay of freeing to {}", monitor::checks::span(ms))
+            }
+            pb::upkeep_cmd::Kind::MoveBytesPerSecond(limit) => {
+                format!("limited moves to {limit} bytes a second")
+            }
+            _ => return None,
+        },
+        Call::FinishRestore(it) => it.confirmed.then(|| "finished the restore".to_owned())?,
+        Call::SetClass(_) | Call::Enrol(_) | Call::Backup(_) => return None,
         Call::Status(_) | Call::ListClasses(_) | Call::FileInfo(_) | Call::ListLocks(_) => {
             return None;
         }
@@ -121,6 +131,11 @@ async fn dispatch(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
         Call::Maintain(request) => done(chunkservers::maintain(shared, request).await?),
         Call::DrainDisk(request) => done(chunkservers::drain_disk(shared, request).await?),
         Call::RemoveClass(request) => done(classes::remove_class(shared, request.name).await?),
+        Call::Backup(request) => Answer::Piece(upkeep::backup(shared, request).await?),
+        Call::SetUpkeep(request) => done(upkeep::set(shared, request).await?),
+        Call::FinishRestore(request) => {
+            Answer::Finished(Box::pin(upkeep::finish_restore(shared, request)).await?)
+        }
         Call::OrderRegions(request) => done(regions::order(shared, request).await?),
         Call::LimitRegion(request) => done(regions::limit(shared, request).await?),
         Call::Access(request) => {

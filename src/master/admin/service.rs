@@ -78,6 +78,9 @@ service! {
     maintain: Maintain(MaintainCmd) -> Done(AdminReply);
     drain_disk: DrainDisk(DrainDiskCmd) -> Done(AdminReply);
     remove_class: RemoveClass(RemoveClassRequest) -> Done(AdminReply);
+    backup: Backup(BackupRequest) -> Piece(BackupPiece);
+    set_upkeep: SetUpkeep(UpkeepCmd) -> Done(AdminReply);
+    finish_restore: FinishRestore(FinishRestoreRequest) -> Finished(FinishRestoreReply);
 }
 
 /// The methods that do more than forward their call.

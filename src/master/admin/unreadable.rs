@@ -54,6 +54,7 @@ pub(super) async fn list(
         let (lost, is_all) = lost_ranges(shared, &view, risk, until).await?;
         let files = files_in(&view, lost).await?;
         let mut reply = paths(&view, &files).await?;
+        reply.complete &= !shared.leader_state().bad.is_full();
         reply.complete &= was_informed && is_all && files.len() < FILES_MAX;
         Ok(reply)
     };

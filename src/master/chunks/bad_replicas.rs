@@ -36,6 +36,11 @@ impl BadReplicas {
         self.by_chunk.clone()
     }
 
+    /// Whether further bad replicas may have been left out.
+    pub(crate) fn is_full(&self) -> bool {
+        self.by_chunk.len() >= BAD_MAX
+    }
+
     /// Forgets the bad replicas of a chunk that no longer exists.
     pub(crate) fn forget_chunk(&mut self, chunk: u64) {
         self.by_chunk.remove(&chunk);

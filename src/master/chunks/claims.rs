@@ -18,6 +18,13 @@ pub(crate) struct Claims {
     under_way: BTreeMap<Load, usize>,
 }
 
+impl Claims {
+    /// Whether a task works on this chunk.
+    pub(crate) fn has(&self, chunk: u64) -> bool {
+        self.chunks.contains(&chunk)
+    }
+}
+
 /// What a task that has a replica built takes up. Copies have room of their own, so that they neither delay a repair
 /// nor one another's regions.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]

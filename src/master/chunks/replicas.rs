@@ -3,6 +3,7 @@
 use crate::erasure::Layout;
 use crate::ids::ServerId;
 use crate::master::Shared;
+use crate::master::leadership::is_restoring;
 use crate::pb;
 use crate::tables::Read;
 use crate::wire::{CallError, RefusalCode, Role, calls};
@@ -46,7 +47,8 @@ pub(crate) async fn delete_at(shared: &Shared, server: ServerId, id: pb::Replica
     {
         return false;
     }
-    let Some(address) = address(shared, server) else { return false };
+    let address = address(shared, server).filter(|_| !is_restoring(shared));
+    let Some(address) = address else { return false };
     let request = pb::DeleteRequest { replica: Some(id), term: shared.raft.term().get() };
     let deadline = shared.limits.chunk_write_deadline;
     match shared.pool.call::<calls::Delete>(&address, &request, vec![], deadline).await {

@@ -6,7 +6,7 @@ use super::replicas::{address, replica_id, shard_len};
 use crate::ids::{ChunkId, ServerId};
 use crate::master::Shared;
 use crate::master::cursor::Cursor;
-use crate::master::leadership::refusal;
+use crate::master::leadership::{is_restoring, refusal};
 use crate::namespace::tables::Chunks;
 use crate::pb;
 use crate::seam;
@@ -78,6 +78,10 @@ pub(crate) fn send_seals(shared: &Arc<Shared>, chunks: &[ChunkId]) {
 /// Tells the servers of a sealed chunk its final length. If one of them does not confirm it, the background rounds send
 /// the seal again. A new leader learns from full reports which servers have not received a seal.
 pub(crate) fn send_seal(shared: &Arc<Shared>, chunk: &pb::Chunk) {
+    // A seal cuts the replica. The servers report anew when the restore is finished.
+    if crate::guard!(RESTORE_CUTS_OPEN_CHUNKS, is_restoring(shared)) {
+        return;
+    }
     let Some(claim) = claim_chunk(shared, chunk.id) else {
         send_seal_later(shared, chunk.id);
         return;

@@ -1,13 +1,14 @@
-//! Disks that have moved to another chunkserver (rule A11). Only full reports tell which replicas lie on a disk, so the
-//! leader compares each page with its tables.
+//! Disks that have moved to another chunkserver (rule A11), and replicas that masters of an earlier epoch have moved (rule
+//! U3). Only full reports tell which replicas lie on a disk, so the leader compares each page with its tables.
 
 use crate::ids::{ChunkId, ServerId};
 use crate::master::Shared;
 use crate::master::chunks::{bad_replicas, replicas};
-use crate::master::leadership::refusal;
+use crate::master::leadership::{is_restoring, refusal};
+use crate::namespace;
 use crate::namespace::tables::Chunks;
 use crate::pb;
-use crate::posix::RULES_ADOPTION;
+use crate::posix::{RULES_ADOPTION, RULES_UPKEEP};
 use crate::tables::Read;
 use crate::wire::{Refusal, calls};
 use std::collections::BTreeMap;
@@ -18,6 +19,8 @@ const REPLICAS_MAX: usize = 256;
 /// A reported replica that the tables give to another server.
 struct Elsewhere {
     id: pb::ReplicaId,
+    /// The replica of this shard in the tables. It is the same one, unless the reported one is of another history.
+    listed: pb::ReplicaId,
     /// The least length of a good replica, bytes.
     length: u64,
     /// Whether the reporting server's is good.
@@ -36,15 +39,27 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
     }
     let view = shared.raft.view();
     let (mut elsewhere, mut strays) = (BTreeMap::<u64, Vec<Elsewhere>>::new(), Vec::new());
+    let mut heirs = BTreeMap::<u64, Vec<Elsewhere>>::new();
+    let inherits = shared.raft.rules() >= RULES_UPKEEP;
+    let is_older = |id: &pb::ReplicaId| id.r#gen < namespace::first_id(shared.raft.epoch());
     for (id, state) in page.replicas.iter().filter_map(|state| Some((state.replica?, state))) {
         let chunk =
             view.get::<Chunks>(&ChunkId(id.chunk)).map_err(|error| shared.broken(&error))?;
         let chunk = chunk.unwrap_or_default();
+        let length = replicas::shard_len(&chunk);
+        let found = Elsewhere { id, listed: id, length, is_good: is_good(state, length) };
         match chunk.stored().find(|replica| replica.key() == id.key()) {
             Some(replica) if replica.server != page.server => {
-                let length = replicas::shard_len(&chunk);
-                let found = Elsewhere { id, length, is_good: is_good(state, length) };
                 elsewhere.entry(replica.server).or_default().push(found);
+            }
+            None if inherits && chunk.id > 0 && is_older(&id) => {
+                let old = chunk.replicas.iter().find(|old| old.shard == id.shard);
+                let listed = old.map_or(id, |old| replicas::replica_id(&chunk, old));
+                if crate::guard!(MOVED_REPLICA_NOT_INHERITED, found.is_good && state.sealed) {
+                    let from = old.map_or(0, |old| old.server);
+                    heirs.entry(from).or_default().push(Elsewhere { listed, ..found });
+                }
+                strays.push(id);
             }
             None if page.has_adopted => strays.push(id),
             _ => {}
@@ -63,7 +78,13 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
             }
         }
     }
-    for some in strays.chunks(REPLICAS_MAX) {
+    for (from, found) in heirs {
+        for some in found.chunks(REPLICAS_MAX) {
+            inherit(shared, page.server, lost_by(shared, ServerId(from), some).await).await?;
+        }
+    }
+    // The command skips the replicas that have just become part of their chunks.
+    for some in strays.chunks(REPLICAS_MAX).filter(|_| !is_restoring(shared)) {
         commit(shared, (0, page.server), some.to_vec()).await?;
     }
     Ok(())
@@ -77,7 +98,7 @@ async fn lost_by<'a>(
     found: &'a [Elsewhere],
 ) -> Vec<&'a Elsewhere> {
     let Some(address) = replicas::address(shared, from) else { return found.iter().collect() };
-    let replicas = found.iter().map(|one| one.id).collect();
+    let replicas = found.iter().map(|one| one.listed).collect();
     let request = pb::StatRequest { replicas, verify: false, holes: false };
     // The reporting server waits twice as long for the answer to its page.
     let deadline = shared.limits.server_heartbeat;
@@ -94,6 +115,27 @@ async fn lost_by<'a>(
         None => one.is_good,
     };
     found.iter().enumerate().filter(is_lost).map(|(_, one)| one).collect()
+}
+
+/// Commits that these replicas of another history take the places of the listed ones.
+async fn inherit(shared: &Shared, to: u64, heirs: Vec<&Elsewhere>) -> Result<(), Refusal> {
+    if heirs.is_empty() {
+        return Ok(());
+    }
+    let replicas = heirs.iter().map(|one| one.id).collect();
+    let command =
+        pb::proposal::Kind::InheritReplicas(pb::AdoptReplicasCmd { from: 0, to, replicas });
+    shared.propose(command).await.map_err(refusal)?;
+    crate::mark!("replicas of another history inherited");
+    for Elsewhere { listed, .. } in heirs {
+        let chunk = shared.raft.view().get::<Chunks>(&ChunkId(listed.chunk));
+        let chunk = chunk.map_err(|error| shared.broken(&error))?.unwrap_or_default();
+        if chunk.stored().all(|replica| replica.key() != listed.key()) {
+            bad_replicas::forget_bad(shared, listed.chunk, listed.key());
+        }
+        shared.leader_state().due.add(listed.chunk);
+    }
+    Ok(())
 }
 
 async fn commit(

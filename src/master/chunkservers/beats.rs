@@ -39,6 +39,11 @@ impl Beat {
         self.free().sum()
     }
 
+    /// The size of these disks, bytes.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.disks.iter().filter(|d| !d.failed && !d.draining).map(|d| d.total_bytes).sum()
+    }
+
     /// Free bytes on the emptiest working disk. A shard lies on one disk, so it must fit there.
     pub(crate) fn room_bytes(&self) -> u64 {
         self.free().max().unwrap_or(0)
@@ -86,8 +91,8 @@ impl Beats {
     }
 
     /// The last heartbeat of each server.
-    pub(crate) fn all(&self) -> impl Iterator<Item = &Beat> {
-        self.last.values()
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&ServerId, &Beat)> {
+        self.last.iter()
     }
 
     /// Takes the heartbeat or the registration of a server that serves.

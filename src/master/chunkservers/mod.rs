@@ -6,9 +6,10 @@ pub(super) mod beats;
 pub(super) mod clones;
 pub(super) mod reports;
 pub(super) mod silent_regions;
+pub(super) mod strays;
 
 use crate::errno::Errno;
-use crate::ids::{ChunkId, ServerId, Uuid};
+use crate::ids::{ChunkId, ServerId, Term, Uuid};
 use crate::master::Shared;
 use crate::master::access::authority;
 use crate::master::access::gate::{self, was_removed};
@@ -58,6 +59,9 @@ pub(crate) async fn register(
     mut request: pb::RegisterRequest,
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
+    if let Some(why) = knows_other_restore(shared, request.highest_term) {
+        return registered(shared, ServerId(0), Some(why));
+    }
     stop_if_old_copy(shared, request.server, request.highest_term)?;
     check_registration(&request)?;
     let founded = namespace::cluster(&shared.raft.view()).map_err(|error| shared.broken(&error))?;
@@ -148,6 +152,20 @@ pub(crate) fn sample(shared: &Shared) -> Result<Outgoing, Refusal> {
         pb::ServerAddr { server: id, address, others, alive: true, ..Default::default() }
     });
     Ok(Outgoing::new::<calls::Servers>(&pb::ServersReply { servers: named.collect() }))
+}
+
+/// The refusal of a server that has obeyed another history in this epoch or a later one, while this one is being restored.
+/// Both would give the same ids (rule U2).
+fn knows_other_restore(shared: &Shared, term: u64) -> Option<String> {
+    let is_other = crate::raft::is_of_other_restore(Term(term), shared.raft.term());
+    (is_other && leadership::is_restoring(shared)).then(|| {
+        let epoch = Term(term).epoch();
+        format!(
+            "this chunkserver knows epoch {epoch} already, so it cannot follow the restored master: \
+             restore the backup again with --epoch {}",
+            epoch + 1
+        )
+    })
 }
 
 /// Ends the only voter of a group if a chunkserver has seen a higher term (rule B4). No other master can have led since
@@ -269,6 +287,10 @@ pub(crate) fn heartbeat(
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
     let server = ServerId(request.server);
+    if knows_other_restore(shared, request.highest_term).is_some() {
+        let reply = pb::HeartbeatReply { errno: Errno::ESTALE.get(), ..Default::default() };
+        return Ok(Outgoing::new::<calls::Heartbeat>(&reply));
+    }
     stop_if_old_copy(shared, request.server, request.highest_term)?;
     let (ticket_keys, roster_version) = authority::for_server(shared, server)?;
     let mut reply = pb::HeartbeatReply {

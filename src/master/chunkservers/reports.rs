@@ -4,12 +4,11 @@
 //! Before such a replica counts as missing or too short, the leader asks the server for it. The server may have created
 //! or extended the replica after it had sent that page of the report which would name it.
 
-use super::adoption;
+use super::{adoption, strays};
 use crate::ids::{ChunkId, ServerId};
 use crate::master::Shared;
 use crate::master::chunks::{bad_replicas, replicas, seals};
 use crate::master::leadership::must_lead;
-use crate::namespace;
 use crate::namespace::tables::{Chunks, ServerChunks};
 use crate::pb;
 use crate::seam;
@@ -253,14 +252,16 @@ pub(crate) async fn report(
     let server = ServerId(request.server);
     let view = shared.raft.view();
     let fatal = |error: TableError| shared.broken(&error);
-    let (mut named, mut unknown) = (Vec::new(), Vec::new());
+    let (mut named, mut unknown, mut outside) = (Vec::new(), Vec::new(), Vec::new());
     for state in &request.replicas {
         let Some(id) = &state.replica else { continue };
         let Some(chunk) = view.get::<Chunks>(&ChunkId(id.chunk)).map_err(fatal)? else {
             unknown.push(*id);
+            outside.push((*id, state.length));
             continue;
         };
         if !chunk.stored().any(|r| r.key() == id.key() && r.server == server.get()) {
+            outside.push((*id, state.length));
             continue;
         }
         let sealed = chunk.state() == pb::ChunkState::Sealed;
@@ -276,34 +277,12 @@ pub(crate) async fn report(
             seals::send_seal(shared, &chunk);
         }
     }
-    delete_foreign(shared, server, unknown);
+    strays::count(shared, &view, &request, &outside).map_err(fatal)?;
+    strays::delete_foreign(shared, server, unknown);
     let report = (request.incarnation, request.report);
     let position = PagePosition { first: request.first, last: request.last };
     shared.leader_state().reports.add_page(server, report, position, named);
     Ok(Outgoing::new::<calls::Report>(&pb::ReportReply { errno: 0 }))
-}
-
-/// Of a server's replicas whose chunks the tables lack, deletes those with the id of an earlier epoch. They belong to
-/// the other history: a leader has applied the beginning of its epoch, after which no chunk gets such an id.
-pub(super) fn delete_foreign(
-    shared: &Arc<Shared>,
-    server: ServerId,
-    mut unknown: Vec<pb::ReplicaId>,
-) {
-    unknown.retain(|id| id.chunk < namespace::first_id(shared.raft.epoch()));
-    if unknown.is_empty() || !shared.raft.is_leader_ready() {
-        return;
-    }
-    let shared = shared.clone();
-    seam::spawn(async move {
-        for id in unknown {
-            crate::mark!("replica of another history deleted");
-            // The next full report names the rest again.
-            if !replicas::delete_at(&shared, server, id).await {
-                return;
-            }
-        }
-    });
 }
 
 #[cfg(test)]

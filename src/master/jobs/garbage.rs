@@ -6,6 +6,7 @@
 //!
 //! A replica is deleted only by its id, and only by a leader that has applied an entry of its own term (rule A2).
 
+use super::delay::Delay;
 use crate::ids::{ChunkId, Generation, InodeId, ServerId, SessionId};
 use crate::master::Shared;
 use crate::master::chunks::claims::claim_chunk;
@@ -29,6 +30,8 @@ use std::time::Duration;
 
 /// Most sessions that one round looks at; also most chunks, and most replicas, that it deletes.
 const ROWS_MAX: usize = 64;
+/// Most chunks, and most replicas, among which one round looks for those whose delay is over.
+const DELAYED_READ_MAX: usize = 1024;
 /// Most inodes purged in one round.
 const PURGES_MAX: usize = 2048;
 /// Most rows of `Orphans` read in one round.
@@ -84,7 +87,10 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
             group.iter().map(|kind| async { shared.propose(kind.clone()).await.map_err(refusal) });
         try_join_all(proposed).await?;
     }
-    let (deleting, doomed) = (deleting(shared).map_err(fatal)?, doomed(shared).map_err(fatal)?);
+    let mut delay = Delay::now(shared);
+    let deleting = deleting(shared, &mut delay).map_err(fatal)?;
+    let doomed = doomed(shared, &mut delay).map_err(fatal)?;
+    delay.end(shared).await?;
     by_chunk(deleting.into_iter().chain(doomed)).into_iter().for_each(|work| delete(shared, work));
     Ok(())
 }
@@ -197,13 +203,19 @@ fn ended_with_pins(shared: &Shared) -> Result<Vec<SessionId>, TableError> {
 
 /// Replicas that a committed command took out of their chunks. Each is returned as a chunk that has only this replica.
 /// Each round goes on where the last one stopped.
-fn doomed(shared: &Shared) -> Result<Vec<pb::Chunk>, TableError> {
+fn doomed(shared: &Shared, delay: &mut Delay) -> Result<Vec<pb::Chunk>, TableError> {
     let view = shared.raft.view();
     let from = shared.leader_state().garbage.doomed.take();
     let mut found = Vec::new();
-    for row in view.range::<Doomed>(&from, None).take(ROWS_MAX) {
+    for row in view.range::<Doomed>(&from, None).take(DELAYED_READ_MAX) {
+        if found.len() == ROWS_MAX {
+            break;
+        }
         let ((server, id, generation), row) = row?;
         shared.leader_state().garbage.doomed.set((server, id, Generation(generation.get() + 1)));
+        if delay.waits(row.since_ns, &row.replica) {
+            continue;
+        }
         found.push(pb::Chunk {
             id: id.get(),
             // A replica's id needs only the number of data shards. The chunk's row, which has the whole layout, may be
@@ -218,15 +230,21 @@ fn doomed(shared: &Shared) -> Result<Vec<pb::Chunk>, TableError> {
 
 /// Chunks whose deletion is committed, but not yet confirmed by every server. Each round goes on where the last one
 /// stopped, and begins anew after the last chunk.
-fn deleting(shared: &Shared) -> Result<Vec<pb::Chunk>, TableError> {
+fn deleting(shared: &Shared, delay: &mut Delay) -> Result<Vec<pb::Chunk>, TableError> {
     let view = shared.raft.view();
     let from = shared.leader_state().garbage.deleting.take();
     let mut next = ChunkId(0);
     let mut chunks = Vec::new();
-    for row in view.range::<Deleting>(&from, None).take(ROWS_MAX) {
-        let (id, _) = row?;
+    for row in view.range::<Deleting>(&from, None).take(DELAYED_READ_MAX) {
+        if chunks.len() == ROWS_MAX {
+            break;
+        }
+        let (id, since) = row?;
         next = ChunkId(id.get() + 1);
-        chunks.extend(view.get::<Chunks>(&id)?);
+        let is_due = |chunk: &pb::Chunk| {
+            !crate::guard!(DELETION_IGNORES_DELAY, delay.waits(since.ns, &chunk.replicas))
+        };
+        chunks.extend(view.get::<Chunks>(&id)?.filter(is_due));
     }
     shared.leader_state().garbage.deleting.set(next);
     Ok(chunks)

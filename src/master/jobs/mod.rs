@@ -1,9 +1,12 @@
 //! The leader's background work, in rounds: it declares silent chunkservers dead, expires silent sessions, repairs
-//! chunks and collects garbage.
+//! chunks, collects garbage and evens out the servers.
 
 pub(super) mod audit;
+pub(super) mod balance;
+mod delay;
 pub(super) mod garbage;
 mod leader_region;
+pub(super) mod pace;
 pub(super) mod punch;
 pub(super) mod repair;
 pub(super) mod scan;
@@ -37,7 +40,7 @@ struct Job {
 }
 
 /// The jobs, in the order in which a round takes their steps.
-const JOBS: [Job; 6] = [
+const JOBS: [Job; 7] = [
     Job { name: "dead servers", step: |shared| Box::pin(chunkservers::declare_dead(shared)) },
     Job { name: "silent sessions", step: |shared| Box::pin(sessions::expire(shared)) },
     Job {
@@ -49,6 +52,12 @@ const JOBS: [Job; 6] = [
     Job { name: "repair", step: |shared| Box::pin(repair::step(shared)) },
     Job { name: "garbage", step: |shared| Box::pin(garbage::step(shared)) },
     Job { name: "holes", step: |shared| Box::pin(punch::step(shared)) },
+    Job {
+        name: "balance",
+        step: |shared| {
+            Box::pin(async { balance::step(shared).map_err(|error| shared.broken(&error)) })
+        },
+    },
 ];
 
 /// Runs for as long as the master does. While the master does not lead, a round only brings its superblock up to date.

@@ -1,6 +1,7 @@
 //! Frees parts of chunks that are still in use. In the reverse index the leader finds the *dead* ranges of a chunk, to
 //! which no file refers. It commits them as holes, and then has every server of the chunk free their blocks (rule A6).
 
+use super::delay::Delay;
 use crate::erasure::Layout;
 use crate::ids::{ChunkId, ServerId};
 use crate::limits::BLOCK_BYTES;
@@ -8,7 +9,7 @@ use crate::master::Shared;
 use crate::master::chunks::claims::claim_chunk;
 use crate::master::chunks::{replicas, seals};
 use crate::master::cursor::Cursor;
-use crate::master::leadership::refusal;
+use crate::master::leadership::{is_restoring, refusal};
 use crate::master::mounts::space;
 use crate::namespace::tables::{Chunks, Garbage, Holes, Punching};
 use crate::namespace::{HOLES_MAX, dead_ranges, hole_unit};
@@ -38,7 +39,11 @@ pub(crate) struct PunchState {
 /// Gives holes to some chunks with garbage, and has the servers of some chunks free theirs.
 pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let fatal = |error: TableError| shared.broken(&error);
-    for (chunk, garbage) in with_garbage(shared).map_err(fatal)? {
+    if is_restoring(shared) {
+        return Ok(());
+    }
+    let mut delay = Delay::now(shared);
+    for (chunk, garbage) in with_garbage(shared, &delay).map_err(fatal)? {
         if chunk.state() == ChunkState::Open {
             crate::mark!("open chunk sealed for its garbage");
             seals::seal(shared, &chunk).await?;
@@ -47,7 +52,9 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
         let command = map_holes(shared, &chunk, garbage).map_err(fatal)?;
         shared.propose(pb::proposal::Kind::PunchChunk(command)).await.map_err(refusal)?;
     }
-    for (chunk, row) in with_unfreed_holes(shared).map_err(fatal)? {
+    let unfreed = with_unfreed_holes(shared, &mut delay).map_err(fatal)?;
+    delay.end(shared).await?;
+    for (chunk, row) in unfreed {
         free_holes(shared, chunk, row);
     }
     Ok(())
@@ -63,7 +70,7 @@ fn threshold(shared: &Shared) -> u64 {
 /// Only sealed chunks can have holes, and an idle mount may keep its chunk open for ever. If a server of an open chunk
 /// has no room for new chunks, the leader therefore seals the chunk; the next write of the mount opens another one.
 /// Such open chunks are among those returned here.
-fn with_garbage(shared: &Shared) -> Result<Vec<(pb::Chunk, u64)>, TableError> {
+fn with_garbage(shared: &Shared, delay: &Delay) -> Result<Vec<(pb::Chunk, u64)>, TableError> {
     let view = shared.raft.view();
     let worth = threshold(shared);
     let from = shared.leader_state().punch.garbage.take();
@@ -74,7 +81,11 @@ fn with_garbage(shared: &Shared) -> Result<Vec<(pb::Chunk, u64)>, TableError> {
             shared.leader_state().punch.garbage.set(id);
             break;
         }
-        let chunk = if row.bytes < worth { None } else { view.get::<Chunks>(&id)? };
+        // New holes would begin the delay of the older ones anew, and a chunk may get garbage for ever. Those whose
+        // delay is just over must be freed first, too.
+        let unfreed = view.get::<Punching>(&id)?.is_some() && delay.is_on();
+        let waits = row.bytes < worth || crate::guard!(NEW_HOLES_PROLONG_DELAY, unfreed);
+        let chunk = if waits { None } else { view.get::<Chunks>(&id)? };
         let chunk = chunk.filter(|chunk| match chunk.state() {
             ChunkState::Sealed => true,
             ChunkState::Open => {
@@ -116,12 +127,15 @@ fn largest(mut dead: Vec<Hole>, known: &[Hole]) -> Vec<Hole> {
 
 /// Chunks with holes that their servers may not have freed yet, if all of these servers are alive. Each round goes on
 /// where the last one stopped.
-fn with_unfreed_holes(shared: &Shared) -> Result<Vec<(pb::Chunk, pb::HolesRow)>, TableError> {
+fn with_unfreed_holes(
+    shared: &Shared,
+    delay: &mut Delay,
+) -> Result<Vec<(pb::Chunk, pb::HolesRow)>, TableError> {
     let view = shared.raft.view();
     let from = shared.leader_state().punch.punching.take();
     let mut found = Vec::new();
     for (seen, row) in view.range::<Punching>(&from, None).enumerate() {
-        let (id, _) = row?;
+        let (id, since) = row?;
         if seen == SCAN_CHUNKS || found.len() == FREE_CHUNKS {
             shared.leader_state().punch.punching.set(id);
             break;
@@ -130,7 +144,10 @@ fn with_unfreed_holes(shared: &Shared) -> Result<Vec<(pb::Chunk, pb::HolesRow)>,
         // While a server is missing, the chunk would stay in the list, and its other servers would be asked in every
         // round.
         let chunk = view.get::<Chunks>(&id)?.filter(|chunk| reachable(shared, chunk));
-        found.extend(chunk.map(|chunk| (chunk, row)));
+        let is_due = |chunk: &pb::Chunk| {
+            !crate::guard!(PUNCH_IGNORES_DELAY, delay.waits(since.ns, chunk.stored()))
+        };
+        found.extend(chunk.filter(is_due).map(|chunk| (chunk, row)));
     }
     Ok(found)
 }

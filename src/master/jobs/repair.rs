@@ -14,7 +14,7 @@ use crate::master::chunks::seals::{seal, send_seals};
 use crate::master::chunkservers;
 use crate::master::cursor::Cursor;
 use crate::master::jobs;
-use crate::master::leadership::{clock, refusal};
+use crate::master::leadership::{clock, is_restoring, refusal};
 use crate::namespace::tables::{Chunks, Degraded, PendingReplicas, ServerChunks};
 use crate::pb;
 use crate::placement::{self, Health, Repair, ServerView};
@@ -46,9 +46,16 @@ pub(crate) struct RepairState {
     leaving: BTreeMap<ServerId, Cursor<ChunkId>>,
     /// The next unfinished repair replica.
     pending: Cursor<(ChunkId, Generation)>,
+    /// When a replica of a chunk's set last had to be rebuilt.
+    rebuilt_at: Option<Mono>,
 }
 
 impl RepairState {
+    /// Whether replicas had to be rebuilt a moment ago.
+    pub(super) fn is_busy(&self, limits: &crate::limits::Limits) -> bool {
+        self.rebuilt_at.is_some_and(|at| clock().since(at) < limits.server_suspect)
+    }
+
     /// For how long this leader has known that an open chunk has fewer copies than the cluster could hold. The first
     /// call for a chunk starts the clock.
     fn incomplete_for(&mut self, chunk: u64) -> Duration {
@@ -76,6 +83,9 @@ fn recheck_some_bad(shared: &Arc<Shared>, chunk: &pb::Chunk, bad: &BTreeSet<Repl
 
 /// Repairs a bounded number of chunks, beginning with those that can lose the fewest further replicas.
 pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
+    if is_restoring(shared) {
+        return Ok(());
+    }
     let fatal = |error: TableError| shared.broken(&error);
     let views = chunkservers::views(shared).map_err(fatal)?;
     let mut found: Vec<(Health, pb::Chunk)> = Vec::new();
@@ -131,7 +141,6 @@ async fn take_step(
     chunk: pb::Chunk,
     step: Repair,
 ) -> Result<(), Refusal> {
-    let is_copy = matches!(step, Repair::Copy { .. });
     match step {
         Repair::Nothing => {}
         Repair::Seal => seal(shared, &chunk).await?,
@@ -157,10 +166,12 @@ async fn take_step(
                 seal(shared, &chunk).await?;
             }
         }
-        Repair::Rebuild { shard, old, target, sources }
-        | Repair::Copy { shard, old, target, sources } => {
-            let work = Rebuild { chunk, shard, old, target, sources, is_copy, region: None };
-            start_rebuild(shared, Rebuild { region: transfer::destination(views, &work), ..work });
+        Repair::Rebuild { .. } | Repair::Copy { .. } => {
+            let Some(work) = Rebuild::of(views, chunk, step) else { return Ok(()) };
+            if !work.is_copy {
+                shared.leader_state().repair.rebuilt_at = Some(clock());
+            }
+            start_rebuild(shared, work);
         }
         Repair::Promote(copy) => {
             crate::mark!("copy promoted");
@@ -256,20 +267,53 @@ pub(crate) struct Rebuild {
     pub is_copy: bool,
     /// The target's region, if the rebuild goes by slices.
     pub region: Option<String>,
+    /// Whether the one that it replaces is good, so that the target copies it and decodes nothing.
+    is_move: bool,
 }
 
-fn start_rebuild(shared: &Arc<Shared>, work: Rebuild) {
+impl Rebuild {
+    /// The work of a step, if that builds anything.
+    fn of(
+        views: &BTreeMap<ServerId, ServerView>,
+        chunk: pb::Chunk,
+        step: Repair,
+    ) -> Option<Rebuild> {
+        let is_copy = matches!(step, Repair::Copy { .. });
+        let (Repair::Rebuild { shard, old, target, sources }
+        | Repair::Copy { shard, old, target, sources }) = step
+        else {
+            return None;
+        };
+        let (region, is_move) = (None, false);
+        let work = Rebuild { chunk, shard, old, target, sources, is_copy, region, is_move };
+        Some(Rebuild { region: transfer::destination(views, &work), ..work })
+    }
+}
+
+/// Starts a step that moves a good replica. Returns `false` if its chunk or its servers are busy.
+pub(super) fn start_move(
+    shared: &Arc<Shared>,
+    views: &BTreeMap<ServerId, ServerView>,
+    chunk: &pb::Chunk,
+    step: Repair,
+) -> bool {
+    let work = Rebuild::of(views, chunk.clone(), step);
+    work.is_some_and(|work| start_rebuild(shared, Rebuild { is_move: true, ..work }))
+}
+
+fn start_rebuild(shared: &Arc<Shared>, work: Rebuild) -> bool {
     let sources = work.sources.iter().map(|source| Load::Source(ServerId(source.server)));
     let loads = match work.region.clone().filter(|_| work.is_copy) {
         Some(region) => vec![Load::CopyInto(region)],
         None => sources.chain([Load::Repair, Load::Target(work.target)]).collect(),
     };
-    let Some(claim) = claims::claim_to_build(shared, work.chunk.id, loads) else { return };
+    let Some(claim) = claims::claim_to_build(shared, work.chunk.id, loads) else { return false };
     let shared = shared.clone();
     seam::spawn(async move {
         let (id, shard, target) = (work.chunk.id, work.shard, work.target);
         match carry_out(&shared, &claim, &work).await {
             Ok(()) if work.is_copy => tracing::debug!(chunk = id, shard, %target, "shard copied"),
+            Ok(()) if work.is_move => tracing::debug!(chunk = id, shard, %target, "replica moved"),
             Ok(()) => tracing::info!(chunk = id, shard, %target, "replica rebuilt"),
             Err(error) => {
                 tracing::warn!(chunk = id, shard, %target, error, "rebuild failed, trying again")
@@ -279,6 +323,7 @@ fn start_rebuild(shared: &Arc<Shared>, work: Rebuild) {
         shared.leader_state().due.add(id);
         drop(claim);
     });
+    true
 }
 
 /// The unfinished replicas of earlier attempts to repair this chunk, by this leader or another one.
@@ -406,9 +451,9 @@ async fn carry_out(shared: &Shared, claim: &Claim, work: &Rebuild) -> Result<(),
     if let Some(region) = &work.region {
         transfer::build(shared, claim, (work, region), replica).await?;
     } else {
-        let mut built = 0;
+        let (mut built, slice) = (0, if work.is_move { shard_len(chunk) } else { 0 });
         let reply = loop {
-            let reply = ask_to_build(shared, claim, work, replica, 0).await?;
+            let reply = ask_to_build(shared, claim, work, replica, slice).await?;
             let reply = reply.map_err(|error| error.to_string())?;
             if reply.built <= built || !claim.holds() || !transfer::is_current(shared, work) {
                 break reply;

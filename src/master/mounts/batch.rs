@@ -5,7 +5,7 @@ use crate::errno::Errno;
 use crate::ids::{ChunkId, SessionId};
 use crate::master::Shared;
 use crate::master::chunks::seals;
-use crate::master::leadership::{Answer, refusal};
+use crate::master::leadership::{Answer, is_restoring, refusal};
 use crate::pb;
 use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::sync::Arc;
@@ -24,6 +24,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
     }
     space::refuse_growth(shared, &mut batch);
     refuse_unknown(shared, &mut batch);
+    refuse_changes(shared, &mut batch);
     let (session, settles) = (SessionId(batch.session), std::mem::take(&mut batch.settles));
     let sealing: Vec<ChunkId> = batch.ops.iter().filter_map(sealed_by).collect();
     seals::expect_seals(shared, &sealing);
@@ -64,6 +65,19 @@ fn refuse_unknown(shared: &Shared, batch: &mut pb::Batch) {
     let is_unknown = |op: &&mut pb::Op| op.op.as_ref().is_some_and(|op| !is_known(op));
     for op in batch.ops.iter_mut().filter(is_unknown) {
         op.op = Some(Op::Refused(pb::RefusedOp { errno: Errno::EOPNOTSUPP.get() }));
+    }
+}
+
+/// Refuses all changes while the cluster is being restored. Without a lease no client answers one early.
+fn refuse_changes(shared: &Shared, batch: &mut pb::Batch) {
+    use crate::posix::{Touch, touched};
+    use pb::op::Op;
+    if !is_restoring(shared) {
+        return;
+    }
+    let changes = |op: &Op| matches!(op, Op::Hold(_)) || touched(op).any(|it| it.1 != Touch::Uses);
+    for op in batch.ops.iter_mut().filter(|op| op.op.as_ref().is_some_and(changes)) {
+        op.op = Some(Op::Refused(pb::RefusedOp { errno: Errno::EROFS.get() }));
     }
 }
 

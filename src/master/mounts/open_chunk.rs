@@ -7,7 +7,7 @@ use crate::ids::{ChunkId, ServerId};
 use crate::master::Shared;
 use crate::master::access::{authority, gate};
 use crate::master::chunkservers;
-use crate::master::leadership::{Answer, confirm_lead, must_lead, refusal};
+use crate::master::leadership::{Answer, confirm_lead, is_restoring, must_lead, refusal};
 use crate::namespace;
 use crate::namespace::tables::Classes;
 use crate::pb;
@@ -20,6 +20,8 @@ use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+/// A slow server gets as many new chunks as one with this part of its free space.
+const SLOW_DIVISOR: u64 = 8;
 /// Shortest time between two log lines that say that there is no room.
 const WARN_AGAIN: Duration = Duration::from_secs(10);
 
@@ -32,6 +34,9 @@ pub(crate) async fn open_chunk(
     let layout = request.layout.unwrap_or_default();
     if crate::erasure::Layout::try_from(&layout).is_err() {
         return refuse(Errno::EINVAL, Duration::ZERO);
+    }
+    if is_restoring(shared) {
+        return refuse(Errno::EROFS, Duration::ZERO);
     }
     // Before this master answers that there is no room, it confirms that it still leads. If it is cut off from the
     // other masters, it may also be cut off from the chunkservers, while a new leader reaches them.
@@ -105,7 +110,14 @@ fn choose(
     request: &pb::OpenChunkRequest,
     policy: &pb::Policy,
 ) -> Result<Result<Vec<ServerId>, NoRoom>, Refusal> {
-    let views = chunkservers::views(shared).map_err(|error| shared.broken(&error))?;
+    let mut views = chunkservers::views(shared).map_err(|error| shared.broken(&error))?;
+    // Chunks go to servers in proportion to their free space. A slow one must still get some, or the leader would not
+    // notice its recovery.
+    for (server, view) in &mut views {
+        if shared.leader_state().loads.delay_us(server.get(), seam::now()) > 0 {
+            view.free_bytes /= SLOW_DIVISOR;
+        }
+    }
     let regions = Regions { policy, servers: &views, domains: &Domains::of(&views) };
     let layout = request.layout.unwrap_or_default();
     let avoid: Vec<ServerId> = request.avoid.iter().map(|s| ServerId(*s)).collect();

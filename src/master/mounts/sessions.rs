@@ -107,6 +107,8 @@ pub(crate) async fn open(
         recall::clear(shared, deadline).await?;
     }
     (reply.ttl_ms, reply.epoch) = (ttl_ms(shared), shared.raft.epoch());
+    // A restore that has ended since the command has also ended this session.
+    reply.restoring = leadership::is_restoring(shared);
     Ok(Outgoing::new::<calls::OpenSession>(&reply))
 }
 

@@ -20,6 +20,7 @@ use crate::placement;
 use crate::posix;
 use crate::seam::Mono;
 use crate::wire::Refusal;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A chunkserver is nearly full when fewer chunks than this fit on it.
@@ -60,11 +61,19 @@ pub(super) fn has_space(shared: &Shared) -> Result<bool, Refusal> {
 
 /// Whether any chunkserver is nearly full.
 pub(crate) fn runs_full(shared: &Shared) -> bool {
+    !full_servers(shared).is_empty()
+}
+
+/// The chunkservers that are nearly full.
+pub(crate) fn full_servers(shared: &Shared) -> BTreeSet<ServerId> {
     let chunk_bytes = shared.limits.chunk_bytes as u64;
     // A server whose disks have all failed has no free space either, but collecting garbage would free nothing on it.
     let works = |beat: &Beat| beat.disks().iter().any(|disk| !disk.failed);
-    let is_low = |beat: &Beat| beat.chunks_that_fit(chunk_bytes) < FULL_CHUNKS;
-    shared.leader_state().beats.all().any(|beat| works(beat) && is_low(beat))
+    let is_low = |beat: &Beat| {
+        beat.chunks_that_fit(chunk_bytes) < FULL_CHUNKS || !placement::has_room(beat.room_bytes())
+    };
+    let leader = shared.leader_state();
+    leader.beats.all().filter(|(_, beat)| works(beat) && is_low(beat)).map(|(id, _)| *id).collect()
 }
 
 /// Whether one of this chunk's servers has no room for new chunks.

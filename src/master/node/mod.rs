@@ -5,5 +5,6 @@ pub(super) mod alone;
 pub(super) mod moves;
 pub(super) mod probe;
 pub(super) mod rejoin;
+pub(super) mod restore;
 pub(super) mod superblock;
 pub(super) mod survey;

@@ -190,13 +190,7 @@ fn format_with(
     credential: Option<&pb::Credential>,
 ) -> Result<(), IdentityError> {
     let failed = |error| IdentityError::Disk { dir: disk.describe(), error };
-    let _lock = lock(disk)?;
-    if let Some(found) = any_other_file(disk).map_err(failed)? {
-        return Err(IdentityError::NotEmpty { dir: disk.describe(), found });
-    }
-    // This must come before the first file: it holds only for files that are created afterwards. With it a full disk
-    // can still overwrite the blocks of log and tables.
-    disk.keep_blocks();
+    let _lock = lock_empty(disk)?;
     let member = pb::MasterSuperblock {
         cluster: cluster.bytes(),
         node: FOUNDER,
@@ -210,6 +204,20 @@ fn format_with(
     }
     prepare(disk, limits)?;
     store(disk, &member)
+}
+
+/// Locks a directory that is to become a master's. It must be empty.
+pub(super) fn lock_empty(disk: &Arc<dyn Disk>) -> Result<Box<dyn DiskLock>, IdentityError> {
+    let (lock, dir) = (lock(disk)?, disk.describe());
+    match any_other_file(disk) {
+        Ok(None) => {}
+        Ok(Some(found)) => return Err(IdentityError::NotEmpty { dir, found }),
+        Err(error) => return Err(IdentityError::Disk { dir, error }),
+    }
+    // This must come before the first file: it holds only for files that are created afterwards. With it a full disk
+    // can still overwrite the blocks of log and tables.
+    disk.keep_blocks();
+    Ok(lock)
 }
 
 /// The name of one file because of which the directory does not count as empty; `None` if it does.

@@ -1,120 +1,134 @@
 //! Checks chunks, their replicas and the indexes over them.
 
-use super::{Verdict, all, hold, same};
-use crate::ids::{ChunkId, ServerId, SessionId};
+use super::{Tally, Verdict, all, each, hold, same};
+use crate::ids::{ChunkId, Generation, ServerId, SessionId};
 use crate::namespace::chunks::is_degraded;
 use crate::namespace::holes::hole_unit;
 use crate::namespace::tables::{
-    Chunks, Counters, Degraded, Deletable, Deleting, Doomed, Extents, Garbage, Holes, OpenChunks,
+    Chunks, Counters, Degraded, Deletable, Deleting, Doomed, Garbage, Holes, OpenChunks,
     PendingReplicas, Punching, Refs, ServerChunks, ServerUuids, Servers,
 };
-use crate::pb::{Chunk, ChunkState, EmptyRow, Hole, RefRow, Replica, extent::Source};
-use crate::tables::Read;
-use std::collections::BTreeMap;
+use crate::pb::{Chunk, ChunkState, Hole, PendingReplicaRow, Replica, ServerRow};
+use crate::tables::{Read, Table};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::hash::Hash;
 
-type Index<K> = BTreeMap<K, EmptyRow>;
+pub(super) const REFERENCE: &str =
+    "references ((chunk, offset, inode, file offset), length, volume)";
 
-pub(super) fn check(read: &impl Read) -> Verdict {
-    let chunks = all::<Chunks>(read)?;
-    references(read, &chunks)?;
-    indexes(read, &chunks)?;
-    let servers = all::<Servers>(read)?;
+type AllServers = BTreeMap<ServerId, ServerRow>;
+
+pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
+    let (servers, counters) = (all::<Servers>(read)?, read.get::<Counters>(&0)?);
+    for row in each::<Chunks>(read)? {
+        let (id, chunk) = row?;
+        let next = counters.unwrap_or_default().next_id;
+        tally.note(replicas(id, &chunk).and_then(|()| homes(&chunk, &servers, next)));
+        indexes(read, tally, &chunk)?;
+    }
+    index::<OpenChunks>(read, tally)?;
+    index::<ServerChunks>(read, tally)?;
+    index::<Degraded>(read, tally)?;
+    index::<Deletable>(read, tally)?;
+    index::<Deleting>(read, tally)?;
+    references(read, tally)?;
+    rows::<Holes>(read, tally, |id, row| holes(id, &chunk(read, id)?, &row.holes))?;
+    rows::<Punching>(read, tally, |id, _| {
+        hold!(read.contains::<Holes>(&id)?, "{id} is in `Punching` but has no holes");
+        Ok(())
+    })?;
+    rows::<Garbage>(read, tally, |id, _| {
+        let state = chunk(read, id)?.state();
+        hold!(is_in_use(state), "{id} has garbage but is {state:?}");
+        Ok(())
+    })?;
+    rows::<PendingReplicas>(read, tally, |key, row| unfinished(read, key, &row))?;
+    rows::<Doomed>(read, tally, |key, row| doomed(read, &servers, key, &row))?;
     let by_uuid = servers.values().map(|row| (row.uuid.to_vec(), row.id)).collect();
     // The uuids of removed servers stay, without a row in `Servers`.
     let uuids = all::<ServerUuids>(read)?.into_iter().map(|(uuid, row)| (uuid, row.id));
     let stored = uuids.filter(|(_, id)| servers.contains_key(&ServerId(*id))).collect();
-    same("server by uuid", &stored, &by_uuid)?;
-    for (id, chunk) in &chunks {
-        replicas(*id, chunk)?;
-        for (i, replica) in chunk.stored().enumerate() {
-            let row = servers.get(&ServerId(replica.server));
-            hold!(row.is_some(), "{id} has a replica on the unknown server {}", replica.server);
-            let is_first = chunk.stored().take(i).all(|r| r.server != replica.server);
-            let has_adopted = row.is_some_and(|row| row.has_adopted);
-            hold!(is_first || has_adopted, "{id} has two replicas on server {}", replica.server);
-        }
-    }
-    let next = read.get::<Counters>(&0)?.unwrap_or_default().next_id;
-    let last = chunks.keys().next_back().map_or(0, |id| id.get());
-    hold!(last < next || chunks.is_empty(), "chunk {last} exists, but the next id is {next}");
-    holes(read, &chunks)?;
-    for (server, id, generation) in all::<Doomed>(read)?.into_keys() {
-        let known = servers.contains_key(&server);
-        hold!(known, "{id}: doomed replica {generation} is on the unknown server {server}");
-    }
-    outside_sets(read, &chunks)
+    same("server by uuid", &stored, &by_uuid)
 }
 
-/// Holes are whole units of sealed chunks, apart from each other, and no extent refers to them.
-fn holes(read: &impl Read, chunks: &BTreeMap<ChunkId, Chunk>) -> Verdict {
-    let state = |id: &ChunkId| chunks.get(id).map_or(ChunkState::Unspecified, Chunk::state);
-    let maps = all::<Holes>(read)?;
-    for (id, row) in &maps {
-        hold!(state(id) == ChunkState::Sealed, "{id} has a map of holes but is {:?}", state(id));
-        let Some(chunk) = chunks.get(id) else { continue };
-        let unit = hole_unit(chunk);
-        for hole in &row.holes {
-            let whole = hole.from.is_multiple_of(unit) && hole.end.is_multiple_of(unit);
-            hold!(whole && hole.from < hole.end, "{id}: {hole:?} is not whole units of {unit}");
+/// The chunk's row; one without a state if there is none.
+fn chunk(read: &impl Read, id: ChunkId) -> Result<Chunk, super::Violation> {
+    Ok(read.get::<Chunks>(&id)?.unwrap_or_default())
+}
+
+fn is_in_use(state: ChunkState) -> bool {
+    matches!(state, ChunkState::Open | ChunkState::Sealed)
+}
+
+/// Checks each row of a table by itself.
+fn rows<T: Table>(
+    read: &impl Read,
+    tally: &mut Tally,
+    check: impl Fn(T::Key, T::Row) -> Verdict,
+) -> Verdict {
+    Ok(each::<T>(read)?.try_for_each(|row| row.map(|(key, row)| tally.note(check(key, row))))?)
+}
+
+/// Counts the keys of an index as stored.
+fn index<T: Table<Key: Hash + Debug>>(read: &impl Read, tally: &mut Tally) -> Verdict {
+    Ok(each::<T>(read)?.try_for_each(|row| row.map(|(key, _)| tally.stored(T::NAME, key)))?)
+}
+
+/// Counts the keys that a chunk must have in the indexes.
+fn indexes(read: &impl Read, tally: &mut Tally, chunk: &Chunk) -> Verdict {
+    let id = ChunkId(chunk.id);
+    for server in chunk.stored().map(|it| ServerId(it.server)).collect::<BTreeSet<_>>() {
+        tally.due(ServerChunks::NAME, (server, id), 1);
+    }
+    tally.due(Degraded::NAME, id, is_degraded(chunk).into());
+    match chunk.state() {
+        ChunkState::Open => tally.due(OpenChunks::NAME, (SessionId(chunk.session), id), 1),
+        ChunkState::Deleting => tally.due(Deleting::NAME, id, 1),
+        _ => {
+            let first = read.range::<Refs>(&(id, 0, Default::default(), 0), None).next();
+            let is_referenced = first.transpose()?.is_some_and(|(key, _)| key.0 == id);
+            tally.due(Deletable::NAME, id, (!is_referenced).into());
         }
-        let apart = row.holes.windows(2).all(|pair| pair[0].end < pair[1].from);
-        hold!(apart, "{id}: holes touch or are out of order");
-    }
-    for ((id, off, inode, at), row) in all::<Refs>(read)? {
-        let meets = |hole: &Hole| hole.from < off + row.len && off < hole.end;
-        let hole = maps.get(&id).and_then(|map| map.holes.iter().find(|hole| meets(hole)));
-        hold!(hole.is_none(), "{inode} at {at} refers to {id} at {off}, into {hole:?}");
-    }
-    for (id, _) in all::<Punching>(read)? {
-        hold!(maps.contains_key(&id), "{id} is in `Punching` but has no holes");
-    }
-    for (id, _) in all::<Garbage>(read)? {
-        let stored = matches!(state(&id), ChunkState::Open | ChunkState::Sealed);
-        hold!(stored, "{id} has garbage but is {:?}", state(&id));
     }
     Ok(())
 }
 
-/// The reverse index agrees with the extents, and each extent lies within its chunk's committed length.
-fn references(read: &impl Read, chunks: &BTreeMap<ChunkId, Chunk>) -> Verdict {
-    let mut refs = BTreeMap::new();
-    for ((inode, off), extent) in all::<Extents>(read)? {
-        let Some(Source::Chunk(range)) = &extent.source else { continue };
-        let id = ChunkId(range.chunk);
-        let chunk = chunks.get(&id);
-        let state = chunk.map_or(ChunkState::Unspecified, Chunk::state);
-        let stored = matches!(state, ChunkState::Open | ChunkState::Sealed);
-        hold!(stored, "{inode} at {off} refers to {id}, which is {state:?}");
-        let (end, len) = (range.off + extent.len, chunk.map_or(0, |c| c.committed_len));
-        hold!(end <= len, "{inode} at {off} refers to {id} up to {end}, committed are {len}");
-        refs.insert((id, range.off, inode, off), RefRow { len: extent.len });
+/// Each reference lies within its chunk's committed length, and in none of its holes.
+fn references(read: &impl Read, tally: &mut Tally) -> Verdict {
+    let mut known = (None, Chunk::default(), Vec::new());
+    for row in each::<Refs>(read)? {
+        let (key @ (id, off, inode, at), row) = row?;
+        if known.0 != Some(id) {
+            known = (Some(id), chunk(read, id)?, read.get::<Holes>(&id)?.unwrap_or_default().holes);
+        }
+        let ((_, chunk, holes), end) = (&known, off.saturating_add(row.len));
+        tally.stored(REFERENCE, (key, row.len, chunk.volume));
+        let fits = || {
+            let (state, len) = (chunk.state(), chunk.committed_len);
+            hold!(is_in_use(state), "{inode} at {at} refers to {id}, which is {state:?}");
+            hold!(end <= len, "{inode} at {at} refers to {id} up to {end}, committed are {len}");
+            let next: Option<&Hole> = holes.get(holes.partition_point(|hole| hole.end <= off));
+            let hole = next.filter(|hole| hole.from < end);
+            hold!(hole.is_none(), "{inode} at {at} refers to {id} at {off}, into {hole:?}");
+            Ok(())
+        };
+        tally.note(fits());
     }
-    same("reference", &all::<Refs>(read)?, &refs)
+    Ok(())
 }
 
-fn indexes(read: &impl Read, chunks: &BTreeMap<ChunkId, Chunk>) -> Verdict {
-    let mut open: Index<(SessionId, ChunkId)> = Index::new();
-    let mut by_server: Index<(ServerId, ChunkId)> = Index::new();
-    let (mut degraded, mut deletable, mut deleting) = (Index::new(), Index::new(), Index::new());
-    let refs = all::<Refs>(read)?;
-    let referenced: Index<ChunkId> = refs.keys().map(|key| (key.0, EmptyRow {})).collect();
-    for (id, chunk) in chunks {
-        by_server.extend(chunk.stored().map(|r| ((ServerId(r.server), *id), EmptyRow {})));
-        if is_degraded(chunk) {
-            degraded.insert(*id, EmptyRow {});
-        }
-        match chunk.state() {
-            ChunkState::Open => drop(open.insert((SessionId(chunk.session), *id), EmptyRow {})),
-            ChunkState::Deleting => drop(deleting.insert(*id, EmptyRow {})),
-            _ if !referenced.contains_key(id) => drop(deletable.insert(*id, EmptyRow {})),
-            _ => {}
-        }
+/// Holes are whole units of sealed chunks, apart from each other.
+fn holes(id: ChunkId, chunk: &Chunk, holes: &[Hole]) -> Verdict {
+    let (state, unit) = (chunk.state(), hole_unit(chunk));
+    hold!(state == ChunkState::Sealed, "{id} has a map of holes but is {state:?}");
+    for hole in holes {
+        let whole = hole.from.is_multiple_of(unit) && hole.end.is_multiple_of(unit);
+        hold!(whole && hole.from < hole.end, "{id}: {hole:?} is not whole units of {unit}");
     }
-    same("open chunk", &all::<OpenChunks>(read)?, &open)?;
-    same("chunk by server", &all::<ServerChunks>(read)?, &by_server)?;
-    same("degraded chunk", &all::<Degraded>(read)?, &degraded)?;
-    same("deletable chunk", &all::<Deletable>(read)?, &deletable)?;
-    same("deleting chunk", &all::<Deleting>(read)?, &deleting)
+    let apart = holes.windows(2).all(|pair| pair[0].end < pair[1].from);
+    hold!(apart, "{id}: holes touch or are out of order");
+    Ok(())
 }
 
 fn replicas(id: ChunkId, chunk: &Chunk) -> Verdict {
@@ -136,23 +150,46 @@ fn replicas(id: ChunkId, chunk: &Chunk) -> Verdict {
     Ok(())
 }
 
+fn homes(chunk: &Chunk, servers: &AllServers, next_id: u64) -> Verdict {
+    let id = ChunkId(chunk.id);
+    for (i, replica) in chunk.stored().enumerate() {
+        let row = servers.get(&ServerId(replica.server));
+        hold!(row.is_some(), "{id} has a replica on the unknown server {}", replica.server);
+        let is_first = chunk.stored().take(i).all(|r| r.server != replica.server);
+        let has_adopted = row.is_some_and(|row| row.has_adopted);
+        hold!(is_first || has_adopted, "{id} has two replicas on server {}", replica.server);
+    }
+    hold!(chunk.id < next_id, "{id} exists, but the next id is {next_id}");
+    Ok(())
+}
+
 /// A replica is either in its chunk's set, or unfinished, or doomed.
-fn outside_sets(read: &impl Read, chunks: &BTreeMap<ChunkId, Chunk>) -> Verdict {
-    let pending = all::<PendingReplicas>(read)?;
-    let member = |id: &ChunkId, replica: &Replica| {
-        chunks.get(id).is_some_and(|c| c.stored().any(|r| r == replica))
-    };
-    for ((id, generation), row) in &pending {
-        let state = chunks.get(id).map_or(ChunkState::Unspecified, Chunk::state);
-        hold!(state == ChunkState::Sealed, "{id} has an unfinished replica but is {state:?}");
-        let same = row.replica.is_some_and(|r| r.r#gen == generation.get() && !member(id, &r));
-        hold!(same, "{id}: unfinished replica {generation} is in the set, or has a wrong row");
-    }
-    for ((server, id, generation), row) in all::<Doomed>(read)? {
-        let key = |r: &Replica| r.r#gen == generation.get() && r.server == server.get();
-        let same = row.replica.is_some_and(|r| key(&r) && !member(&id, &r));
-        hold!(same, "{id}: doomed replica {generation} is in the set, or has a wrong row");
-        hold!(!pending.contains_key(&(id, generation)), "{id}: {generation} doomed and unfinished");
-    }
+fn unfinished(
+    read: &impl Read,
+    (id, generation): (ChunkId, Generation),
+    row: &PendingReplicaRow,
+) -> Verdict {
+    let chunk = chunk(read, id)?;
+    let state = chunk.state();
+    hold!(state == ChunkState::Sealed, "{id} has an unfinished replica but is {state:?}");
+    let fits = |it: Replica| it.r#gen == generation.get() && chunk.stored().all(|one| *one != it);
+    let same = row.replica.is_some_and(fits);
+    hold!(same, "{id}: unfinished replica {generation} is in the set, or has a wrong row");
+    Ok(())
+}
+
+fn doomed(
+    read: &impl Read,
+    servers: &AllServers,
+    (server, id, generation): (ServerId, ChunkId, Generation),
+    row: &PendingReplicaRow,
+) -> Verdict {
+    let (chunk, known) = (chunk(read, id)?, servers.contains_key(&server));
+    hold!(known, "{id}: doomed replica {generation} is on the unknown server {server}");
+    let has_key = |it: &Replica| it.r#gen == generation.get() && it.server == server.get();
+    let same = row.replica.is_some_and(|it| has_key(&it) && chunk.stored().all(|one| *one != it));
+    hold!(same, "{id}: doomed replica {generation} is in the set, or has a wrong row");
+    let is_pending = read.contains::<PendingReplicas>(&(id, generation))?;
+    hold!(!is_pending, "{id}: {generation} doomed and unfinished");
     Ok(())
 }

@@ -1,97 +1,103 @@
 //! Checks the content of files: extents, cuts, xattrs, orphans, totals.
 
-use super::tree::InodeMap;
-use super::{Verdict, all, hold, same};
-use crate::ids::InodeId;
-use crate::namespace::extents::end_of;
+use super::{Tally, Verdict, all, chunks, each, hold};
+use crate::ids::{ChunkId, InodeId};
 use crate::namespace::state::Inode;
-use crate::namespace::tables::{Counters, Cuts, Extents, Orphans, Xattrs};
-use crate::pb::{EmptyRow, Extent, FileKind, extent::Source};
+use crate::namespace::tables::{Counters, Cuts, Extents, Inodes, Orphans, Xattrs};
+use crate::pb::{Extent, FileKind, extent::Source};
 use crate::tables::Read;
-use std::collections::BTreeMap;
 
-type Ranges = Vec<(u64, u64)>;
+const EXTENT: &str = "extents of the inode";
+const CUT: &str = "cuts of the inode";
+const XATTR: &str = "xattrs of the inode";
+const ORPHAN: &str = "rows in `Orphans` for the inode";
 
-pub(super) fn check(read: &impl Read, inodes: &InodeMap) -> Verdict {
-    let mut extents: BTreeMap<InodeId, Vec<Extent>> = BTreeMap::new();
-    for ((inode, off), extent) in all::<Extents>(read)? {
-        hold!(extent.file_off == off, "{inode}: the extent at {off} names {}", extent.file_off);
-        extents.entry(inode).or_default().push(extent);
-    }
-    let mut cuts: BTreeMap<InodeId, Ranges> = BTreeMap::new();
-    for ((inode, from), cut) in all::<Cuts>(read)? {
-        cuts.entry(inode).or_default().push((from, cut.end));
-    }
-    let mut xattrs: BTreeMap<InodeId, u32> = BTreeMap::new();
-    for (inode, _) in all::<Xattrs>(read)?.into_keys() {
-        *xattrs.entry(inode).or_default() += 1;
-    }
-    let mut orphans = BTreeMap::new();
-    let mut bytes = 0;
-    for (id, inode) in inodes {
-        let pieces = extents.remove(id).unwrap_or_default();
-        let cuts = cuts.remove(id).unwrap_or_default();
-        content(inode, &pieces, &cuts)?;
-        bytes += inode.attr.allocated;
-        let count = xattrs.remove(id).unwrap_or(0);
-        hold!(inode.row.xattrs == count, "{id} counts {} xattrs, has {count}", inode.row.xattrs);
-        hold!(!inode.row.lingers || inode.is_orphan(), "{id} lingers but has a name or a pin");
-        if inode.is_orphan() || !cuts.is_empty() {
-            orphans.insert(*id, EmptyRow {});
+/// The extents of one inode that were read so far.
+#[derive(Default)]
+struct Content {
+    bytes: u64,
+    inline: u64,
+    end: u64,
+}
+
+pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
+    let (all_cuts, mut extents) = (all::<Cuts>(read)?, each::<Extents>(read)?);
+    let (mut next, mut count, mut bytes) = (extents.next().transpose()?, 0, 0_u64);
+    for row in each::<Inodes>(read)? {
+        let (id, row) = row?;
+        let inode = Inode::from_row(row);
+        let cuts = all_cuts.range((id, 0)..=(id, u64::MAX));
+        let cuts: Vec<(u64, u64)> = cuts.map(|((_, from), cut)| (*from, cut.end)).collect();
+        let mut content = Content::default();
+        while let Some(((owner, off), extent)) = next.take_if(|((owner, _), _)| *owner <= id) {
+            next = extents.next().transpose()?;
+            tally.stored(EXTENT, owner);
+            if owner != id {
+                continue;
+            }
+            tally.note(content.add(&inode, off, &extent, &cuts));
+            if let Some(Source::Chunk(range)) = &extent.source {
+                let key = (ChunkId(range.chunk), range.off, id, off);
+                tally.due(chunks::REFERENCE, (key, extent.len, inode.attr.volume), 1);
+            }
         }
+        tally.note(content.fits(&inode, &cuts));
+        tally.due(EXTENT, id, inode.row.extents);
+        tally.due(CUT, id, inode.row.cuts.into());
+        tally.due(XATTR, id, inode.row.xattrs.into());
+        tally.due(ORPHAN, id, (inode.is_orphan() || !cuts.is_empty()).into());
+        (count, bytes) = (count + 1, bytes.saturating_add(inode.attr.allocated));
     }
-    hold!(extents.is_empty(), "extents of inodes that do not exist: {:?}", extents.keys());
-    hold!(cuts.is_empty(), "cuts of inodes that do not exist: {:?}", cuts.keys());
-    hold!(xattrs.is_empty(), "xattrs of inodes that do not exist: {:?}", xattrs.keys());
-    same("orphan", &all::<Orphans>(read)?, &orphans)?;
+    for row in next.map(Ok).into_iter().chain(extents) {
+        tally.stored(EXTENT, row?.0.0);
+    }
+    all_cuts.keys().for_each(|(id, _)| tally.stored(CUT, id));
+    each::<Xattrs>(read)?.try_for_each(|row| row.map(|((id, _), _)| tally.stored(XATTR, id)))?;
+    each::<Orphans>(read)?.try_for_each(|row| row.map(|(id, _)| tally.stored(ORPHAN, id)))?;
     let counters = read.get::<Counters>(&0)?.unwrap_or_default();
-    let count = inodes.len() as u64;
     hold!(counters.inodes == count, "{} inodes counted, there are {count}", counters.inodes);
     hold!(counters.bytes == bytes, "{} bytes counted, files hold {bytes}", counters.bytes);
     Ok(())
 }
 
-fn content(inode: &Inode, pieces: &[Extent], cuts: &Ranges) -> Verdict {
-    let id = inode.id();
-    let (mut bytes, mut inline, mut end) = (0, 0, 0);
-    for piece in pieces {
-        hold!(piece.len > 0, "{id}: empty extent at {}", piece.file_off);
-        hold!(piece.file_off >= end, "{id}: extents overlap at {}", piece.file_off);
-        end = end_of(piece);
-        bytes += piece.len;
+impl Content {
+    fn add(&mut self, inode: &Inode, off: u64, piece: &Extent, cuts: &[(u64, u64)]) -> Verdict {
+        let (id, end): (InodeId, u64) = (inode.id(), off.saturating_add(piece.len));
+        let before = std::mem::replace(&mut self.end, end);
+        self.bytes = self.bytes.saturating_add(piece.len);
+        hold!(piece.file_off == off, "{id}: the extent at {off} names {}", piece.file_off);
+        hold!(piece.len > 0, "{id}: empty extent at {off}");
+        hold!(off >= before, "{id}: extents overlap at {off}");
         if let Some(Source::Inline(data)) = &piece.source {
-            hold!(data.len() as u64 == piece.len, "{id}: inline length at {}", piece.file_off);
-            inline += piece.len;
+            hold!(data.len() as u64 == piece.len, "{id}: inline length at {off}");
+            self.inline += piece.len;
         }
-        let cut = cuts.iter().find(|cut| cut.0 < end && cut.1 > piece.file_off);
-        match cut {
+        match cuts.iter().find(|cut| cut.0 < end && cut.1 > off) {
             Some(cut) => {
-                let whole = cut.0 <= piece.file_off && end <= cut.1;
-                hold!(whole, "{id}: cut {cut:?} splits the extent at {}", piece.file_off);
+                hold!(cut.0 <= off && end <= cut.1, "{id}: cut {cut:?} splits the extent at {off}")
             }
             None => hold!(end <= inode.attr.size, "{id}: an extent ends at {end}, beyond the size"),
         }
+        Ok(())
     }
-    for pair in cuts.windows(2) {
-        hold!(pair[0].1 <= pair[1].0, "{id}: cuts {:?} and {:?} overlap", pair[0], pair[1]);
+
+    /// Compares all extents with the inode's row.
+    fn fits(&self, inode: &Inode, cuts: &[(u64, u64)]) -> Verdict {
+        let (id, attr, row) = (inode.id(), &inode.attr, &inode.row);
+        for pair in cuts.windows(2) {
+            hold!(pair[0].1 <= pair[1].0, "{id}: cuts {:?} and {:?} overlap", pair[0], pair[1]);
+        }
+        for cut in cuts {
+            hold!(cut.0 < cut.1, "{id}: empty cut {cut:?}");
+        }
+        let Content { bytes, inline, .. } = *self;
+        hold!(row.inline_bytes == inline, "{id} counts {} inline, has {inline}", row.inline_bytes);
+        hold!(attr.allocated == bytes, "{id} counts {} bytes, has {bytes}", attr.allocated);
+        hold!(!row.lingers || inode.is_orphan(), "{id} lingers but has a name or a pin");
+        hold!(attr.kind() == FileKind::Regular || bytes == 0, "{id} has extents but is no file");
+        let link = attr.kind() == FileKind::Symlink;
+        hold!(link != row.target.is_empty(), "{id}: symlinks have a target, other kinds have none");
+        hold!(!link || attr.size == row.target.len() as u64, "{id}: size differs from its target");
+        Ok(())
     }
-    for cut in cuts {
-        hold!(cut.0 < cut.1, "{id}: empty cut {cut:?}");
-    }
-    let row = &inode.row;
-    let count = pieces.len() as u64;
-    hold!(row.extents == count, "{id} counts {} extents, has {count}", row.extents);
-    hold!(row.inline_bytes == inline, "{id} counts {} inline, has {inline}", row.inline_bytes);
-    hold!(inode.attr.allocated == bytes, "{id} counts {} bytes, has {bytes}", inode.attr.allocated);
-    hold!(row.cuts as usize == cuts.len(), "{id} counts {} cuts, has {}", row.cuts, cuts.len());
-    let kind = inode.attr.kind();
-    let regular = kind == FileKind::Regular;
-    hold!(regular || pieces.is_empty(), "{id} is no regular file but has extents");
-    let link = kind == FileKind::Symlink;
-    hold!(link != row.target.is_empty(), "{id}: symlinks have a target, other kinds have none");
-    hold!(
-        !link || inode.attr.size == row.target.len() as u64,
-        "{id}: size differs from its target"
-    );
-    Ok(())
 }

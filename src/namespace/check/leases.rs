@@ -1,13 +1,13 @@
 //! Checks leases and the counts that they depend on.
 
-use super::tree::InodeMap;
 use super::{Verdict, all, hold};
 use crate::ids::SessionId;
+use crate::namespace::state::Inode;
 use crate::namespace::tables::{Counters, Sessions};
 use crate::posix::RULES_LEASES;
 use crate::tables::Read;
 
-pub(super) fn check(read: &impl Read, inodes: &InodeMap) -> Verdict {
+pub(super) fn check(read: &impl Read) -> Verdict {
     let mut sessions = all::<Sessions>(read)?;
     sessions.retain(|_, session| !session.ended);
     let counters = read.get::<Counters>(&0)?.unwrap_or_default();
@@ -15,10 +15,16 @@ pub(super) fn check(read: &impl Read, inodes: &InodeMap) -> Verdict {
     let counted = counters.old_sessions;
     let are_counted = counters.rules >= RULES_LEASES;
     hold!(!are_counted || counted == old, "{counted} old sessions counted, {old} are open");
-    for (id, inode) in inodes.iter().filter(|(_, inode)| inode.row.holder > 0) {
-        let holder = SessionId(inode.row.holder);
-        hold!(holder.get() < counters.next_id, "{id} is held by {holder}, which was never opened");
-        let knows = sessions.get(&holder).is_none_or(|session| session.leases);
+    Ok(())
+}
+
+/// Checks the session that holds the inode, if any.
+pub(super) fn holder(read: &impl Read, inode: &Inode) -> Verdict {
+    let (id, holder) = (inode.id(), SessionId(inode.row.holder));
+    if holder.get() > 0 {
+        let next_id = read.get::<Counters>(&0)?.unwrap_or_default().next_id;
+        hold!(holder.get() < next_id, "{id} is held by {holder}, which was never opened");
+        let knows = read.get::<Sessions>(&holder)?.is_none_or(|it| it.ended || it.leases);
         hold!(knows, "{id} is held by {holder}, whose client knows no leases");
     }
     Ok(())

@@ -1,15 +1,15 @@
 //! Checks locks and the requests that wait for them. This module implements rules F1 and F2 independently of
 //! `namespace::locks`, so that it notices a mistake there.
 
-use super::tree::InodeMap;
 use super::{Verdict, all, hold, same};
 use crate::ids::{InodeId, SessionId};
-use crate::namespace::tables::{Counters, LockWaits, Locks, SessionLocks, Sessions};
+use crate::namespace::state::Inode;
+use crate::namespace::tables::{Counters, Inodes, LockWaits, Locks, SessionLocks, Sessions};
 use crate::pb::{EmptyRow, IdRow, Lock, LockFamily, LockKind, LockRow};
 use crate::tables::Read;
 use std::collections::BTreeMap;
 
-pub(super) fn check(read: &impl Read, inodes: &InodeMap) -> Verdict {
+pub(super) fn check(read: &impl Read) -> Verdict {
     let sessions = all::<Sessions>(read)?;
     let mut files: BTreeMap<InodeId, Vec<LockRow>> = BTreeMap::new();
     let (mut by_session, mut waits) = (BTreeMap::new(), BTreeMap::new());
@@ -20,7 +20,7 @@ pub(super) fn check(read: &impl Read, inodes: &InodeMap) -> Verdict {
         hold!(lock.kind() != LockKind::Unspecified, "{id}: {row:?} has no kind");
         let is_numbered = row.request > 0;
         hold!(row.waits == is_numbered, "{id}: only a waiting request has a number: {row:?}");
-        let exists = inodes.get(&id).is_some_and(|inode| !inode.is_gone());
+        let exists = read.get::<Inodes>(&id)?.is_some_and(|row| !Inode::from_row(row).is_gone());
         hold!(exists, "{id} does not exist, but has the lock {row:?}");
         hold!(sessions.contains_key(&session), "{id}: {row:?} belongs to no session");
         by_session.insert((session, id), EmptyRow {});

@@ -79,7 +79,12 @@ async fn servers(day: &Day) -> Vec<pb::ServerStatus> {
 
 /// The disk with the most replicas, with its server and its index there.
 async fn fullest(day: &Day) -> (pb::ServerStatus, usize, pb::DiskStatus) {
-    let all = servers(day).await;
+    let mut all = servers(day).await;
+    // A new leader has not heard the servers yet.
+    while all.is_empty() || all.iter().any(|server| server.disks.is_empty()) {
+        sleep(Duration::from_millis(100)).await;
+        all = servers(day).await;
+    }
     let disks = all.iter().flat_map(|it| (0..it.disks.len()).map(move |index| (it, index)));
     let (server, index) =
         disks.max_by_key(|(it, index)| it.disks[*index].replicas).expect("a disk");

@@ -1,12 +1,47 @@
 //! A cluster grows large and old: repair at scale, backups, and bytes that move.
 
+mod delayed_freeing;
+mod load;
 mod mutants;
+mod rebalanced;
+mod restored;
 mod scale;
 
 use super::Subject;
+use super::support::calm_day::Day;
+use mooseng::pb::{self, admin_answer::Answer, admin_call::Call, upkeep_cmd::Kind};
+use std::time::Duration;
 
 pub(super) static SUBJECT: Subject = Subject {
-    scenarios: &[scale::NEWEST_CHUNK_LOST, scale::HUNDRED_SERVERS, scale::BUSY_GROUP_CATCHES_UP],
+    scenarios: &[
+        scale::NEWEST_CHUNK_LOST,
+        scale::HUNDRED_SERVERS,
+        scale::BUSY_GROUP_CATCHES_UP,
+        restored::SCENARIO,
+        delayed_freeing::SCENARIO,
+        rebalanced::SCENARIO,
+    ],
     planted: mutants::ALL,
     shares: &[],
 };
+
+/// Repeats an administrator's call until a leader has answered it.
+async fn insist(day: &Day, call: Call) -> Answer {
+    loop {
+        if let Ok(answer) = day.cluster.ask(&day.world, call.clone()).await {
+            return answer;
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+async fn set(day: &Day, kind: Kind) {
+    insist(day, Call::SetUpkeep(pb::UpkeepCmd { kind: Some(kind) })).await;
+}
+
+async fn status(day: &Day) -> pb::StatusReply {
+    match insist(day, Call::Status(pb::StatusRequest {})).await {
+        Answer::Status(status) => status,
+        other => unreachable!("{other:?}"),
+    }
+}

@@ -9,4 +9,26 @@ pub(super) const ALL: &[Planted] = planted! {
         "the whole cluster runs as few repairs as one server may";
     HELD_LOG_IS_SHORT in [busy_group_catches_up 1]:
         "the leader keeps only 32 segments for a follower that gets a snapshot";
+    DELETION_IGNORES_DELAY in [restored 4]:
+        "a chunk without references is deleted before the delay is over";
+    PUNCH_IGNORES_DELAY in [restored 4]:
+        "holes are freed before the delay is over";
+    RESTORE_DELETES_AT_ONCE in [restored 4]:
+        "a restored cluster writes and deletes before the restore is finished";
+    RESTORE_CUTS_OPEN_CHUNKS in [restored 8]:
+        "a restored master seals replicas at the backup's length before the restore is finished";
+    RESTORE_ENDS_WITHOUT_REPORTS in [restored 4]:
+        "a restore can be finished although chunkservers have not reported";
+    MOVED_REPLICA_NOT_INHERITED in [restored 8]:
+        "a replica that has moved since the backup does not count";
+    NEW_HOLES_PROLONG_DELAY in [delayed_freeing 1]:
+        "new holes of a chunk begin the delay of the older ones anew";
+    DELAY_FILLS_DISKS in [delayed_freeing 1]:
+        "bytes wait for the delay although their disks are full";
+    MOVES_IGNORE_LIMIT in [rebalanced 4]:
+        "replicas move at full speed under any limit";
+    BALANCE_CROWDS_RACK in [rebalanced 4]:
+        "a replica moves into the rack of the other one";
+    BALANCE_TRUSTS_HEARTBEATS in [rebalanced 8]:
+        "the leader does not count the moves that heartbeats do not show yet";
 };

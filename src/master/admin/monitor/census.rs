@@ -3,6 +3,7 @@
 
 use crate::ids::{ChunkId, ReplicaKey, ServerId};
 use crate::master::Shared;
+use crate::master::chunks::replicas::shard_len;
 use crate::master::chunkservers;
 use crate::master::jobs::audit::{Lag, Policies};
 use crate::master::jobs::scan::each_row;
@@ -33,6 +34,8 @@ pub(super) struct Census {
     pub unreadable: u64,
     pub below_policy: u64,
     pub deleting: u64,
+    /// Bytes in the replicas of these, with their holes.
+    pub deleting_bytes: u64,
     pub lag: Lag,
 }
 
@@ -109,7 +112,10 @@ async fn count(shared: &Shared, view: &View) -> Result<Census, TableError> {
         census.chunks += u64::from(state != State::Deleting);
         match state {
             State::Whole => {}
-            State::Deleting => census.deleting += 1,
+            State::Deleting => {
+                census.deleting += 1;
+                census.deleting_bytes += shard_len(&chunk) * chunk.replicas.len() as u64;
+            }
             State::Unreadable => census.unreadable += 1,
             State::UnderReplicated => {
                 census.under_replicated += 1;

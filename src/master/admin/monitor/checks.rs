@@ -43,6 +43,7 @@ checks! {
     too_few_servers, Critical, "Too few chunkservers serve for new files of the default class.";
     disks_full, Critical, "The chunkservers have no room for new files of the default class.";
     master_disk_full, Critical, "The disk of a master is nearly full.";
+    restoring, Critical, "The cluster is being restored from a backup, so mounts can only read.";
     master_silent, Warning, "A master does not answer.";
     master_behind, Warning, "A master answers, but lacks much of the log.";
     master_far, Warning, "A voter is too far from the leader for the configured times.";
@@ -60,6 +61,8 @@ checks! {
     chunks_below_policy, Warning, "Chunks crowd a failure domain, or lie in the wrong region.";
     copies_late, Warning, "The copies in a region are behind by more than two minutes.";
     writes_lost, Warning, "A mount has lost written bytes while no program could be told.";
+    backup_old, Warning, "Freeing is delayed for backups, and the newest backup is older than that delay.";
+    backup_lacks_bytes, Warning, "Nearly full disks have freed bytes that the newest backup needs.";
     open_to_all, Warning, "The cluster answers processes that have no credential.";
     not_counted, Unknown, "A new leader does not know the state of all chunkservers and chunks yet.";
     server_starting, Note, "A chunkserver is opening its disks.";
@@ -548,6 +551,35 @@ fn writes_lost(status: &StatusReply, _: &Limits) -> Vec<Found> {
         (lost > 0).then(|| [format!("x{id}"), text, remedy])
     };
     status.mounts.iter().filter_map(found).collect()
+}
+
+fn restoring(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    whole(
+        status.upkeep.as_ref().is_some_and(|upkeep| upkeep.restoring),
+        "the cluster is being restored, so mounts can only read".to_owned(),
+        "look at the files, and run `mooseng restore finish`",
+    )
+}
+
+fn backup_old(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let upkeep = status.upkeep.clone().unwrap_or_default();
+    let (age, keep) = (upkeep.backup_age_ms, span(upkeep.keep_ms));
+    let newest = age.map_or("there is no backup".to_owned(), |ms| {
+        format!("the newest backup is {} old", span(ms))
+    });
+    whole(
+        (1..age.unwrap_or(upkeep.keep_age_ms)).contains(&upkeep.keep_ms),
+        format!("{newest}, and removed bytes are kept for only {keep}"),
+        "run `mooseng backup`, and check its timer; `mooseng backup keep 0` ends this warning",
+    )
+}
+
+fn backup_lacks_bytes(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    whole(
+        status.upkeep.as_ref().is_some_and(|it| it.backup_lacks_bytes && it.keep_ms > 0),
+        "nearly full disks have freed bytes that the newest backup needs".to_owned(),
+        "make a new backup, and add space or shorten `mooseng backup keep`",
+    )
 }
 
 fn not_counted(status: &StatusReply, _: &Limits) -> Vec<Found> {

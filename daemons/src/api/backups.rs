@@ -1,0 +1,79 @@
+//! Fetches backups, ends a restore, and sets the delay of freeing and the speed of moves.
+
+use super::Masters;
+use crate::fail::Fail;
+use mooseng::backup::{BackupError, Writer};
+use mooseng::pb::{self, upkeep_cmd::Kind};
+use serde::Serialize;
+
+/// Backups, and bytes that wait. [`pb::UpkeepStatus`] explains the fields.
+#[derive(Serialize)]
+pub(crate) struct Upkeep {
+    pub backup_age_seconds: Option<u64>,
+    pub keep_seconds: u64,
+    pub restoring: bool,
+    pub move_bytes_per_second: u64,
+    pub freeing_bytes: u64,
+    pub balancing_bytes: u64,
+    pub unknown_bytes: u64,
+}
+
+impl From<pb::UpkeepStatus> for Upkeep {
+    fn from(status: pb::UpkeepStatus) -> Upkeep {
+        Upkeep {
+            backup_age_seconds: status.backup_age_ms.map(|ms| ms / 1000),
+            keep_seconds: status.keep_ms / 1000,
+            restoring: status.restoring,
+            move_bytes_per_second: status.move_bytes_per_second,
+            freeing_bytes: status.freeing_bytes,
+            balancing_bytes: status.balancing_bytes,
+            unknown_bytes: status.unknown_bytes,
+        }
+    }
+}
+
+impl Masters {
+    /// Begins a backup. Its first piece has the head.
+    pub(crate) async fn begin_backup(&self) -> Result<(pb::BackupHead, pb::BackupPiece), Fail> {
+        let first = self.backup_piece(Default::default()).await?;
+        Ok((first.head.clone().ok_or_else(|| Fail::new("the backup has no head"))?, first))
+    }
+
+    /// Writes a backup from its first piece on. The outer error is the masters', the inner one the file's.
+    pub(crate) async fn write_backup(
+        &self,
+        mut piece: pb::BackupPiece,
+        writer: &mut Writer,
+    ) -> Result<Result<(), BackupError>, Fail> {
+        loop {
+            let written = writer.add(&piece);
+            if written.is_err() || piece.last_key.is_empty() {
+                return Ok(written);
+            }
+            let request = pb::BackupRequest { backup: piece.backup, after: piece.last_key };
+            piece = self.backup_piece(request).await?;
+        }
+    }
+
+    async fn backup_piece(&self, request: pb::BackupRequest) -> Result<pb::BackupPiece, Fail> {
+        self.call(request, |mut to, request| async move { to.backup(request).await }).await
+    }
+
+    /// Changes a setting, or records a backup. Returns the delay of freeing, milliseconds.
+    pub(crate) async fn set_upkeep(&self, kind: Kind) -> Result<u64, Fail> {
+        let request = pb::UpkeepCmd { kind: Some(kind) };
+        let reply =
+            self.call(request, |mut to, request| async move { to.set_upkeep(request).await });
+        Ok(reply.await?.id)
+    }
+
+    /// What the end of the restore costs. With `confirmed` the restore ends.
+    pub(crate) async fn finish_restore(
+        &self,
+        lost: &[u64],
+        confirmed: bool,
+    ) -> Result<pb::FinishRestoreReply, Fail> {
+        let request = pb::FinishRestoreRequest { lost: lost.to_vec(), confirmed };
+        self.call(request, |mut to, request| async move { to.finish_restore(request).await }).await
+    }
+}

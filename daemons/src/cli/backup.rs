@@ -1,0 +1,196 @@
+//! `mooseng backup` and `mooseng move`.
+
+use super::{Common, out};
+use crate::api::Masters;
+use crate::fail::Fail;
+use crate::units;
+use clap::{Args, Subcommand};
+use mooseng::backup::{Backup, BackupError, Writer};
+use mooseng::ids::Uuid;
+use mooseng::master::admin::span;
+use mooseng::pb::{self, upkeep_cmd::Kind};
+use mooseng::seam::real::RealDisk;
+use mooseng::seam::{Disk, OpenMode};
+use serde_json::json;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use time::UtcDateTime;
+
+#[derive(Args)]
+#[command(subcommand_negates_reqs = true)]
+pub(super) struct BackupArgs {
+    /// The file to write, or a directory, in which the file is named after the cluster and the time
+    #[arg(required = true)]
+    file: Option<PathBuf>,
+    /// With a directory: afterwards remove all but so many of the cluster's backups there
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    last: Option<u32>,
+    #[command(subcommand)]
+    command: Option<BackupCommand>,
+}
+
+#[derive(Subcommand)]
+enum BackupCommand {
+    /// Keep the bytes of removed and overwritten files for a time, so that a younger backup finds all its bytes
+    Keep {
+        /// Such as 3h; 0 frees them at once
+        time: String,
+        /// Change nothing if a time was ever set
+        #[arg(long)]
+        unless_set: bool,
+    },
+}
+
+#[derive(Subcommand)]
+pub(super) enum MoveCommand {
+    /// Set how fast bytes move for rebalancing, compaction and conversion in the whole cluster; repair has no limit
+    Limit {
+        /// Bytes per second, such as 100M; 0 pauses. A new cluster has 32M
+        speed: String,
+    },
+}
+
+pub(super) async fn limit(
+    common: &Common,
+    MoveCommand::Limit { speed }: MoveCommand,
+) -> Result<(), Fail> {
+    let bad = || Fail::usage(format!("`{speed}` is no speed: name bytes per second, such as 100M"));
+    let limit = units::bytes(&speed).ok_or_else(bad)?;
+    common.connect()?.set_upkeep(Kind::MoveBytesPerSecond(limit)).await?;
+    let text = match limit {
+        0 => "moves are paused".to_owned(),
+        _ => format!("bytes move at up to {} a second", out::size(limit)),
+    };
+    out::result(common.json, &json!({ "move_bytes_per_second": limit }), &text);
+    Ok(())
+}
+
+pub(super) async fn run(common: &Common, args: BackupArgs) -> Result<(), Fail> {
+    match (args.command, args.file) {
+        (Some(BackupCommand::Keep { time, unless_set }), None) => {
+            keep(common, &time, unless_set).await
+        }
+        (None, Some(path)) => back_up(common, &path, args.last).await,
+        _ => Err(Fail::usage("`mooseng backup keep` takes no file")),
+    }
+}
+
+async fn keep(common: &Common, time: &str, unless_set: bool) -> Result<(), Fail> {
+    let bad = || Fail::usage(format!("`{time}` is no time: name one with a unit, such as 3h"));
+    let ms = units::time_ms(time).ok_or_else(bad)?;
+    let kind = if unless_set { Kind::DefaultKeepMs(ms) } else { Kind::KeepMs(ms) };
+    let ms = common.connect()?.set_upkeep(kind).await?;
+    let text = match ms {
+        0 => "removed bytes are freed at once".to_owned(),
+        _ => format!("removed bytes are kept for {}", span(ms)),
+    };
+    out::result(common.json, &json!({ "keep_seconds": ms / 1000 }), &text);
+    Ok(())
+}
+
+async fn back_up(common: &Common, path: &Path, last: Option<u32>) -> Result<(), Fail> {
+    if last.is_some() && !path.is_dir() {
+        return Err(Fail::usage(format!(
+            "{}: --last needs a directory that exists",
+            path.display()
+        )));
+    }
+    let masters = common.connect()?;
+    let (file, head, bytes) = fetch(&masters, path).await?;
+    let keep_ms = masters.set_upkeep(Kind::BackupNs(head.time_ns)).await?;
+    if let Some(last) = last {
+        prune(&file, &prefix(&head), last as usize).map_err(|error| failed(path, error))?;
+    }
+    let mut text = format!("{}: {}, {}", file.display(), describe(&head), out::size(bytes));
+    if keep_ms == 0 {
+        text += "\nnote: the bytes of files that are removed or overwritten from now on are freed at once; see `mooseng backup keep`";
+    }
+    let result = json!({ "file": file.to_string_lossy(), "bytes": bytes, "backup": about(&head) });
+    out::result(common.json, &result, &text);
+    Ok(())
+}
+
+/// Writes a backup to a file or into a directory. Returns the file, its head, and its length in bytes.
+pub(super) async fn fetch(
+    masters: &Masters,
+    path: &Path,
+) -> Result<(PathBuf, pb::BackupHead, u64), Fail> {
+    let (head, first) = masters.begin_backup().await?;
+    let mut file = path.to_owned();
+    if path.is_dir() {
+        let (date, (hour, minute, second)) = (time_of(&head).date(), time_of(&head).as_hms());
+        file.push(format!("{}{date}T{hour:02}{minute:02}{second:02}Z{SUFFIX}", prefix(&head)));
+    }
+    if file.exists() && !open(&file).is_ok_and(|old| old.head.cluster == head.cluster) {
+        let text =
+            "this file is no backup of this cluster, and is not replaced: choose another name";
+        return Err(Fail::new(format!("{}: {text}", file.display())));
+    }
+    let (disk, name) = place(&file).map_err(|error| failed(&file, error))?;
+    let mut writer = Writer::create(disk, name).map_err(|error| failed(&file, error))?;
+    let written = masters.write_backup(first, &mut writer).await?;
+    let bytes = written.and_then(|()| writer.finish(name)).map_err(|error| failed(&file, error))?;
+    Ok((file, head, bytes))
+}
+
+const SUFFIX: &str = ".backup";
+
+/// How the names of a cluster's backups in a directory begin.
+fn prefix(head: &pb::BackupHead) -> String {
+    format!("mooseng-{:.8}-", cluster_of(head))
+}
+
+/// Removes all but `last` of the backups beside `newest`, and what killed commands have left of theirs.
+fn prune(newest: &Path, prefix: &str, last: usize) -> Result<(), BackupError> {
+    let (disk, own) = place(newest)?;
+    let mut older = disk.list("")?;
+    // Files with later names are from a time when the clock was ahead, or another command is writing them.
+    older.retain(|name| name.starts_with(prefix) && name.as_str() < own);
+    let whole = older.iter().filter(|name| name.ends_with(SUFFIX)).rev().skip(last - 1);
+    let parts = older.iter().filter(|name| name.ends_with(".part"));
+    Ok(whole.chain(parts).try_for_each(|name| disk.remove(name))?)
+}
+
+/// The directory of a file, and its name there.
+fn place(file: &Path) -> Result<(Arc<dyn Disk>, &str), BackupError> {
+    let name = file.file_name().and_then(|name| name.to_str());
+    let name = name.ok_or_else(|| std::io::Error::other("the file needs a name in UTF-8"))?;
+    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
+    Ok((RealDisk::open(dir.unwrap_or(Path::new(".")))?, name))
+}
+
+/// Opens a backup.
+pub(super) fn open(file: &Path) -> Result<Backup, Fail> {
+    let opened =
+        place(file).and_then(|(disk, name)| Backup::open(disk.open(name, OpenMode::Read)?));
+    opened.map_err(|error| failed(file, error))
+}
+
+/// The failure of a command because of a file.
+pub(super) fn failed(file: &Path, error: BackupError) -> Fail {
+    Fail::new(format!("{}: {error}", file.display()))
+}
+
+fn time_of(head: &pb::BackupHead) -> UtcDateTime {
+    UtcDateTime::from_unix_timestamp_nanos(head.time_ns.into()).unwrap_or(UtcDateTime::UNIX_EPOCH)
+}
+
+fn cluster_of(head: &pb::BackupHead) -> String {
+    Uuid::from_bytes(&head.cluster).map(|cluster| cluster.to_string()).unwrap_or_default()
+}
+
+/// What a backup holds, for people.
+pub(super) fn describe(head: &pb::BackupHead) -> String {
+    let (date, (hour, minute, second)) = (time_of(head).date(), time_of(head).as_hms());
+    let (cluster, inodes) = (cluster_of(head), head.inodes);
+    format!("cluster {cluster} at {date} {hour:02}:{minute:02}:{second:02} UTC, {inodes} inodes")
+}
+
+/// The same for programs.
+pub(super) fn about(head: &pb::BackupHead) -> serde_json::Value {
+    let pb::BackupHead { index, epoch, inodes, bytes, time_ns, .. } = head;
+    json!({
+        "cluster": cluster_of(head), "time": time_ns / 1_000_000_000, "index": index, "epoch": epoch,
+        "inodes": inodes, "file_bytes": bytes,
+    })
+}

@@ -1,0 +1,84 @@
+//! `mooseng check`.
+
+use super::{Common, backup, out};
+use crate::cli::out::say;
+use crate::fail::Fail;
+use crate::nodes;
+use mooseng::backup::BackupError;
+use mooseng::namespace::{self, VIOLATIONS_MAX};
+use mooseng::pb;
+use mooseng::tables::Db;
+use serde_json::json;
+use std::path::Path;
+
+/// Checks a backup, or without one the cluster.
+pub(super) async fn run(common: &Common, file: Option<&Path>) -> Result<(), Fail> {
+    let no_room = |error| Fail::new(format!("no temporary directory: {error}; set TMPDIR"));
+    let scratch = tempfile::Builder::new().prefix("mooseng-check-").tempdir().map_err(no_room)?;
+    // The directory has the cluster's keys, and may be large.
+    let (mut stop, dir) = (crate::signals::Stop::catch()?, scratch.path());
+    tokio::select! {
+        signal = stop.wait() => {
+            drop(scratch.close());
+            eprintln!("mooseng: the check was stopped by {signal}");
+            std::process::exit(1)
+        }
+        checked = check(common, file, dir.to_owned()) => checked,
+    }
+}
+
+async fn check(common: &Common, file: Option<&Path>, dir: std::path::PathBuf) -> Result<(), Fail> {
+    let (file, masters) = match file {
+        Some(file) => (file.to_owned(), None),
+        None => {
+            let masters = common.connect()?;
+            (backup::fetch(&masters, &dir).await?.0, Some(masters))
+        }
+    };
+    let (found, disk, limits) =
+        (backup::open(&file)?, nodes::open(&dir)?, nodes::limits(&common.load()?)?);
+    let head = found.head.clone();
+    let violations = mooseng::seam::blocking(move || -> Result<_, BackupError> {
+        let (mut db, _) = Db::open(disk, mooseng::raft::TABLES, &limits)?;
+        found.install(&mut db, pb::RaftLogId::default())?;
+        Ok(Vec::from_iter(namespace::violations(&db).into_iter().map(|it| it.0)))
+    });
+    let violations = violations.await.map_err(|error| backup::failed(&file, error))?;
+    let mut result = json!({ "backup": backup::about(&head), "violations": violations });
+    let mut lines = vec![backup::describe(&head)];
+    lines.extend(violations.iter().map(|it| out::plain(it)));
+    let mut damage = (!violations.is_empty()).then(|| {
+        let more = if violations.len() == VIOLATIONS_MAX { " or more" } else { "" };
+        format!(
+            "{}{more} rows of the tables contradict others: keep the older backups, and check them",
+            violations.len()
+        )
+    });
+    if let Some(masters) = masters {
+        let files = masters.list_unreadable().await?;
+        let unknown = masters.status().await?.upkeep.map_or(0, |upkeep| upkeep.unknown_bytes);
+        lines.extend(
+            files.unreadable.iter().map(|path| format!("unreadable  {}", out::plain(path))),
+        );
+        lines.extend((unknown > 0).then(|| {
+            format!(
+                "note: {} were in replicas that no row names, when their servers last reported",
+                out::size(unknown)
+            )
+        }));
+        damage = damage.or(match (files.unreadable.len(), files.complete) {
+            (0, true) => None,
+            (0, false) => Some("not all replicas are known yet: repeat the check".to_owned()),
+            (count, _) => Some(format!("{count} files cannot be read: see `mooseng status`")),
+        });
+        result["unreadable"] = json!(files.unreadable);
+        (result["complete"], result["unknown_bytes"]) = (json!(files.complete), json!(unknown));
+    }
+    lines.extend(damage.is_none().then(|| "no damage was found".to_owned()));
+    if common.json {
+        out::json(&result)
+    } else {
+        say!("{}", lines.join("\n"))
+    }
+    damage.map_or(Ok(()), |damage| Err(Fail::new(damage)))
+}

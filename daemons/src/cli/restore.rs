@@ -1,0 +1,139 @@
+//! `mooseng restore`.
+
+use super::{Common, admin, backup, out};
+use crate::api::identity::Key;
+use crate::api::regions::Unreadable;
+use crate::cli::out::say;
+use crate::fail::Fail;
+use crate::nodes;
+use clap::{Args, Subcommand};
+use mooseng::master::{self, RestoreError, RestorePlan};
+use serde_json::json;
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+
+#[derive(Args)]
+#[command(subcommand_negates_reqs = true)]
+pub(super) struct RestoreArgs {
+    /// A file that `mooseng backup` has written
+    #[arg(required = true)]
+    file: Option<PathBuf>,
+    /// The new master's data directory: empty, or created if it is missing
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// The epoch to begin, if the cluster was restored or went on alone since the backup [default: the next one]
+    #[arg(long, value_name = "NUMBER")]
+    epoch: Option<u64>,
+    /// Keys that were revoked since the backup, as `mooseng ca list` shows them
+    #[arg(long, value_delimiter = ',', value_name = "KEY")]
+    revoke: Vec<String>,
+    #[command(subcommand)]
+    command: Option<RestoreCommand>,
+}
+
+#[derive(Subcommand)]
+enum RestoreCommand {
+    /// List the damaged files; then delete the bytes that the backup does not know, and allow writes
+    Finish {
+        /// Chunkservers that are gone, such as s3
+        #[arg(long, value_delimiter = ',', value_name = "SERVER")]
+        lost: Vec<String>,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+pub(super) async fn run(common: &Common, args: RestoreArgs) -> Result<(), Fail> {
+    match (&args.command, &args.file) {
+        (Some(RestoreCommand::Finish { lost, yes }), None) => finish(common, lost, *yes).await,
+        (None, Some(file)) => restore(common, file, &args).await,
+        _ => Err(Fail::usage("`mooseng restore finish` takes no file")),
+    }
+}
+
+async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(), Fail> {
+    let config = common.load()?;
+    let Some(dir) = args.data.clone().or(config.node.data_dir.clone()) else {
+        return Err(Fail::usage("no data directory: use --data DIR, or set data_dir in [node]"));
+    };
+    let (limits, found) = (nodes::limits(&config)?, backup::open(file)?);
+    let revoke = args.revoke.iter().map(|key| key.trim().to_lowercase()).collect();
+    let plan = RestorePlan { cluster: config.cluster_id()?, epoch: args.epoch, revoke };
+    let failed = |error| match error {
+        RestoreError::Backup(error) => backup::failed(file, error),
+        other => Fail::new(other),
+    };
+    master::vet_restore(&found, &plan, &limits).await.map_err(failed)?;
+    let done = master::restore(&found, &nodes::create(&dir)?, &plan, &limits).map_err(failed)?;
+    let (keys, dir) = (Key::list(done.parties), dir.to_string_lossy());
+    if common.json {
+        let (backup, epoch, survivor) = (backup::about(&found.head), done.epoch, done.survivor);
+        out::json(
+            &json!({ "backup": backup, "data": dir, "epoch": epoch, "survivor": survivor, "keys": keys }),
+        );
+        return Ok(());
+    }
+    say!("{dir} holds {}", backup::describe(&found.head));
+    if !keys.is_empty() {
+        say!(
+            "these keys are admitted again; `mooseng ca revoke` takes back those that were revoked since:"
+        );
+        let row = |key: Key| vec![key.key, key.role.to_owned(), key.name, key.from];
+        out::table(&["KEY", "ROLE", "NAME", "FROM"], keys.into_iter().map(row));
+    }
+    say!("1. start its master: mooseng-master --data {dir}");
+    say!(
+        "2. start all chunkservers and mounts anew; if the master has a new address, give it with --masters"
+    );
+    done.survivor.inspect(|key| say!("   each needs this once: MOOSENG_CLUSTER__SURVIVOR={key}"));
+    say!("3. look at the files, and run: mooseng restore finish");
+    say!(
+        "until then no byte is deleted; to restore another backup instead, add --epoch {}",
+        done.epoch + 1
+    );
+    Ok(())
+}
+
+async fn finish(common: &Common, lost: &[String], yes: bool) -> Result<(), Fail> {
+    let lost = lost.iter().map(|name| admin::number(name.trim(), 's'));
+    let (lost, masters) = (lost.collect::<Result<Vec<_>, _>>()?, common.connect()?);
+    let reply = masters.finish_restore(&lost, yes).await?;
+    let (files, unknown) = (reply.files.unwrap_or_default(), reply.unknown_bytes);
+    if common.json {
+        let Unreadable { unreadable, complete } = files.into();
+        out::json(
+            &json!({ "unreadable": unreadable, "complete": complete, "unknown_bytes": unknown, "finished": yes }),
+        );
+    } else {
+        files.unreadable.iter().for_each(|path| say!("{}", out::path(path)));
+        let more = if files.complete { "" } else { ", and there may be more" };
+        say!("{} files have lost bytes and give EIO{more}", files.unreadable.len());
+        say!(
+            "{} on the chunkservers are newer than the backup, and go when the restore is finished",
+            out::size(unknown)
+        );
+    }
+    if !yes {
+        if common.json || !is_confirmed() {
+            return Err(Fail::new(
+                "the restore is not finished, and nothing is deleted: add --yes to finish it",
+            ));
+        }
+        masters.finish_restore(&lost, true).await?;
+    }
+    if !common.json {
+        say!("the restore is finished, and mounts can write; add masters, and make a new backup");
+    }
+    Ok(())
+}
+
+/// Asks the person at the terminal, if there is one.
+fn is_confirmed() -> bool {
+    if !std::io::stdin().is_terminal() {
+        return false;
+    }
+    eprint!("finish the restore? [y/N] ");
+    let line = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+    matches!(line.trim().to_lowercase().as_str(), "y" | "yes")
+}

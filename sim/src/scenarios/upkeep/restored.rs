@@ -1,0 +1,220 @@
+//! Two backups are made under load. Leaders fail, replicas move, and then all masters lose their directories. The newer
+//! backup is restored, in some runs after the older one. In some runs the delay of freeing is long over by then.
+//!
+//! Checked: each file is as at the backup, and only after the delay may files give EIO, exactly the listed ones (O3); the
+//! restore is refused while a master answers; mounts can only read until it is finished; it cannot be finished without
+//! the servers' reports, or in an epoch that they know; in the end no byte of the other history is left (O6); O10.
+
+use super::load::{self, Files, Model, PATIENCE, with_mount};
+use super::set;
+use crate::cluster::administrator::Administrator;
+use crate::cluster::full::set_state;
+use crate::disk::{DISK_BYTES, SimDisk};
+use crate::failure::{stuck, violation};
+use crate::harness::Scenario;
+use crate::oracles::chunks;
+use crate::scenarios::support::calm_day::{CalmDay, Day};
+use crate::scenarios::support::files::{calm, make, read, try_create};
+use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
+use crate::world::Role;
+use crate::world::newcomers::Identified;
+use crate::{stats, trace};
+use mooseng::backup::{Backup, Writer};
+use mooseng::errno::Errno;
+use mooseng::ids::{ROOT, ServerId};
+use mooseng::master::{RestoreError, RestorePlan};
+use mooseng::namespace::tables::Servers;
+use mooseng::pb::{self, admin_answer::Answer, admin_call::Call, upkeep_cmd::Kind};
+use mooseng::seam::{Disk, OpenMode};
+use mooseng::tables::Read;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+pub const SCENARIO: Scenario = Scenario {
+    name: "restored",
+    about: "all masters lose their directories under load, and a backup is restored",
+    seeds: 4,
+    limit: Duration::from_secs(1_800),
+    must_count: &["files read again", "files lost as listed"],
+    run: |seed| Box::pin(run(seed)),
+};
+
+/// A backup, and the files in it.
+struct Saved {
+    backup: Arc<Backup>,
+    files: Files,
+}
+
+async fn run(seed: u64) {
+    // Each kind of run comes with and without an identity among eight seeds in a row.
+    let (is_old, errs) = (seed % 4 == 3, seed % 4 < 2);
+    let (is_identified, (data, parity)) =
+        ((seed + seed / 4) % 2 == 1, [(1, 1), (2, 1), (1, 2)][(seed % 3) as usize]);
+    let plan = CalmDay::new(seed).masters(3).chunkservers(5).layout(data, parity);
+    let day = plan.clocks_off_ms(50).patience(PATIENCE).prepare();
+    if is_identified {
+        Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
+    }
+    day.form().await;
+    masters_know_rules(&day).await;
+    set(&day, Kind::KeepMs(if is_old { 2_000 } else { 600_000 })).await;
+    let (older, newer) = work_and_burn(&day).await;
+    let mut epoch = None;
+    if errs {
+        restore(&day, &older, None).await;
+        verify(&day, &older.files, Vec::new()).await;
+        sleep(Duration::from_secs(8)).await;
+        restore(&day, &newer, None).await;
+        sleep(Duration::from_secs(3)).await;
+        if let Ok(lost) = finish(&day, false).await {
+            violation(
+                "O7",
+                format!("a second restore into one epoch could end, with {lost:?} lost"),
+            );
+        }
+        epoch = Some(2);
+    }
+    restore(&day, &newer, epoch).await;
+    with_mount(&day, async |client| {
+        let refused = try_create(&client, "early").await.map(drop);
+        if refused != Err(Errno::EROFS) {
+            violation("O2", format!("a create gives {refused:?} before the restore is finished"));
+        }
+    })
+    .await;
+    let lost = finish_when_reported(&day).await;
+    if !is_old && !lost.is_empty() {
+        violation("O3", format!("a backup within the delay has lost {lost:?}"));
+    }
+    verify(&day, &newer.files, lost).await;
+    go_on(&day, newer.files).await;
+}
+
+/// Makes two backups under load, and switches all masters off.
+async fn work_and_burn(day: &Day) -> (Saved, Saved) {
+    let Day { world, cluster, .. } = day;
+    let (model, mut rng) = (load::start(day), world.rng("burn"));
+    sleep(Duration::from_secs(4)).await;
+    let older = back_up(day, &model).await;
+    sleep(Duration::from_secs(2)).await;
+    let newer = back_up(day, &model).await;
+    let plan = RestorePlan::default();
+    let refused = cluster.survivors.vet_restore(world, "c1", older.backup.clone(), plan).await;
+    if !matches!(refused, Err(RestoreError::MasterAnswers(_))) {
+        violation("O7", format!("a restore gives {refused:?} while the masters run"));
+    }
+    // With two drained servers some chunks leave all the places that the backups know.
+    let servers =
+        cluster.calm_view(world).range::<Servers>(&ServerId(0), None).flatten().collect::<Vec<_>>();
+    for (server, _) in servers.into_iter().skip(rng.index(4)).take(2) {
+        let Some(leader) = cluster.leader(world) else { continue };
+        set_state(&leader, server, pb::ServerState::Draining).await;
+    }
+    strike_leaders(day, rng.below(3), &mut rng, |_| {}).await;
+    sleep(Duration::from_millis(rng.range(6_000, 10_000))).await;
+    for name in [world.names(Role::Master), world.names(Role::Client)].concat() {
+        world.power_loss(&name);
+    }
+    (older, newer)
+}
+
+async fn back_up(day: &Day, model: &Model) -> Saved {
+    let disk: Arc<dyn Disk> = SimDisk::new("backups", DISK_BYTES, 0).handle(0);
+    'attempt: loop {
+        let (mut writer, mut request) =
+            (Writer::create(disk.clone(), "b").expect("room"), pb::BackupRequest::default());
+        let mut paused = Some(model.lock().await);
+        let files = paused.as_deref().cloned().unwrap_or_default();
+        while request.backup == 0 || !request.after.is_empty() {
+            let Ok(Answer::Piece(piece)) = day.cluster.ask(&day.world, Call::Backup(request)).await
+            else {
+                sleep(Duration::from_millis(200)).await;
+                continue 'attempt;
+            };
+            // The first piece fixes the moment, and the load goes on beside the others.
+            drop(paused.take());
+            writer.add(&piece).expect("whole rows");
+            request = pb::BackupRequest { backup: piece.backup, after: piece.last_key };
+            sleep(Duration::from_millis(20)).await;
+        }
+        writer.finish("b").unwrap_or_else(|error| violation("O5", error.to_string()));
+        let backup = Backup::open(disk.open("b", OpenMode::Read).expect("it was written"))
+            .expect("a backup");
+        return Saved { backup: Arc::new(backup), files };
+    }
+}
+
+/// Restores on the first master's machine, and starts the chunkservers anew.
+async fn restore(day: &Day, saved: &Saved, epoch: Option<u64>) {
+    let Day { world, cluster, .. } = day;
+    world.power_loss("m1");
+    world.empty_disk("m1", world.options.seed);
+    let plan = RestorePlan { epoch, ..RestorePlan::default() };
+    let restored = cluster.survivors.restore(world, "m1", saved.backup.clone(), plan).await;
+    let restored = restored.unwrap_or_else(|error| violation("O7", error.to_string()));
+    *world.newcomers.survivor.lock() = restored.survivor.unwrap_or_default();
+    let mut rng = world.rng(&format!("restore {}", trace::now_ns()));
+    if rng.chance(1, 2) {
+        sleep(Duration::from_millis(rng.below(400))).await;
+        world.power_loss("m1");
+        world.restart("m1").await;
+    }
+    for name in world.names(Role::Chunkserver) {
+        world.kill(&name);
+        sleep(Duration::from_millis(rng.below(600))).await;
+        world.restart(&name).await;
+    }
+}
+
+/// The names of the files that have lost bytes.
+async fn finish(day: &Day, confirmed: bool) -> Result<Vec<String>, String> {
+    let call = Call::FinishRestore(pb::FinishRestoreRequest { lost: Vec::new(), confirmed });
+    let Answer::Finished(reply) = day.cluster.ask(&day.world, call).await? else { unreachable!() };
+    let files = reply.files.unwrap_or_default();
+    let names = files.unreadable.iter().map(|path| String::from_utf8_lossy(&path[1..]).into());
+    Ok(names.collect())
+}
+
+async fn finish_when_reported(day: &Day) -> Vec<String> {
+    let mut why = String::new();
+    for _ in 0..30 {
+        match finish(day, true).await {
+            Ok(lost) => return lost,
+            Err(refusal) => why = refusal,
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    stuck("O7", format!("the restore cannot be finished: {why}"))
+}
+
+async fn verify(day: &Day, files: &Files, lost: Vec<String>) {
+    let files = files.clone();
+    with_mount(day, async move |client| load::verify(&client, &files, &lost).await).await;
+}
+
+/// The other masters join again, and a mount writes. O6 knows only the holes and lengths of this history, so the restored
+/// files are removed.
+async fn go_on(day: &Day, files: Files) {
+    let Day { world, cluster, .. } = day;
+    for name in &world.names(Role::Master)[1..] {
+        world.empty_disk(name, world.options.seed);
+        cluster.survivors.add(name);
+        world.restart(name).await;
+    }
+    cluster.form(world).await;
+    set(day, Kind::KeepMs(0)).await;
+    with_mount(day, async move |client| {
+        for name in files.keys() {
+            calm(client.unlink(ROOT, name.as_bytes()).await);
+        }
+        make(&client, "new").await;
+    })
+    .await;
+    with_mount(day, async |client| read(&client, "new").await).await;
+    // Removed files linger for a few seconds.
+    sleep(Duration::from_secs(10)).await;
+    cluster.converge(world).await;
+    chunks::check(world, cluster).await;
+    stats::count("backups restored");
+}

@@ -1,0 +1,161 @@
+//! The administrator's calls about backups, the end of a restore, and the speed of moves.
+
+use super::failure::Failure;
+use super::{linearizable_view, unreadable, vet_rules};
+use crate::ids::ServerId;
+use crate::master::leadership::upkeep;
+use crate::master::{Shared, chunkservers};
+use crate::namespace::tables::Counters;
+use crate::pb::{self, upkeep_cmd::Kind};
+use crate::posix::RULES_UPKEEP;
+use crate::seam::{self, Mono, Mutex};
+use crate::tables::{Read, View};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::Code;
+
+/// Most backups under way.
+const BACKUPS_MAX: usize = 4;
+/// A backup is given up if its next piece is not asked for within this time.
+const PIECE_DEADLINE: Duration = Duration::from_secs(20);
+
+/// The backups under way by their numbers, each with the time of its last piece.
+#[derive(Default)]
+pub(crate) struct Backups(Mutex<BTreeMap<u64, (View, Mono)>>);
+
+/// The next piece of a backup.
+pub(super) async fn backup(
+    shared: &Arc<Shared>,
+    request: pb::BackupRequest,
+) -> Result<pb::BackupPiece, Failure> {
+    let (backup, head) = match request.backup {
+        0 => begin(shared).await.map(|(backup, head)| (backup, Some(head)))?,
+        backup => (backup, None),
+    };
+    let view = shared.backups.0.lock().get_mut(&backup).map(|(view, asked)| {
+        *asked = seam::now();
+        view.clone()
+    });
+    let text = "the backup was given up, because the leader has changed or its disk is nearly full: repeat it";
+    let view = view.ok_or_else(|| Failure::new(Code::Aborted, text))?;
+    let bytes = crate::backup::PIECE_BYTES.min(shared.limits.snapshot_piece_bytes);
+    let cut = seam::blocking(move || view.piece(&request.after, bytes)).await;
+    let (rows, last) = cut.map_err(|error| Failure::broken(shared, &error))?;
+    if last.is_none() {
+        end(shared, backup).await;
+    }
+    Ok(pb::BackupPiece { head, rows, last_key: last.unwrap_or_default().into(), backup })
+}
+
+async fn begin(shared: &Arc<Shared>) -> Result<(u64, pb::BackupHead), Failure> {
+    vet_rules(shared, RULES_UPKEEP)?;
+    linearizable_view(shared).await?;
+    let (index, view) = shared.raft.view_at();
+    let counters = view.get::<Counters>(&0).map_err(|error| Failure::broken(shared, &error))?;
+    let pb::CountersRow { rules, inodes, bytes, .. } = counters.unwrap_or_default();
+    let head = pb::BackupHead {
+        cluster: shared.cluster.bytes(),
+        time_ns: shared.raft.clock_ns(),
+        index: index.get(),
+        epoch: shared.raft.epoch(),
+        state_hash: view.hash(),
+        masters: shared.raft.members().into_iter().map(|member| member.address).collect(),
+        rules,
+        inodes,
+        bytes,
+    };
+    let (backup, mut all) = (seam::rng::random_u64() | 1, shared.backups.0.lock());
+    if all.len() >= BACKUPS_MAX {
+        let text = format!("{BACKUPS_MAX} backups are under way: repeat this one later");
+        return Err(Failure::new(Code::ResourceExhausted, text));
+    }
+    all.insert(backup, (view, seam::now()));
+    seam::spawn(watch(Arc::downgrade(shared), backup));
+    Ok((backup, head))
+}
+
+/// Ends a backup that is forsaken, or whose view keeps a checkpoint from finding room.
+async fn watch(shared: std::sync::Weak<Shared>, backup: u64) {
+    let goes_on = |(view, asked): &(View, Mono)| {
+        !view.is_in_the_way() && seam::now().since(*asked) < PIECE_DEADLINE
+    };
+    loop {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let Some(shared) = shared.upgrade() else { return };
+        if !shared.backups.0.lock().get(&backup).is_some_and(goes_on) {
+            return end(&shared, backup).await;
+        }
+    }
+}
+
+async fn end(shared: &Shared, backup: u64) {
+    // The view may be the last user of a large overlay, or of a replaced table file.
+    let ended = shared.backups.0.lock().remove(&backup);
+    seam::blocking(move || drop(ended)).await;
+}
+
+/// Sets the delay of freeing or the speed of moves, or records a backup.
+pub(super) async fn set(shared: &Shared, command: pb::UpkeepCmd) -> Result<u64, Failure> {
+    vet_rules(shared, RULES_UPKEEP)?;
+    if matches!(command.kind, None | Some(Kind::FreedEarlyNs(_) | Kind::Restoring(_))) {
+        return Err(Failure::new(Code::InvalidArgument, "the request names no setting"));
+    }
+    shared.propose(pb::proposal::Kind::Upkeep(command)).await?;
+    Ok(upkeep(shared).keep_ms())
+}
+
+/// Tells what the end of a restore costs, and ends it if that is confirmed.
+pub(super) async fn finish_restore(
+    shared: &Shared,
+    request: pb::FinishRestoreRequest,
+) -> Result<pb::FinishRestoreReply, Failure> {
+    linearizable_view(shared).await?;
+    if !upkeep(shared).restoring {
+        let text = "the cluster is not being restored, so there is nothing to finish";
+        return Err(Failure::new(Code::FailedPrecondition, text));
+    }
+    // This waits for the reports of servers that answer.
+    let files = unreadable::list(shared, &Default::default()).await?;
+    let mut rows = chunkservers::rows(shared).map_err(|error| Failure::broken(shared, &error))?;
+    rows.retain(|row| {
+        let (server, leader) = (ServerId(row.id), shared.leader_state());
+        let beat = leader.beats.get(server).filter(|_| leader.beats.alive(server, &shared.limits));
+        let is_known = beat.is_some_and(|it| leader.reports.is_compared(server, it.incarnation()));
+        !is_known && row.state() != pb::ServerState::Removed && !request.lost.contains(&row.id)
+    });
+    if crate::guard!(RESTORE_ENDS_WITHOUT_REPORTS, !rows.is_empty()) {
+        let names = Vec::from_iter(rows.iter().map(|row| ServerId(row.id).to_string())).join(",");
+        let text = format!(
+            "the replicas of {names} are not known yet: start these chunkservers with the setting \
+             `survivor` and wait, or add --lost {names} if they are gone"
+        );
+        return Err(Failure::new(Code::FailedPrecondition, text));
+    }
+    let unknown_bytes = shared.leader_state().strays.bytes();
+    if request.confirmed {
+        let finish = pb::UpkeepCmd { kind: Some(Kind::Restoring(false)) };
+        shared.propose(pb::proposal::Kind::Upkeep(finish)).await?;
+        // The leader seals and deletes replicas when their servers report them.
+        shared.leader_state().reports = Default::default();
+    }
+    Ok(pb::FinishRestoreReply { files: Some(files), unknown_bytes })
+}
+
+/// The part of the status about backups and moves.
+pub(super) fn status(shared: &Shared, freeing_bytes: u64) -> pb::UpkeepStatus {
+    let (row, now_ns) = (upkeep(shared), shared.raft.clock_ns());
+    let age_ms = |ns: u64| now_ns.saturating_sub(ns) / 1_000_000;
+    let leader = shared.leader_state();
+    pb::UpkeepStatus {
+        backup_age_ms: (row.backup_ns > 0).then(|| age_ms(row.backup_ns)),
+        keep_ms: row.keep_ms(),
+        keep_age_ms: age_ms(row.keep_since_ns),
+        backup_lacks_bytes: (1..row.freed_early_ns).contains(&row.backup_ns),
+        restoring: row.restoring,
+        move_bytes_per_second: row.move_limit(),
+        freeing_bytes,
+        balancing_bytes: leader.balance.waiting_bytes(),
+        unknown_bytes: leader.strays.bytes(),
+    }
+}

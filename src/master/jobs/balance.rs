@@ -1,0 +1,239 @@
+//! Moves replicas from the fuller servers of a region to the emptier ones (rule U4). A move is a rebuild that replaces
+//! a good replica.
+
+use super::audit::Policies;
+use super::repair;
+use crate::ids::{ChunkId, ServerId};
+use crate::master::chunks::{bad_replicas, replicas};
+use crate::master::leadership::upkeep;
+use crate::master::{Shared, chunkservers};
+use crate::namespace::tables::{Chunks, Holes, ServerChunks};
+use crate::pb::{self, region_of};
+use crate::placement::{self, Fill, ServerView};
+use crate::seam::{self, Mono};
+use crate::tables::{Read, TableError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Moves begin when a server is this much fuller than another, and end at the second difference; millionths.
+const BEGIN_PPM: u64 = 50_000;
+const END_PPM: u64 = 20_000;
+/// Most chunks that one round looks at.
+const SCAN_CHUNKS: usize = 256;
+
+type Servers = BTreeMap<ServerId, ServerView>;
+type Fills = BTreeMap<ServerId, Fill>;
+
+/// The regions whose servers are uneven.
+#[derive(Default)]
+pub(crate) struct Balance(BTreeMap<String, Region>);
+
+#[derive(Default)]
+struct Region {
+    uneven_since: Mono,
+    /// Moves that heartbeats may not show yet.
+    recent: Vec<Move>,
+    /// These servers have got replicas, and give none until the region is even.
+    takers: BTreeSet<ServerId>,
+    givers: BTreeMap<ServerId, Giver>,
+    waiting_bytes: u64,
+}
+
+struct Move {
+    chunk: u64,
+    from: ServerId,
+    to: ServerId,
+    bytes: u64,
+    /// When it was last seen under way.
+    seen: Mono,
+}
+
+/// The search through the chunks of a server.
+#[derive(Default)]
+struct Giver {
+    next: ChunkId,
+    has_given: bool,
+    /// A whole pass has found no replica that can move. The next one begins at this time.
+    rests_until: Mono,
+}
+
+impl Balance {
+    /// Bytes that the fuller servers have too many, as far as they can give any.
+    pub(crate) fn waiting_bytes(&self) -> u64 {
+        self.0.values().map(|region| region.waiting_bytes).sum()
+    }
+}
+
+/// Starts as many moves as the limit of speed allows.
+pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
+    let servers = chunkservers::views(shared)?;
+    let mut before = std::mem::take(&mut shared.leader_state().balance.0);
+    let mut regions: BTreeMap<&str, Fills> = BTreeMap::new();
+    for (id, view) in servers.iter().filter(|(id, view)| view.candidate(**id).alive) {
+        let total = shared.leader_state().beats.get(*id).map_or(0, |beat| beat.total_bytes());
+        let fill = Fill { used: total.saturating_sub(view.free_bytes), total };
+        regions
+            .entry(region_of(&view.labels))
+            .or_default()
+            .extend((total > 0).then_some((*id, fill)));
+    }
+    for (name, fills) in regions {
+        let all = || fills.values().map(|fill| fill.ppm());
+        let difference = all().max().unwrap_or(0) - all().min().unwrap_or(0);
+        let mut region = match before.remove(name) {
+            Some(region) if difference > END_PPM || !region.recent.is_empty() => region,
+            None if difference > BEGIN_PPM => {
+                Region { uneven_since: seam::now(), ..Region::default() }
+            }
+            _ => continue,
+        };
+        // A short difference may come from heartbeats of different ages.
+        if seam::now().since(region.uneven_since) > shared.limits.server_suspect {
+            region.forget_old_moves(shared);
+            region.even_out(shared, &servers, &fills, difference > END_PPM)?;
+        }
+        shared.leader_state().balance.0.insert(name.to_owned(), region);
+    }
+    Ok(())
+}
+
+/// Repair comes first, and a silent server may soon need it.
+pub(crate) fn is_calm(shared: &Shared, servers: &Servers) -> bool {
+    let is_repairing = shared.leader_state().repair.is_busy(&shared.limits);
+    !is_repairing && servers.values().all(|server| server.alive || !server.counts())
+}
+
+impl Region {
+    fn forget_old_moves(&mut self, shared: &Shared) {
+        let (leader, now) = (shared.leader_state(), seam::now());
+        self.recent.retain_mut(|one| {
+            one.seen = if leader.claims.has(one.chunk) { now } else { one.seen };
+            crate::guard!(
+                BALANCE_TRUSTS_HEARTBEATS,
+                now.since(one.seen) < shared.limits.server_suspect
+            )
+        });
+    }
+
+    /// By how many bytes each server is above its share, and by how many each is below. Recent moves count as if no
+    /// heartbeat showed them, so that no server gives or takes too much.
+    fn distances(&self, fills: &Fills) -> [Vec<(ServerId, u64)>; 2] {
+        let (mean, now) = (Fill::sum(fills.values().copied()), seam::now());
+        let moved = |end: fn(&Move) -> ServerId, id| -> u64 {
+            self.recent.iter().filter(|one| end(one) == id).map(|one| one.bytes).sum()
+        };
+        let (mut above, mut below) = (Vec::new(), Vec::new());
+        for (&id, fill) in fills {
+            let (share, rests) = (fill.share_of(mean), |giver: &Giver| now < giver.rests_until);
+            if !self.takers.contains(&id) && !self.givers.get(&id).is_some_and(rests) {
+                above.push((id, fill.used.saturating_sub(share + moved(|one| one.from, id))));
+            }
+            below.push((id, share.saturating_sub(fill.used + moved(|one| one.to, id))));
+        }
+        [above, below].map(|mut side| {
+            side.retain(|(_, bytes)| *bytes > 0);
+            side.sort_by_key(|&(id, used)| std::cmp::Reverse(Fill { used, ..fills[&id] }.ppm()));
+            side
+        })
+    }
+
+    fn even_out(
+        &mut self,
+        shared: &Arc<Shared>,
+        servers: &Servers,
+        fills: &Fills,
+        is_uneven: bool,
+    ) -> Result<(), TableError> {
+        let (policies, limit) = (Policies::read(&shared.raft.view())?, upkeep(shared).move_limit());
+        let [mut above, mut below] = self.distances(fills);
+        self.waiting_bytes = above.iter().filter(|_| is_uneven).map(|(_, bytes)| bytes).sum();
+        if !is_uneven || !is_calm(shared, servers) {
+            return Ok(());
+        }
+        for _ in 0..SCAN_CHUNKS {
+            let Some(&giver) = above.first() else { break };
+            if !shared.leader_state().pace.is_open(limit) {
+                break;
+            }
+            let goes_on = match self.next_chunk(shared, giver.0)? {
+                Some(chunk) => self.offer(shared, (&policies, servers), &chunk, giver, &below)?,
+                None => Offer::Started,
+            };
+            match goes_on {
+                Offer::Unfit => {}
+                Offer::Started => [above, below] = self.distances(fills),
+                Offer::Busy(chunk) => {
+                    self.givers.entry(giver.0).or_default().next = chunk;
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The next chunk of a server; `None` at the end of a pass.
+    fn next_chunk(
+        &mut self,
+        shared: &Shared,
+        id: ServerId,
+    ) -> Result<Option<pb::Chunk>, TableError> {
+        let (view, giver) = (shared.raft.view(), self.givers.entry(id).or_default());
+        let end = (ServerId(id.get() + 1), ChunkId(0));
+        let row = view.range::<ServerChunks>(&(id, giver.next), Some(&end)).next().transpose()?;
+        let Some(((_, chunk), _)) = row else {
+            let rests = !giver.has_given && self.recent.is_empty();
+            let pause = if rests { shared.limits.server_dead } else { super::ROUND };
+            *giver = Giver { rests_until: seam::now() + pause, ..Giver::default() };
+            return Ok(None);
+        };
+        giver.next = ChunkId(chunk.get() + 1);
+        view.get::<Chunks>(&chunk)
+    }
+
+    /// Moves the giver's replica of the chunk, if that brings the giver and a taker nearer to their shares.
+    fn offer(
+        &mut self,
+        shared: &Arc<Shared>,
+        (policies, servers): (&Policies, &Servers),
+        chunk: &pb::Chunk,
+        (from, surplus): (ServerId, u64),
+        takers: &[(ServerId, u64)],
+    ) -> Result<Offer, TableError> {
+        let (id, bad) = (ChunkId(chunk.id), bad_replicas::known_bad(shared, chunk));
+        let holes = shared.raft.view().get::<Holes>(&id)?.unwrap_or_default().holes;
+        let freed: u64 = holes.iter().map(|hole| hole.end - hole.from).sum();
+        let data = u64::from(chunk.layout.unwrap_or_default().data.max(1));
+        let bytes = replicas::shard_len(chunk).saturating_sub(freed / data);
+        let may_move = chunk.state() == pb::ChunkState::Sealed
+            && (1..surplus.saturating_mul(2)).contains(&bytes)
+            && placement::health(chunk, servers, &bad).missing == 0
+            && !shared.leader_state().claims.has(chunk.id);
+        let Some(moved) = chunk.stored().find(|it| may_move && it.server == from.get()) else {
+            return Ok(Offer::Unfit);
+        };
+        let (regions, mut offer) = (policies.of(chunk.class, servers), Offer::Unfit);
+        for &(to, _) in takers.iter().filter(|(_, lack)| bytes < lack.saturating_mul(2)) {
+            let Some(step) = regions.shift((chunk, &bad), (moved, bytes), to) else { continue };
+            if repair::start_move(shared, servers, chunk, step) {
+                crate::mark!("replica moves to an emptier server");
+                shared.leader_state().pace.charge(bytes);
+                self.recent.push(Move { chunk: chunk.id, from, to, bytes, seen: seam::now() });
+                self.takers.insert(to);
+                self.givers.entry(from).or_default().has_given = true;
+                return Ok(Offer::Started);
+            }
+            offer = Offer::Busy(id);
+        }
+        Ok(offer)
+    }
+}
+
+/// What has become of a chunk.
+enum Offer {
+    /// Its replica stays where it is.
+    Unfit,
+    /// The distances of the servers have changed.
+    Started,
+    /// Its servers have enough to do in this round.
+    Busy(ChunkId),
+}
