@@ -57,3 +57,5 @@ pub mod chunkserver;
 pub mod client;
 #[cfg(not(all(test, feature = "sim")))]
 pub mod master;
+#[cfg(not(all(test, feature = "sim")))]
+pub mod mover;

@@ -56,7 +56,7 @@ pub const NOTICE_WAIT_MAX: Duration = Duration::from_millis(2500);
 
 /// Number of the newest apply rules that this program knows (rule V1). docs/internals/rules.md lists what each number
 /// changed. Version 0.1.0 of the program has no such number and counts as 0.
-pub const RULES: u32 = 7;
+pub const RULES: u32 = 8;
 /// How fast bytes move between chunkservers for balance, compaction and conversion, unless an administrator says.
 pub const MOVE_BYTES_PER_SECOND: u64 = 32 << 20;
 
@@ -158,6 +158,10 @@ pub struct Limits {
     pub repairs_at_once: usize,
     /// A client seals a chunk after this time if its class has copies in other regions.
     pub copy_seal: Duration,
+    /// A chunk that wastes a tenth of its space is compacted when it has not changed for this long.
+    pub compact_after: Duration,
+    /// Age at which the small files and the ends of files in a class of k+m are coded. Mounts store them as copies.
+    pub code_after: Duration,
     /// Most bytes that a client sends in one append call. A chunkserver takes the appends of clients with any setting.
     pub append_bytes_max: usize,
     /// Requests that may wait for one disk of a chunkserver; more are refused as busy.
@@ -334,6 +338,8 @@ impl Limits {
             punch_garbage_bytes: 1 << 20,
             repairs_at_once: 4,
             copy_seal: Duration::from_secs(30),
+            compact_after: Duration::from_secs(30),
+            code_after: Duration::from_secs(86_400),
             append_bytes_max: 4 << 20,
             store_queue_max: 1024,
             store_queue_bytes_max: 64 << 20,
@@ -403,6 +409,8 @@ impl Limits {
             server_dead: Duration::from_secs(6),
             punch_garbage_bytes: 16 << 10,
             copy_seal: Duration::from_secs(2),
+            compact_after: Duration::from_secs(2),
+            code_after: Duration::from_secs(5),
             append_bytes_max: 64 << 10,
             store_queue_max: 64,
             store_queue_bytes_max: 1 << 20,

@@ -27,6 +27,11 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations: { summary: "The disk of a master is nearly full. `mooseng health` names the remedy." }
+      - alert: MooseNGRestoring
+        expr: max without (instance) (mooseng_cluster_problems{check="restoring"}) > 0
+        for: 15s
+        labels: { severity: critical }
+        annotations: { summary: "The cluster is being restored from a backup, so mounts can only read. `mooseng health` names the remedy." }
       - alert: MooseNGMasterSilent
         expr: max without (instance) (mooseng_cluster_problems{check="master_silent"}) > 0
         for: 15s
@@ -112,6 +117,16 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations: { summary: "A mount has lost written bytes while no program could be told. `mooseng health` names the remedy." }
+      - alert: MooseNGBackupOld
+        expr: max without (instance) (mooseng_cluster_problems{check="backup_old"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "Freeing is delayed for backups, and the newest backup is older than that delay. `mooseng health` names the remedy." }
+      - alert: MooseNGBackupLacksBytes
+        expr: max without (instance) (mooseng_cluster_problems{check="backup_lacks_bytes"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "Nearly full disks have freed bytes that the newest backup needs. `mooseng health` names the remedy." }
       - alert: MooseNGOpenToAll
         expr: max without (instance) (mooseng_cluster_problems{check="open_to_all"}) > 0
         for: 15s

@@ -13,6 +13,7 @@ use mooseng::seam::real::RealDisk;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio::sync::oneshot;
 
 /// Makes the data directory of the first master of a new cluster.
 ///
@@ -65,6 +66,32 @@ pub struct MasterPlan {
 pub struct RunningMaster {
     master: Master,
     admin: AdminServer,
+    mover: MoverThread,
+}
+
+/// The thread of a master's mover, which ends when `stop` is dropped.
+struct MoverThread {
+    stop: oneshot::Sender<()>,
+    ended: oneshot::Receiver<()>,
+}
+
+impl MoverThread {
+    #[expect(clippy::disallowed_methods, reason = "the mover must not hold up the master's thread")]
+    fn start(link: master::MoverLink) -> io::Result<MoverThread> {
+        let ((stop, stopped), (alive, ended)) = (oneshot::channel(), oneshot::channel());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        std::thread::Builder::new().name("mover".to_owned()).spawn(move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    biased;
+                    _ = stopped => {}
+                    () = mooseng::mover::run(link) => {}
+                }
+            });
+            drop((runtime, alive));
+        })?;
+        Ok(MoverThread { stop, ended })
+    }
 }
 
 impl RunningMaster {
@@ -81,7 +108,8 @@ impl RunningMaster {
         let admin = AdminServer::start(master.admin(), &grpc).await;
         let admin =
             admin.map_err(|e| Fail::new(format!("{e}; choose another with --grpc-listen")))?;
-        Ok(RunningMaster { master, admin })
+        let mover = MoverThread::start(master.mover_link()).map_err(Fail::runtime)?;
+        Ok(RunningMaster { master, admin, mover })
     }
 
     /// The master itself.
@@ -91,6 +119,8 @@ impl RunningMaster {
 
     /// Ends the gRPC service and the master cleanly.
     pub async fn stop(self) {
+        drop(self.mover.stop);
+        let _ = self.mover.ended.await;
         self.admin.stop().await;
         self.master.stop().await;
     }

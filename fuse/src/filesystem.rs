@@ -511,6 +511,24 @@ impl Filesystem for MooseFilesystem {
         });
     }
 
+    fn tmpfile(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        mode: u32,
+        _umask: u32,
+        flags: i32,
+        _kills_setid: bool,
+        Owner { uid, gid }: Owner,
+        reply: ReplyCreate,
+    ) {
+        let call = self.begin(request, parent, Kind::Create);
+        let new = NewFile { mode: mode & 0o7777, uid, gid, flags };
+        self.spawn_for(call, (reply, created), move |shared| async move {
+            shared.frontend.create_nameless(call, new).await
+        });
+    }
+
     fn ioctl(
         &self,
         request: &Request,

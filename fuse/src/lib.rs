@@ -27,7 +27,9 @@ mod xattrs;
 
 pub mod mountinfo;
 
-pub use mooseng::client::kernel::xattrs::{CLASS, CLASSES, DROP_CACHES, EXTENTS, MOUNT, STATS};
+pub use mooseng::client::kernel::xattrs::{
+    CLASS, CLASSES, CONVERT, DROP_CACHES, EXTENTS, MOUNT, STATS,
+};
 pub use mount::{KIND, MountConfig, MountError, Mounted, mount, remount};
 pub use options::{check_options, split_options};
 pub use point::{Unmounting, check_mount_point, is_dead, real_point, unmount};

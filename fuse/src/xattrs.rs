@@ -31,6 +31,15 @@ impl MooseFilesystem {
                     shared.frontend.settle(call, shared.client.set_class(call.ino, &class).await)
                 });
             }
+            Ok(Set::Convert) => {
+                let class = str::from_utf8(value).ok().and_then(|text| text.trim().parse().ok());
+                let Some(class) = class else {
+                    return done(reply, Err(mooseng::errno::Errno::EINVAL));
+                };
+                return self.spawn_for(call, (reply, done), move |shared| async move {
+                    shared.frontend.settle(call, shared.client.convert(call.ino, class).await)
+                });
+            }
             Ok(Set::Stored) => {}
             Err(error) => return done(reply, Err(error)),
         }

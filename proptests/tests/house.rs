@@ -13,7 +13,7 @@ const FLOORS: [&[&str]; 6] = [
     &["tables", "namespace", "placement", "backup"],
     &["wal", "wire", "admission"],
     &["raft", "store"],
-    &["master", "chunkserver", "client"],
+    &["master", "chunkserver", "client", "mover"],
 ];
 
 /// The parts of `src/client` and `src/master`. A part imports only from the parts before it, and from `mod.rs`.
@@ -32,7 +32,11 @@ const FILES_MAX: usize = 25;
 /// Most words in a cell of a table.
 const CELL_WORDS_MAX: usize = 25;
 /// The pages that state the rules of the protocol.
-const RULES_PAGES: [&str; 2] = ["docs/internals/rules.md", "docs/internals/sharing-rules.md"];
+const RULES_PAGES: [&str; 3] = [
+    "docs/internals/rules.md",
+    "docs/internals/sharing-rules.md",
+    "docs/internals/upkeep-rules.md",
+];
 
 /// Words that hide who does what. They are written in two parts here, because this file is checked too.
 const VAGUE_WORDS: [&str; 5] = [

@@ -27,6 +27,7 @@ pub use attempts::{Attempt, Way};
 pub use masters::caller::as_user;
 pub use ops::listing::{ListedEntry, OpenDir};
 pub use ops::locks::{LockFound, LockRequest};
+pub(crate) use ops::moving::{Destination, Donor};
 pub use ops::syncing::NotDurable;
 pub use types::*;
 
@@ -108,8 +109,25 @@ impl Client {
         mut config: ClientConfig,
         admission: Option<Admission>,
     ) -> Result<Arc<Client>, ConnectError> {
-        let limits = config.limits.clone();
         let (pool, keeper) = enter(&mut config, admission).await?;
+        Client::connect_over(config, pool, keeper).await
+    }
+
+    /// Connects with the credential of the daemon in whose process the client runs.
+    pub(crate) async fn connect_as(
+        config: ClientConfig,
+        trust: Arc<crate::trust::Trust>,
+    ) -> Result<Arc<Client>, ConnectError> {
+        let pool = Pool::with_trust(identity(&config), config.limits.clone(), trust);
+        Client::connect_over(config, pool, None).await
+    }
+
+    async fn connect_over(
+        config: ClientConfig,
+        pool: Arc<Pool>,
+        keeper: Option<Keeper>,
+    ) -> Result<Arc<Client>, ConnectError> {
+        let limits = config.limits.clone();
         let nonce_of: Arc<OnceLock<Weak<Session>>> = Arc::default();
         let keeping = keeper.map(|keeper| keep(keeper, nonce_of.clone()));
         let addresses = config.masters.clone();
@@ -338,6 +356,12 @@ impl Client {
     }
 }
 
+/// How a new client introduces itself.
+fn identity(config: &ClientConfig) -> Identity {
+    let incarnation = seam::rng::random_u64();
+    Identity { cluster: config.cluster, role: Role::Client, node: 0, incarnation }
+}
+
 /// Gets the client's credential, and adds the masters that it names to the configuration.
 async fn enter(
     config: &mut ClientConfig,
@@ -348,13 +372,7 @@ async fn enter(
     {
         return Err(ConnectError::NoMasters);
     }
-    let identity = Identity {
-        cluster: config.cluster,
-        role: Role::Client,
-        node: 0,
-        incarnation: seam::rng::random_u64(),
-    };
-    let limits = config.limits.clone();
+    let (identity, limits) = (identity(config), config.limits.clone());
     let Some(admission) = admission else { return Ok((Pool::new(identity, limits), None)) };
     let process = Process::new(identity, config.masters.clone(), limits);
     let mut keeper = Keeper::load(admission, process).map_err(ConnectError::Refused)?;
@@ -401,7 +419,7 @@ async fn housekeeping(client: Weak<Client>, interval: Duration) {
         let Some(client) = client.upgrade() else { return };
         client.writeback.advance_all();
         client.pin_open_files();
-        client.writers.retire_due();
+        client.writers.retire_due(false);
         if seam::now().since(released) >= RELEASED_EVERY {
             released = seam::now();
             client.release_idle();

@@ -46,5 +46,6 @@ pub fn setattr_op(ino: InodeId, set: &SetAttr) -> Op {
         mtime_now: set.mtime == Some(SetTime::Now),
         kill_priv: set.kill_priv,
         class: None,
+        converts: false,
     })
 }

@@ -91,6 +91,8 @@ ranges! {
         ticket_period: 0..=YEAR,
         // A writer needs time to commit its bytes before the leader seals their chunk.
         copy_seal: 1_000..=YEAR,
+        compact_after: 600..=YEAR,
+        code_after: 1_000..=YEAR,
     }
     numbers {
         // A master fills each segment with zeros before it uses it.

@@ -28,6 +28,8 @@ mod rpc;
 #[cfg(all(test, not(feature = "sim")))]
 mod testing;
 
+pub(crate) use jobs::moves::Backlog;
+pub use jobs::moves::MoverLink;
 pub use node::alone::{AloneError, go_alone};
 pub use node::restore::{RestoreError, RestorePlan, Restored, restore, vet_restore};
 pub use node::superblock::{IdentityError, format, found};
@@ -176,6 +178,7 @@ struct LeaderState {
     lag: jobs::audit::Lag,
     repair: jobs::repair::RepairState,
     balance: jobs::balance::Balance,
+    backlog: Backlog,
     pace: jobs::pace::Pace,
     links: jobs::transfer::Links,
     garbage: jobs::garbage::GarbageState,
@@ -378,6 +381,12 @@ impl Master {
     /// The administration of the cluster through this master.
     pub fn admin(&self) -> admin::Admin {
         admin::Admin::new(self.shared.clone())
+    }
+
+    /// What `mover::run` needs. Without a mover the cluster neither compacts nor converts while this master
+    /// leads. Stop it before the master.
+    pub fn mover_link(&self) -> MoverLink {
+        MoverLink { shared: self.shared.clone() }
     }
 
     /// Stops answering and closes the log. Every acknowledged operation is durable already.

@@ -4,6 +4,10 @@
 //! The command that creates replicas gives them a generation, a number that is never given again, so that their names
 //! stay unique (rule A2).
 
+mod adoption;
+mod copies;
+mod moves;
+
 use super::state::{Outcome, State};
 use super::tables::{
     ChunkRequests, Chunks, Degraded, Deletable, Deleting, Doomed, OpenChunks, PendingReplicas,

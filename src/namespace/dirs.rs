@@ -10,7 +10,7 @@ use crate::errno::Errno;
 use crate::ids::{InodeId, SessionId};
 use crate::limits::LINKS_MAX;
 use crate::pb::{self, Attr, CreateOp, DentryRow, FileKind, OpResult, SessionRow};
-use crate::posix::effects;
+use crate::posix::{RULES_MOVES, effects};
 
 impl State<'_> {
     // ---- entries: each is a row in `Dentries` and one in `Cookies` ----
@@ -45,6 +45,9 @@ impl State<'_> {
     /// Creates an inode of any kind. EEXIST comes with the attributes of the inode that has the name, so that the
     /// client can open that inode if the application did not set O_EXCL.
     pub fn create(&mut self, session: &mut SessionRow, op: &CreateOp) -> Outcome<OpResult> {
+        if op.nameless && self.rules >= RULES_MOVES {
+            return self.create_nameless(session, op);
+        }
         let mut dir = self.live_dir(op.parent)?;
         vet_name(&op.name)?;
         if let Some(entry) = self.dentry(&dir, &op.name)? {
@@ -71,6 +74,26 @@ impl State<'_> {
         Ok(OpResult { attr, parent, holds, ..OpResult::default() })
     }
 
+    /// Creates a regular file that only the session's pin keeps. The directory does not change.
+    fn create_nameless(&mut self, session: &mut SessionRow, op: &CreateOp) -> Outcome<OpResult> {
+        // A donor takes only the volume from the directory, so it need not recall that.
+        let dir = if op.donor { self.inode(op.parent)? } else { self.live_dir(op.parent)? };
+        if op.kind() != FileKind::Regular || !op.pin || !op.extents.is_empty() {
+            return Err(Errno::EINVAL.into());
+        }
+        if op.donor && session.grant.is_some() {
+            return Err(Errno::EPERM.into());
+        }
+        self.vet_new_inode(session, op.inode)?;
+        self.vet_class(op.class)?;
+        let mut inode = Inode::from_row(effects::new_inode(&dir.attr, op, self.at)?);
+        (inode.attr.nlink, inode.row.linkable, inode.row.donor) = (0, !op.donor, op.donor);
+        self.pin(SessionId(session.id), &mut inode)?;
+        note_used(session, op.inode);
+        self.charge(Charge::InodeMade);
+        Ok(OpResult { attr: Some(self.save_new(inode)?), ..OpResult::default() })
+    }
+
     /// Adds a name to an inode that is not a directory.
     pub fn link(&mut self, op: &pb::LinkOp) -> Outcome<OpResult> {
         let mut inode = self.unheld(op.inode)?;
@@ -82,7 +105,8 @@ impl State<'_> {
         if inode.is_dir() {
             return Err(Errno::EPERM.into());
         }
-        if inode.attr.nlink == 0 {
+        let gets_first_name = std::mem::take(&mut inode.row.linkable) && inode.row.pins > 0;
+        if inode.attr.nlink == 0 && !gets_first_name {
             return Err(Errno::ENOENT.into());
         }
         if inode.attr.volume != dir.attr.volume {

@@ -11,7 +11,7 @@ use crate::pb::{
     self, ChunkEpoch, ChunkRange, ChunkState, CommitOp, Extent, FileKind, OpResult, SetattrOp,
     extent::Source,
 };
-use crate::posix::{RULES_APPENDS, effects};
+use crate::posix::{RULES_APPENDS, RULES_MOVES, effects};
 use crate::tables::Read;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -236,6 +236,10 @@ impl State<'_> {
             let old = inode.attr.size;
             self.cut(&mut inode, size, old)?;
             self.content_changed(&mut inode);
+        }
+        if op.class.is_some() && self.rules >= RULES_MOVES {
+            inode.row.converts = op.converts;
+            self.counters.conversions += u64::from(op.converts);
         }
         if effects::setattr(&mut inode.attr, op, self.at) {
             self.drop_capabilities(&mut inode)?;

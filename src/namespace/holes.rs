@@ -41,6 +41,26 @@ pub fn dead_ranges(read: &impl Read, chunk: &pb::Chunk) -> Result<Vec<Hole>, Tab
     Ok(dead)
 }
 
+/// The holes that a sealed chunk can have now, with the version of its present ones.
+pub fn next_holes(read: &impl Read, chunk: &pb::Chunk) -> Result<pb::HolesRow, TableError> {
+    let known = read.get::<Holes>(&ChunkId(chunk.id))?.unwrap_or_default();
+    Ok(pb::HolesRow { holes: largest(dead_ranges(read, chunk)?, &known.holes), ..known })
+}
+
+/// At most [`HOLES_MAX`] of the dead ranges: first those that contain holes already, then the largest.
+fn largest(mut dead: Vec<Hole>, known: &[Hole]) -> Vec<Hole> {
+    if dead.len() > HOLES_MAX {
+        let punched = |range: &Hole| {
+            let at = known.partition_point(|hole| hole.end <= range.from);
+            known.get(at).is_some_and(|hole| hole.from < range.end)
+        };
+        dead.sort_by_key(|range| (!punched(range), u64::MAX - (range.end - range.from)));
+        dead.truncate(HOLES_MAX);
+        dead.sort_by_key(|range| range.from);
+    }
+    dead
+}
+
 fn push_hole(holes: &mut Vec<Hole>, from: u64, end: u64) {
     if from < end {
         holes.push(Hole { from, end });
@@ -132,6 +152,9 @@ impl State<'_> {
             row.version += 1;
             self.db.put::<Holes>(&id, &row)?;
             self.db.put::<Punching>(&id, &self.given_up())?;
+        } else if self.rules >= crate::posix::RULES_MOVES {
+            // Even an empty map tells the mover that the chunk has lost bytes.
+            self.db.put::<Holes>(&id, &row)?;
         }
         Ok(row.version)
     }

@@ -13,10 +13,8 @@
 //! commit fails that a rename of the same file needs, the rename and the rest of the batch are refused (rule B5).
 
 mod access;
-mod adoption;
 mod check;
 mod chunks;
-mod copies;
 mod dirs;
 mod extents;
 mod files;
@@ -40,7 +38,7 @@ mod volumes;
 mod xattrs;
 
 pub use check::{VIOLATIONS_MAX, Violation, check, violations};
-pub use holes::{dead_ranges, hole_unit};
+pub use holes::{dead_ranges, hole_unit, next_holes};
 pub use leases::holder;
 pub use locks::{has_wanted_lock, sessions_in_the_way};
 pub use monitor::EVENTS_KEPT;
@@ -53,7 +51,7 @@ use crate::errno::Errno;
 use crate::ids::{LogIndex, Term};
 use crate::limits::Limits;
 use crate::pb::{self, outcome, proposal};
-use crate::posix::{RULES_COPIES, RULES_MONITOR, RULES_UPKEEP};
+use crate::posix::{RULES_COPIES, RULES_MONITOR, RULES_MOVES, RULES_UPKEEP};
 use crate::tables::{Db, Read, TableError};
 use state::{Outcome, State, settle};
 use std::sync::Arc;
@@ -167,6 +165,8 @@ impl State<'_> {
             Kind::Upkeep(_) | Kind::InheritReplicas(_) if self.rules < RULES_UPKEEP => {
                 return Err(Errno::EINVAL.into());
             }
+            Kind::Move(_) if self.rules < RULES_MOVES => return Err(Errno::EINVAL.into()),
+            Kind::Move(cmd) => Reply::Id(self.move_runs(cmd)?),
             Kind::Upkeep(cmd) => return self.upkeep(cmd).map(|()| None),
             Kind::InheritReplicas(cmd) => Reply::Id(self.inherit_replicas(cmd)?),
             Kind::Monitor(cmd) => return self.monitor(cmd).map(|()| None),

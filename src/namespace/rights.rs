@@ -53,6 +53,9 @@ impl State<'_> {
             let attr = self.inode(id)?.attr;
             Ok(if user.is_bound_by(&attr) { self.unheld(id)?.attr } else { attr })
         };
+        if let Op::Create(pb::CreateOp { nameless: true, parent, .. }) = op {
+            user.may(&attr(*parent)?, WRITE | SEARCH)?;
+        }
         let moves = matches!(op, Op::Rename(op) if op.parent != op.new_parent);
         for touched in touched(op) {
             match touched {

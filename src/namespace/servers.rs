@@ -45,7 +45,7 @@ impl State<'_> {
             },
         )?;
         self.counters.next_inode = self.counters.next_inode.max(ROOT.get() + 1);
-        self.put_class_row(0, DEFAULT_CLASS, cmd.default_layout, None)?;
+        self.put_class_row(0, DEFAULT_CLASS, cmd.default_layout, (None, None))?;
         self.make_root()?;
         Ok(cmd.cluster_epoch)
     }
@@ -234,8 +234,12 @@ impl State<'_> {
         if self.rules < crate::posix::RULES_COPIES {
             policy.iter_mut().for_each(|policy| policy.copies.clear());
         }
+        let after = cmd.after.filter(|_| self.rules >= crate::posix::RULES_MOVES);
+        if let Some(after) = after.filter(|after| after.ms > 0) {
+            vet_layout(after.layout.as_ref())?;
+        }
         if cmd.name == DEFAULT_CLASS {
-            self.put_class_row(0, DEFAULT_CLASS, cmd.layout, policy)?;
+            self.put_class_row(0, DEFAULT_CLASS, cmd.layout, (policy, after))?;
             return Ok(0);
         }
         if let Some(known) = self.db.get::<ClassNames>(&cmd.name.clone().into_bytes())? {
@@ -243,12 +247,12 @@ impl State<'_> {
             if class.layout != cmd.layout {
                 return Err(Errno::EEXIST.into());
             }
-            self.put_class_row(class.id, &cmd.name, cmd.layout, policy)?;
+            self.put_class_row(class.id, &cmd.name, cmd.layout, (policy, after))?;
             return Ok(known.id);
         }
         let id = self.counters.next_class;
         self.counters.next_class += 1;
-        self.put_class_row(id, &cmd.name, cmd.layout, policy)?;
+        self.put_class_row(id, &cmd.name, cmd.layout, (policy, after))?;
         Ok(id.into())
     }
 
@@ -257,8 +261,10 @@ impl State<'_> {
         let key = name.as_bytes().to_vec();
         let id = self.db.get::<ClassNames>(&key)?.ok_or(Errno::ENOENT)?.id;
         let class = self.db.get::<Classes>(&id)?.filter(|_| id != 0).ok_or(Errno::EINVAL)?;
-        self.db
-            .put::<Classes>(&id, &StorageClass { name: String::new(), policy: None, ..class })?;
+        self.db.put::<Classes>(
+            &id,
+            &StorageClass { name: String::new(), policy: None, after: None, ..class },
+        )?;
         self.db.delete::<ClassNames>(&key)?;
         Ok(id)
     }
@@ -268,11 +274,12 @@ impl State<'_> {
         id: u32,
         name: &str,
         layout: Option<pb::Layout>,
-        policy: Option<pb::Policy>,
+        (policy, after): (Option<pb::Policy>, Option<pb::Aging>),
     ) -> Outcome<()> {
-        let before = self.db.get::<Classes>(&id.into())?.and_then(|class| class.policy);
-        let policy = policy.or(before).filter(|policy| *policy != pb::Policy::default());
-        let row = StorageClass { id, name: name.to_owned(), layout, policy };
+        let before = self.db.get::<Classes>(&id.into())?.unwrap_or_default();
+        let after = after.or(before.after).filter(|after| after.ms > 0);
+        let policy = policy.or(before.policy).filter(|policy| *policy != pb::Policy::default());
+        let row = StorageClass { id, name: name.to_owned(), layout, policy, after };
         self.db.put::<Classes>(&id.into(), &row)?;
         let key = name.to_owned().into_bytes();
         Ok(self.db.put::<ClassNames>(&key, &IdRow { id: id.into() })?)

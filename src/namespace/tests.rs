@@ -10,6 +10,7 @@ mod monitor;
 mod rules;
 mod sessions;
 mod times;
+mod upkeep;
 
 use super::tables::*;
 use super::*;

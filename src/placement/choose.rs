@@ -69,7 +69,7 @@ pub fn choose_one(
 
 impl Candidate {
     /// Whether the server can take a shard of `length` bytes now.
-    pub(super) fn can_take(&self, length: u64) -> bool {
+    pub fn can_take(&self, length: u64) -> bool {
         self.alive && !self.draining && self.room_bytes > RESERVE_BYTES.saturating_add(length)
     }
 }

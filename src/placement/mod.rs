@@ -5,11 +5,13 @@ mod balance;
 mod choose;
 mod copies;
 mod domains;
+mod layouts;
 mod regions;
 mod repair;
 
 pub use balance::Fill;
 pub use choose::{Candidate, NoRoom, choose, choose_one, has_room};
 pub use domains::Domains;
+pub use layouts::{Conversion, conversion};
 pub use regions::Regions;
 pub use repair::{Health, Repair, ServerView, distinct, health, plan};

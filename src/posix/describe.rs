@@ -1,7 +1,7 @@
 //! The one description of each operation: which inodes it touches, and what it needs. The match has no `_` arm, so a new
 //! operation does not compile until it is described in every respect.
 
-use super::{RULES_LEASES, RULES_LOCAL_LOCKS, RULES_LOCKS};
+use super::{RULES_LEASES, RULES_LOCAL_LOCKS, RULES_LOCKS, RULES_MOVES};
 use crate::ids::InodeId;
 use crate::pb::op::Op;
 use crate::pb::{CreateOp, FileKind, RmdirOp, SetattrOp, UnlinkOp};
@@ -87,6 +87,11 @@ pub fn describe(op: &Op) -> Description<'_> {
     let one = |id, touch| [inode(id, touch), None, None, None];
     let named = |dir, other| [inode(dir, Touch::Names), other, None, None];
     let (touches, space, privilege, rules) = match op {
+        Op::Create(op) if op.nameless => {
+            let touches =
+                [inode(op.parent, Touch::Uses), inode(op.inode, Touch::Creates), None, None];
+            (touches, Grows, to_create(op), Some(RULES_MOVES))
+        }
         Op::Create(op) => (created(op), Grows, to_create(op), ALWAYS),
         Op::Link(op) => (named(op.parent, inode(op.inode, Touch::Name)), Grows, free, ALWAYS),
         Op::Unlink(UnlinkOp { parent, name, .. }) | Op::Rmdir(RmdirOp { parent, name }) => {
@@ -103,7 +108,12 @@ pub fn describe(op: &Op) -> Description<'_> {
         }
         Op::Setattr(op) => {
             let touch = if op.size.is_some() { Touch::Content } else { Touch::Attributes };
-            (one(op.inode, touch), Keeps, to_set(op), ALWAYS)
+            (
+                one(op.inode, touch),
+                Keeps,
+                to_set(op),
+                if op.converts { Some(RULES_MOVES) } else { ALWAYS },
+            )
         }
         Op::Commit(op) => {
             let space = if op.extents.is_empty() { Keeps } else { Grows };

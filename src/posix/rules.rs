@@ -39,3 +39,7 @@ pub const RULES_MONITOR: u32 = 6;
 
 /// From these rules on, there are backups, the freeing of bytes can wait, and replicas of another history can count.
 pub const RULES_UPKEEP: u32 = 7;
+
+/// From these rules on, a file can be created without a name, references move to other chunks, and files and classes can
+/// ask for conversion.
+pub const RULES_MOVES: u32 = 8;

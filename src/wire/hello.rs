@@ -213,7 +213,11 @@ impl Greeter<'_> {
             }
             None => return Ok(()),
             Some(proof) if proof.role == role => return Ok(()),
-            Some(proof) if (proof.role, role) == (pb::NodeRole::Tool, pb::NodeRole::Client) => {
+            // An administrator may mount, and a master has a mover.
+            Some(proof)
+                if role == pb::NodeRole::Client
+                    && matches!(proof.role, pb::NodeRole::Tool | pb::NodeRole::Master) =>
+            {
                 return Ok(());
             }
             Some(_) => "the hello names another role than the certificate",

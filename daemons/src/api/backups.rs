@@ -15,6 +15,8 @@ pub(crate) struct Upkeep {
     pub move_bytes_per_second: u64,
     pub freeing_bytes: u64,
     pub balancing_bytes: u64,
+    pub moving_bytes: u64,
+    pub moving_obstacle: String,
     pub unknown_bytes: u64,
 }
 
@@ -27,6 +29,8 @@ impl From<pb::UpkeepStatus> for Upkeep {
             move_bytes_per_second: status.move_bytes_per_second,
             freeing_bytes: status.freeing_bytes,
             balancing_bytes: status.balancing_bytes,
+            moving_bytes: status.moving_bytes,
+            moving_obstacle: status.moving_obstacle,
             unknown_bytes: status.unknown_bytes,
         }
     }

@@ -8,7 +8,7 @@ use mooseng::pb;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// A storage class. [`pb::Policy`] explains the last three fields.
+/// A storage class. [`pb::Policy`] explains the fields about regions.
 #[derive(Serialize)]
 pub(crate) struct Class {
     pub id: u32,
@@ -20,6 +20,15 @@ pub(crate) struct Class {
     pub home: String,
     pub survive_region: bool,
     pub copies: Vec<String>,
+    pub after: Option<After>,
+}
+
+/// The layout that old chunks of a class get.
+#[derive(Serialize)]
+pub(crate) struct After {
+    pub seconds: u64,
+    pub data: u32,
+    pub parity: u32,
 }
 
 impl Class {
@@ -35,6 +44,10 @@ impl Class {
             home,
             survive_region,
             copies,
+            after: class.after.map(|after| {
+                let pb::Layout { data, parity } = after.layout.unwrap_or_default();
+                After { seconds: after.ms.div_ceil(1000), data, parity }
+            }),
         }
     }
 }
@@ -53,8 +66,10 @@ pub(crate) struct ClassOfPath {
     pub class: Class,
     /// The path has no class of its own, and so that of the cluster.
     pub inherited: bool,
-    /// How the bytes of a file are stored now. A class applies only to later writes.
+    /// How the bytes of a file are stored now. A class applies only to later writes, unless they are converted.
     pub stored: Vec<Stored>,
+    /// Bytes of the file that wait for conversion.
+    pub waiting_bytes: u64,
 }
 
 /// Bytes of a file that are stored in one way.
@@ -89,6 +104,9 @@ fn stored(info: &FileInfo) -> Vec<Stored> {
 pub(crate) struct ChosenClass {
     pub path: String,
     pub class: String,
+    /// With `--existing`: the files whose bytes are converted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<u64>,
 }
 
 impl Masters {
@@ -97,12 +115,13 @@ impl Masters {
         &self,
         name: &str,
         layout: pb::Layout,
-        policy: Option<pb::Policy>,
+        (policy, after): (Option<pb::Policy>, Option<pb::Aging>),
     ) -> Result<NewClass, Fail> {
         let request = pb::CreateClassRequest {
             name: name.to_owned(),
             layout: Some(layout),
             policy: policy.clone(),
+            after,
         };
         let reply = self
             .call(request, |mut to, request| async move { to.create_class(request).await })
@@ -114,6 +133,14 @@ impl Masters {
         {
             return Err(Fail::new(format!(
                 "class {name} has no regions: upgrade all masters, and repeat the command"
+            )));
+        }
+        let ages = |class: &pb::StorageClass| class.name == name && class.after == after;
+        if after.is_some_and(|after| after.ms > 0)
+            && !self.read_classes().await?.classes.iter().any(ages)
+        {
+            return Err(Fail::new(format!(
+                "class {name} has no later layout: upgrade all masters, and repeat the command"
             )));
         }
         Ok(NewClass { id: reply.id, name: name.to_owned() })
@@ -158,12 +185,15 @@ impl Target {
         Ok(ClassOfPath {
             class: Class::new(class, inherited),
             inherited,
+            waiting_bytes: info.waiting_bytes,
             stored: stored(&FileInfo::from(&info)),
         })
     }
 
-    /// Chooses the class of the file or directory. `class` is the name of one, or a layout.
-    pub(crate) async fn set_class(&self, class: &str) -> Result<ChosenClass, Fail> {
+    /// Chooses the class of the file or directory. `class` is the name of one, or a layout. With `existing` also for
+    /// everything below it, and the bytes that the files have are converted.
+    pub(crate) async fn set_class(&self, class: &str, existing: bool) -> Result<ChosenClass, Fail> {
+        let tree = existing.then(|| self.on_mount()).transpose()?;
         let known = self.read_classes().await?;
         let (name, layout) = match known.classes.iter().find(|one| one.name == class) {
             Some(named) => (named.name.clone(), named.layout.unwrap_or_default()),
@@ -171,19 +201,26 @@ impl Target {
             // after it.
             None => {
                 let layout = parse_layout(class)?;
-                let has_layout =
-                    |one: &&pb::StorageClass| one.layout == Some(layout) && one.policy.is_none();
+                let has_layout = |one: &&pb::StorageClass| {
+                    one.layout == Some(layout) && one.policy.is_none() && one.after.is_none()
+                };
                 match known.classes.iter().find(has_layout) {
                     Some(fitting) => (fitting.name.clone(), layout),
                     None => {
-                        self.masters.create_class(class, layout, None).await?;
+                        self.masters.create_class(class, layout, (None, None)).await?;
                         (class.to_owned(), layout)
                     }
                 }
             }
         };
         self.write_class(&name, layout).await?;
-        Ok(ChosenClass { path: self.typed.display().to_string(), class: name })
+        let mut files = None;
+        if let Some(tree) = tree {
+            let known = self.read_classes().await?.classes.into_iter().find(|one| one.name == name);
+            let gone = || Fail::new(format!("class {name} was removed meanwhile"));
+            files = Some(super::convert::tree(tree, known.ok_or_else(gone)?.id)?);
+        }
+        Ok(ChosenClass { path: self.typed.display().to_string(), class: name, files })
     }
 }
 

@@ -25,6 +25,8 @@ pub(crate) struct FileInfo {
     /// The bytes of the extents that were not sent.
     #[serde(skip)]
     pub bytes_left_out: u64,
+    /// Bytes of these extents that wait for conversion.
+    pub waiting_bytes: u64,
     pub chunks: Vec<Chunk>,
 }
 
@@ -94,6 +96,7 @@ impl From<&pb::FileInfoReply> for FileInfo {
             change: attr.change,
             extents: info.extents.iter().map(Extent::from).collect(),
             extents_complete: left_out.is_none(),
+            waiting_bytes: info.waiting_bytes,
             bytes_left_out: left_out.map_or(0, |(_, bytes)| bytes),
             chunks: info.chunks.iter().map(Chunk::from).collect(),
         }

@@ -7,6 +7,7 @@ pub(crate) mod backups;
 mod channel;
 pub(crate) mod classes;
 mod connect;
+mod convert;
 pub(crate) mod exports;
 pub(crate) mod files;
 pub(crate) mod identity;

@@ -120,6 +120,14 @@ fn ask_mount(path: &Path, name: &str) -> Result<Answer, Fail> {
 }
 
 impl Target {
+    /// The path on this machine, for a command that needs a mount.
+    pub(super) fn on_mount(&self) -> Result<&Path, Fail> {
+        let why = "--existing needs a path on a mount: leave out --masters and --grpc";
+        self.mounted
+            .as_deref()
+            .ok_or_else(|| Fail::usage(format!("{}: {why}", self.typed.display())))
+    }
+
     /// The attributes of the file, and where its bytes are.
     pub(super) async fn read_info(&self) -> Result<pb::FileInfoReply, Fail> {
         let Some(path) = &self.mounted else {
@@ -142,6 +150,7 @@ impl Target {
                 break;
             };
             all.attr = part.attr;
+            all.waiting_bytes += part.waiting_bytes;
             if part.extents.is_empty() {
                 break;
             }

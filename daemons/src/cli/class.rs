@@ -24,6 +24,9 @@ pub(super) enum ClassCommand {
         /// Regions that get a copy of the data within about a minute; fsync does not wait for it
         #[arg(long, value_name = "REGION", value_delimiter = ',')]
         copy: Vec<String>,
+        /// Convert data of this age to another layout, such as --after 30d 8+3; `--after never` ends that
+        #[arg(long, num_args = 1..=2, value_names = ["AGE", "LAYOUT"], action = clap::ArgAction::Set)]
+        after: Vec<String>,
     },
     /// Remove a storage class that no file or directory has
     Remove {
@@ -38,6 +41,9 @@ pub(super) enum ClassCommand {
         path: PathBuf,
         /// Name of a class, or a layout such as 4+2
         class: String,
+        /// Also give it to everything below the path, and convert the bytes that the files have; needs a mount
+        #[arg(long)]
+        existing: bool,
     },
     /// Show the class of a file or directory, and the bytes of a file that are stored otherwise
     Get {
@@ -48,20 +54,19 @@ pub(super) enum ClassCommand {
 
 pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fail> {
     match command {
-        ClassCommand::Create { name, layout, home, survive, copy } => {
+        ClassCommand::Create { name, layout, home, survive, copy, after } => {
             let is_given = home.is_some() || survive.is_some() || !copy.is_empty();
             let (home, survive_region) =
                 (home.unwrap_or_default(), survive.is_some_and(|loss| loss == "region"));
             let policy = is_given.then_some(pb::Policy { home, survive_region, copies: copy });
             let masters = common.connect()?;
-            let new = masters.create_class(&name, parse_layout(&layout)?, policy).await?;
+            let new = masters
+                .create_class(&name, parse_layout(&layout)?, (policy, aging(&after)?))
+                .await?;
             let classes = masters.list_classes().await?;
-            let policy = classes
-                .iter()
-                .find(|class| class.name == name)
-                .map(policy_text)
-                .unwrap_or_default();
-            let is_kept = !is_given && !policy.is_empty();
+            let class = classes.iter().find(|class| class.name == name);
+            let policy = class.map(policy_text).unwrap_or_default();
+            let is_kept = !is_given && class.is_some_and(|class| !regions_text(class).is_empty());
             let note = if is_kept {
                 " (kept as it was; `--survive server` alone removes that)"
             } else {
@@ -74,9 +79,19 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
             out::result(common.json, &removed, &format!("class {name} is removed"));
         }
         ClassCommand::List => list(common, &common.connect()?.list_classes().await?),
-        ClassCommand::Set { path, class } => {
-            let chosen = common.locator().resolve(&path)?.set_class(&class).await?;
-            out::result(common.json, &chosen, &format!("{}: {}", path.display(), chosen.class));
+        ClassCommand::Set { path, class, existing } => {
+            let chosen = common.locator().resolve(&path)?.set_class(&class, existing).await?;
+            let converts = |files| {
+                format!(
+                    "; {files} files are converted in the background, and `mooseng status` shows what waits"
+                )
+            };
+            let note = chosen.files.map(converts).unwrap_or_default();
+            out::result(
+                common.json,
+                &chosen,
+                &format!("{}: {}{note}", path.display(), chosen.class),
+            );
         }
         ClassCommand::Get { path } => {
             let found = common.locator().resolve(&path)?.class().await?;
@@ -92,6 +107,9 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
                         "\n  but {size} are stored as {data}+{parity}, on {alive} of {width} servers that answer"
                     );
                 }
+            }
+            if found.waiting_bytes > 0 {
+                text += &format!("\n  {} wait for conversion", out::size(found.waiting_bytes));
             }
             out::result(common.json, &found, &text);
         }
@@ -114,8 +132,33 @@ fn list(common: &Common, classes: &[Class]) {
     out::table(&["CLASS", "LAYOUT", ""], rows);
 }
 
-/// The flags that gave the class its policy, each after a space.
+/// Reads the values of `--after`.
+fn aging(words: &[String]) -> Result<Option<pb::Aging>, Fail> {
+    let bad =
+        || Fail::usage("--after takes an age and a layout, such as 30d 8+3, or the word never");
+    match words {
+        [] => Ok(None),
+        [word] if word.eq_ignore_ascii_case("never") => Ok(Some(pb::Aging::default())),
+        [age, layout] => {
+            let ms = crate::units::time_ms(age).filter(|ms| *ms > 0).ok_or_else(bad)?;
+            Ok(Some(pb::Aging { ms, layout: Some(parse_layout(layout)?) }))
+        }
+        _ => Err(bad()),
+    }
+}
+
+/// The flags that gave the class its regions and its later layout, each after a space.
 fn policy_text(class: &Class) -> String {
+    let after = class.after.as_ref().map(|after| {
+        let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
+        let mut whole = units.filter(|(seconds, _)| after.seconds.is_multiple_of(*seconds));
+        let (seconds, unit) = whole.next().unwrap_or((1, 's'));
+        format!(" --after {}{unit} {}+{}", after.seconds / seconds, after.data, after.parity)
+    });
+    regions_text(class) + &after.unwrap_or_default()
+}
+
+fn regions_text(class: &Class) -> String {
     let home =
         if class.home.is_empty() { String::new() } else { format!(" --home {}", class.home) };
     let copies: String = class.copies.iter().map(|region| format!(" --copy {region}")).collect();

@@ -21,6 +21,9 @@ pub(super) async fn info(common: &Common, path: &Path) -> Result<(), Fail> {
         info.nlink,
         info.class
     );
+    if info.waiting_bytes > 0 {
+        say!("{} wait for conversion", out::size(info.waiting_bytes));
+    }
     if !info.extents.is_empty() {
         say!("");
         let header = ["OFFSET", "LENGTH", "CHUNK", "AT", "LAYOUT", "STATE", "SERVERS"];

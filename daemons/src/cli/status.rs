@@ -60,9 +60,14 @@ fn upkeep(upkeep: &crate::api::backups::Upkeep) {
         0 => "; moves are paused".to_owned(),
         limit => format!(", at up to {} a second", out::size(limit)),
     };
+    let why = match upkeep.moving_obstacle.as_str() {
+        "" => speed.clone(),
+        obstacle => format!("; {obstacle}"),
+    };
     for (bytes, what) in [
         (upkeep.freeing_bytes, "be freed".to_owned()),
         (upkeep.balancing_bytes, format!("move to emptier servers{speed}")),
+        (upkeep.moving_bytes, format!("be compacted or converted{why}")),
     ] {
         if bytes > 0 {
             say!("{} wait to {what}", out::size(bytes));

@@ -46,7 +46,7 @@ pub struct Cluster {
     pub token: Option<String>,
     /// The credential file of a mount or an administrator.
     pub credential: Option<PathBuf>,
-    /// The short key of a master that has gone on alone, as `mooseng-master --alone` prints it.
+    /// The key of a master that has gone on alone or was restored, as `mooseng-master --alone` or `mooseng restore` prints it.
     pub survivor: String,
     /// `true` accepts credentials, also those in data directories, that other users can read.
     pub readable_credentials: bool,

@@ -85,7 +85,11 @@ fn chunks(status: &StatusReply) -> Vec<Series> {
 
 fn waiting(status: &StatusReply) -> Vec<Series> {
     let upkeep = status.upkeep.clone().unwrap_or_default();
-    vec![by("freeing", upkeep.freeing_bytes), by("balancing", upkeep.balancing_bytes)]
+    vec![
+        by("freeing", upkeep.freeing_bytes),
+        by("balancing", upkeep.balancing_bytes),
+        by("moving", upkeep.moving_bytes),
+    ]
 }
 
 fn disks(status: &StatusReply) -> impl Iterator<Item = &pb::DiskStatus> {
@@ -125,6 +129,6 @@ pub(crate) const METRICS: &[Metric<Sample>] = metrics! {
     Gauge cluster_inodes [] "Files, directories and other inodes." |now| now.led(|it| one(it.inodes));
     Gauge cluster_backup_age_seconds [] "Age of the newest backup; absent if there is none."
         |now| now.led(|it| it.upkeep.as_ref().and_then(|it| it.backup_age_ms).map_or(Vec::new(), |ms| one(ms / 1000)));
-    Gauge cluster_waiting_bytes [work] "Bytes that wait for freeing or balancing." |now| now.counted(waiting);
+    Gauge cluster_waiting_bytes [work] "Bytes that wait for freeing, for balancing, or for moving into other chunks." |now| now.counted(waiting);
     Gauge cluster_sessions [] "Sessions of mounts." |now| now.led(|it| one(it.sessions));
 };

@@ -4,6 +4,7 @@
 //! Nearly every input would fail at a checksum. If the first byte of an input is odd, the checksums in the rest are
 //! corrected first, so that the code behind them runs too.
 
+mod backups;
 mod bytes;
 mod credentials;
 mod disks;
@@ -91,6 +92,13 @@ pub const ALL: &[Decoder] = &[
         run: disks::run_replicas,
         seeds: disks::replica_seeds,
         fixed_bytes: DISK,
+    },
+    Decoder {
+        name: "backups",
+        about: "a backup, restored and checked",
+        run: backups::run,
+        seeds: backups::seeds,
+        fixed_bytes: STATE,
     },
     Decoder {
         name: "commands",

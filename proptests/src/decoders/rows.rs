@@ -68,6 +68,7 @@ tables!(
     RegionSettings,
     Events,
     Samples,
+    Upkeep,
 );
 
 /// The input has a byte that chooses the table, a byte with the length of the key, the key, and the row.

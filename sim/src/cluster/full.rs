@@ -66,6 +66,8 @@ pub struct Cluster {
     /// The cluster has formed. Only before that does the first master format an empty disk: later an empty disk means
     /// that its contents were lost.
     founded: Arc<AtomicBool>,
+    /// Whether masters run their movers. Most scenarios follow single chunks, which must not move.
+    has_movers: Arc<AtomicBool>,
     /// Oracles that see every entry that the masters apply.
     pub appliers: Appliers,
     /// Masters that go on alone, and those that join them.
@@ -96,6 +98,7 @@ impl Cluster {
             drain_asked,
             versions,
             founded,
+            has_movers: Arc::default(),
             appliers,
             survivors: Survivors::default(),
             roaming: Roaming::default(),
@@ -107,6 +110,11 @@ impl Cluster {
     pub fn add(&self, world: &Arc<World>) {
         (1..=world.options.masters).for_each(|number| self.add_master(world, number));
         (1..=world.options.chunkservers).for_each(|number| self.add_server(world, number));
+    }
+
+    /// Masters that start from now on run their movers.
+    pub fn start_movers(&self) {
+        self.has_movers.store(true, Ordering::Relaxed);
     }
 
     /// From its next start on, this master runs a version that knows the rules up to `rules`.
@@ -227,6 +235,9 @@ impl Cluster {
         self.survivors.obey(&context.name, &config, &disk).await;
         let master = Master::start(config, disk).await.map_err(|e| text(&e))?;
         let raft = master.raft().clone();
+        if self.has_movers.load(Ordering::Relaxed) {
+            tokio::spawn(mooseng::mover::run(master.mover_link()));
+        }
         let running = Running { raft: raft.clone(), admin: master.admin() };
         self.masters.lock().insert(context.name.clone(), running);
         context.say(&format!("runs as {}", master.node()));
@@ -445,6 +456,7 @@ impl Cluster {
             name: namespace::DEFAULT_CLASS.to_owned(),
             layout: Some(pb::Layout { data: world.options.data, parity: world.options.parity }),
             policy: Some(pb::Policy { home: home.to_owned(), survive_region, copies }),
+            after: None,
         };
         self.administer(world, Call::CreateClass(request)).await
     }

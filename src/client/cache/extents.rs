@@ -244,6 +244,15 @@ impl ExtentMap {
         gone.into_iter().for_each(|off| drop(self.remove(off)));
     }
 
+    /// Forgets where those bytes of `[off, off + len)` are that are stored in chunks.
+    pub fn forget_stored(&mut self, off: u64, len: u64) {
+        for (at, len, source) in self.lookup(off, len) {
+            if matches!(source, Some(Source::Chunk(..))) {
+                self.clear(at, at + len);
+            }
+        }
+    }
+
     fn clear(&mut self, from: u64, to: u64) {
         let first = self.map.range(..from).next_back().map(|(start, _)| *start);
         let inside = self.map.range(from..to).map(|(start, _)| *start);

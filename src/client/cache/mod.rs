@@ -407,6 +407,7 @@ impl Cache {
         let target = result.attr.as_ref().map(Target::of);
         let parent = result.parent.as_ref();
         match op {
+            op::Op::Create(op) if op.nameless => {}
             op::Op::Create(op) => self.own_change(parent, &[(&op.name, target)], basis),
             op::Op::Link(op) => self.own_change(parent, &[(&op.name, target)], basis),
             op::Op::Unlink(op) => self.own_change(parent, &[(&op.name, None)], basis),

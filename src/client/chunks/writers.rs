@@ -489,10 +489,10 @@ impl Writers {
         retired.iter().for_each(|chunk| self.retire(chunk));
     }
 
-    /// Seals the chunks whose time is over, so that the masters can copy them to other regions (rule R3).
-    pub fn retire_due(&self) {
+    /// Seals the chunks whose time is over, or `all`, so that the masters can copy them to other regions (rule R3).
+    pub fn retire_due(&self, all: bool) {
         let (now, mut groups) = (seam::now(), self.groups());
-        let is_due = |chunk: &mut Arc<OpenChunk>| chunk.seal_at.is_some_and(|at| at <= now);
+        let is_due = |chunk: &mut Arc<OpenChunk>| all || chunk.seal_at.is_some_and(|at| at <= now);
         let lanes = groups.values_mut().flat_map(|group| &mut group.lanes);
         let due: Vec<_> = lanes.filter_map(|lane| lane.chunk.take_if(is_due)).collect();
         drop(groups);

@@ -80,6 +80,19 @@ impl Frontend {
         Ok((found, self.opened(InodeId(attr.inode), handle, new.flags)))
     }
 
+    /// Creates a regular file without a name, and opens it.
+    pub async fn create_nameless(
+        &self,
+        call: Call,
+        new: NewFile,
+    ) -> Result<(Cacheable, Opened), Errno> {
+        let created = self.client.create_nameless(call.ino, new).await;
+        let (attr, handle) = self.settle(call, created)?;
+        let ino = InodeId(attr.inode);
+        self.names(ino);
+        Ok((self.send(call, None, attr), self.opened(ino, handle, new.flags)))
+    }
+
     /// Decides how the kernel treats a descriptor, and records that.
     fn opened(&self, ino: InodeId, handle: Handle, flags: i32) -> Opened {
         let needs_pages =

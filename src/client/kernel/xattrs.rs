@@ -18,6 +18,8 @@ pub const REFUSED: &str = "system.posix_acl_";
 
 /// Write the name of a storage class to choose it for the file or directory.
 pub const CLASS: &str = "mooseng.class";
+/// Write the number of a storage class to choose it, and to have the existing bytes converted.
+pub const CONVERT: &str = "mooseng.convert";
 /// Read it for the storage classes, as the message `AdminAnswer`.
 pub const CLASSES: &str = "mooseng.classes";
 /// Read it, with an offset at its end, for where the file's next bytes are stored, as the message `AdminAnswer`.
@@ -30,6 +32,7 @@ enum Name {
     DropCaches,
     Sync,
     Class,
+    Convert,
     Classes,
     Extents(u64),
     /// Any other name that begins with `mooseng.`.
@@ -54,6 +57,7 @@ fn parse(name: &[u8]) -> Option<Name> {
     match name {
         _ if offset.is_some() => offset.map(Name::Extents),
         _ if name == CLASS.as_bytes() => Some(Name::Class),
+        _ if name == CONVERT.as_bytes() => Some(Name::Convert),
         _ if name == CLASSES.as_bytes() => Some(Name::Classes),
         _ if name == MOUNT.as_bytes() => Some(Name::Mount),
         _ if name == STATS.as_bytes() => Some(Name::Stats),
@@ -76,6 +80,8 @@ pub enum Set {
     DropCaches,
     /// See [`CLASS`].
     Class,
+    /// See [`CONVERT`].
+    Convert,
 }
 
 /// Where the value of an attribute comes from.
@@ -112,6 +118,7 @@ pub fn to_set(name: &[u8]) -> Result<Set, Errno> {
         None => Ok(Set::Stored),
         Some(Name::DropCaches) => Ok(Set::DropCaches),
         Some(Name::Class) => Ok(Set::Class),
+        Some(Name::Convert) => Ok(Set::Convert),
         Some(Name::Acl | Name::Foreign) => Err(Errno::EOPNOTSUPP),
         Some(Name::Bare) => Err(Errno::EINVAL),
         Some(_) => Err(Errno::EPERM),

@@ -49,6 +49,18 @@ impl Client {
         }
     }
 
+    /// Gives an inode the storage class with this number, and has the bytes converted that it has. EINVAL if there is no
+    /// such class.
+    pub async fn convert(&self, ino: InodeId, class: u32) -> Result<(), Errno> {
+        self.permit(ino, WRITE).await?;
+        if !self.classes.knows(class) {
+            self.classes.refresh(&self.queries).await?;
+        }
+        let (inode, class) = (ino.get(), Some(class));
+        let op = pb::SetattrOp { inode, class, converts: true, ..Default::default() };
+        self.session.run(pb::op::Op::Setattr(op)).await.map(drop)
+    }
+
     /// Gives an inode the storage class of this name. EINVAL if there is none, ERANGE if it needs more chunkservers
     /// than the cluster has.
     pub async fn set_class(&self, ino: InodeId, class: &str) -> Result<(), Errno> {

@@ -8,6 +8,7 @@ pub mod creating;
 pub(super) mod far_shares;
 pub mod listing;
 pub mod locks;
+pub mod moving;
 pub mod names;
 pub mod opening;
 pub mod page_reads;

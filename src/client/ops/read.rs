@@ -99,12 +99,20 @@ impl Client {
                     // These bytes are gone from the chunk, but the file may refer to other ones by now (rules A5 and
                     // A6). So the read starts again with new extents.
                     crate::mark!("extents were out of date");
+                    // The mover changes the extents of many chunks at once, so all of the range are forgotten.
                     let mut state = inode.lock();
                     state.file().extents.forget_chunk(chunk);
+                    if crate::guard!(READ_FORGETS_ONE_CHUNK, true) {
+                        state.file().extents.forget_stored(off, len);
+                    }
                     // A follower may name the same extents again.
                     age = Duration::ZERO;
                 }
-                Err((_, error @ ReadError::Failed)) => return Err(error.into()),
+                Err((chunk, error @ ReadError::Failed)) => {
+                    // The bytes may have moved to another chunk, where the next read finds them.
+                    inode.lock().file().extents.forget_chunk(chunk);
+                    return Err(error.into());
+                }
             }
         }
         Err(Errno::EIO)

@@ -334,6 +334,7 @@ impl Session {
     /// client should request, because this mount keeps changing their entries.
     fn lease_with(&self, op: &mut op::Op) -> [Option<InodeId>; 2] {
         let dirs = match op {
+            op::Op::Create(op) if op.nameless => return [None; 2],
             op::Op::Create(op) => [op.parent, 0],
             op::Op::Link(op) => [op.parent, 0],
             op::Op::Unlink(op) => [op.parent, 0],

@@ -468,7 +468,7 @@ fn slices(pieces: &BTreeMap<u64, Bytes>, off: u64, len: u64) -> Vec<Bytes> {
 }
 
 /// The epochs of the chunks that hold these placements.
-pub(super) fn epochs_of(placed: &[Placed]) -> Vec<ChunkEpoch> {
+pub fn epochs_of(placed: &[Placed]) -> Vec<ChunkEpoch> {
     let mut epochs: Vec<ChunkEpoch> = Vec::new();
     for part in placed {
         let chunk = part.chunk.id.get();
@@ -479,7 +479,7 @@ pub(super) fn epochs_of(placed: &[Placed]) -> Vec<ChunkEpoch> {
     epochs
 }
 
-pub(super) fn chunk_extent(placed: &Placed) -> Extent {
+pub fn chunk_extent(placed: &Placed) -> Extent {
     let range = ChunkRange { chunk: placed.chunk.id.get(), off: placed.at, commit_index: 0 };
     Extent { file_off: placed.off, len: placed.len, source: Some(Source::Chunk(range)) }
 }

@@ -174,6 +174,10 @@ pub(crate) async fn mount(shared: &Shared, peer: &Peer, session: u64) -> Result<
             }
             Ok(pass)
         }
+        // The mover of a master.
+        Standing::Master(1..) if peer.identity.role == Role::Client => {
+            still_master(shared, peer).map(|()| Pass { key: peer.key(), ..Pass::default() })
+        }
         Standing::Server(_) | Standing::Master(_) => Err(wrong_role()),
     })
     .await?;

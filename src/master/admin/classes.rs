@@ -33,16 +33,24 @@ pub(super) async fn create_class(
     let present = present.map_err(|error| Failure::broken(shared, &error))?.unwrap_or_default();
     if request.name == namespace::DEFAULT_CLASS && needs_more(present.layout, layout) {
         let (name, layout) = (request.name.clone(), request.layout);
-        vet_width(shared, &pb::StorageClass { id: 0, name, layout, policy: None }, None)?;
+        vet_width(shared, &pb::StorageClass { id: 0, name, layout, ..Default::default() }, None)?;
+    }
+    let later = request.after.filter(|after| after.ms > 0).map(|it| it.layout.unwrap_or_default());
+    if let Some(later) = later {
+        vet_rules(shared, crate::posix::RULES_MOVES)?;
+        Layout::try_from(&later).map_err(|error| invalid(error.to_string()))?;
+        let (name, layout) = (request.name.clone(), Some(later));
+        vet_width(shared, &pb::StorageClass { name, layout, ..Default::default() }, None)?;
     }
     let kept = present.policy.filter(|_| request.name == namespace::DEFAULT_CLASS);
     if let Some(policy) = request.policy.as_ref().or(kept.as_ref()) {
         regions::vet_policy(shared, layout, policy)?;
+        later.iter().try_for_each(|later| regions::vet_policy(shared, *later, policy))?;
     }
     let what = format!("class {}", request.name);
     space::vet_growth(shared).map_err(|errno| Failure::errno(&what, errno))?;
-    let command =
-        pb::PutClassCmd { name: request.name, layout: Some(layout), policy: request.policy };
+    let pb::CreateClassRequest { name, policy, after, .. } = request;
+    let command = pb::PutClassCmd { name, layout: Some(layout), policy, after };
     let (_, _, outcome) = shared.propose(proposal::Kind::PutClass(command)).await?;
     match outcome.kind {
         Some(outcome::Kind::Id(id)) if outcome.errno == 0 => Ok(id),

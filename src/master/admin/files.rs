@@ -3,13 +3,17 @@
 use super::failure::Failure;
 use super::linearizable_view;
 use crate::errno::Errno;
-use crate::ids::{ROOT, SessionId};
+use crate::ids::{InodeId, ROOT, SessionId};
+use crate::limits::CELL_BYTES;
 use crate::master::Shared;
 use crate::master::mounts::{queries, recall, sessions, settle};
 use crate::namespace;
+use crate::namespace::tables::{Classes, Inodes};
 use crate::pb::{self, outcome, proposal};
+use crate::placement::{Conversion, conversion};
 use crate::seam;
-use crate::tables::View;
+use crate::tables::{Read, TableError, View};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::Code;
 
@@ -121,7 +125,35 @@ pub(super) async fn file_info(
         }
         tokio::task::yield_now().await;
     }
+    reply.waiting_bytes =
+        waiting_bytes(shared, &view, &reply).map_err(|error| Failure::broken(shared, &error))?;
     Ok(reply)
+}
+
+/// The bytes of these extents that must get another class or layout.
+fn waiting_bytes(
+    shared: &Shared,
+    view: &View,
+    file: &pb::FileInfoReply,
+) -> Result<u64, TableError> {
+    let attr = file.attr.unwrap_or_default();
+    let is_asked = view.get::<Inodes>(&InodeId(attr.inode))?.is_some_and(|row| row.converts);
+    let mut waiting = BTreeSet::new();
+    for chunk in file.chunks.iter().filter_map(|info| info.chunk.as_ref()) {
+        let class = if is_asked { attr.class } else { chunk.class };
+        let class = view.get::<Classes>(&class.into())?.unwrap_or_default();
+        let age = Duration::from_nanos(shared.raft.clock_ns().saturating_sub(chunk.opened_ns));
+        let wanted = conversion(chunk, &class, is_asked, (age, shared.limits.code_after));
+        // A chunk of a whole stripe is worth coding by itself.
+        let is_long = |data| chunk.committed_len >= u64::from(data) * CELL_BYTES as u64;
+        let waits = |it| {
+            matches!(it, Conversion::Due(..))
+                || matches!(it, Conversion::Saves(data, _) if is_long(data))
+        };
+        waiting.extend(wanted.is_some_and(waits).then_some(chunk.id));
+    }
+    let waits = |extent: &&pb::Extent| matches!(&extent.source, Some(pb::extent::Source::Chunk(range)) if waiting.contains(&range.chunk));
+    Ok(file.extents.iter().filter(waits).map(|extent| extent.len).sum())
 }
 
 /// Carries out one operation in a session that is opened for it.

@@ -142,7 +142,7 @@ fn new_homes(
         }
         let mut policy = pb::Policy { home: request.home.clone(), ..old };
         policy.copies.retain(|region| *region != request.home);
-        commands.push(pb::PutClassCmd { name, layout, policy: Some(policy) });
+        commands.push(pb::PutClassCmd { name, layout, policy: Some(policy), after: None });
     }
     Ok(commands)
 }

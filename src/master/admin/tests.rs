@@ -75,7 +75,7 @@ async fn register(leader: &str, uuid: u8) -> u64 {
 
 fn class(name: &str, data: u32, parity: u32) -> pb::CreateClassRequest {
     let layout = Some(pb::Layout { data, parity });
-    pb::CreateClassRequest { name: name.to_owned(), layout, policy: None }
+    pb::CreateClassRequest { name: name.to_owned(), layout, policy: None, after: None }
 }
 
 fn class_for(path: &str, class: &str) -> pb::SetClassRequest {
@@ -107,7 +107,12 @@ async fn classes_need_enough_servers() {
     assert!(failed.message().contains("needs 6 chunkservers, the cluster has 0"), "{failed}");
     let classes = node.client.list_classes(pb::ListClassesRequest {}).await.unwrap().into_inner();
     let present = classes.default_class.expect("a default class");
-    let same = pb::CreateClassRequest { name: present.name, layout: present.layout, policy: None };
+    let same = pb::CreateClassRequest {
+        name: present.name,
+        layout: present.layout,
+        policy: None,
+        after: None,
+    };
     assert_eq!(node.client.create_class(same).await.unwrap().into_inner().id, 0, "unchanged");
 
     let mut servers = vec![register(&leader, 1).await];

@@ -156,6 +156,8 @@ pub(super) fn status(shared: &Shared, freeing_bytes: u64) -> pb::UpkeepStatus {
         move_bytes_per_second: row.move_limit(),
         freeing_bytes,
         balancing_bytes: leader.balance.waiting_bytes(),
+        moving_bytes: leader.backlog.bytes,
+        moving_obstacle: leader.backlog.obstacle.to_owned(),
         unknown_bytes: leader.strays.bytes(),
     }
 }

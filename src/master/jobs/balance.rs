@@ -108,10 +108,7 @@ impl Region {
         let (leader, now) = (shared.leader_state(), seam::now());
         self.recent.retain_mut(|one| {
             one.seen = if leader.claims.has(one.chunk) { now } else { one.seen };
-            crate::guard!(
-                BALANCE_TRUSTS_HEARTBEATS,
-                now.since(one.seen) < shared.limits.server_suspect
-            )
+            now.since(one.seen) < shared.limits.server_suspect
         });
     }
 

@@ -6,6 +6,7 @@ pub(super) mod balance;
 mod delay;
 pub(super) mod garbage;
 mod leader_region;
+pub(super) mod moves;
 pub(super) mod pace;
 pub(super) mod punch;
 pub(super) mod repair;

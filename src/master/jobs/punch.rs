@@ -12,7 +12,7 @@ use crate::master::cursor::Cursor;
 use crate::master::leadership::{is_restoring, refusal};
 use crate::master::mounts::space;
 use crate::namespace::tables::{Chunks, Garbage, Holes, Punching};
-use crate::namespace::{HOLES_MAX, dead_ranges, hole_unit};
+use crate::namespace::{hole_unit, next_holes};
 use crate::pb::{self, ChunkState, Hole};
 use crate::seam;
 use crate::tables::{Read, TableError};
@@ -105,24 +105,8 @@ fn map_holes(
     chunk: &pb::Chunk,
     garbage: u64,
 ) -> Result<pb::PunchChunkCmd, TableError> {
-    let view = shared.raft.view();
-    let known = view.get::<Holes>(&ChunkId(chunk.id))?.unwrap_or_default();
-    let holes = largest(dead_ranges(&view, chunk)?, &known.holes);
-    Ok(pb::PunchChunkCmd { chunk: chunk.id, version: known.version, holes, garbage })
-}
-
-/// At most [`HOLES_MAX`] of the dead ranges: first those that contain holes already, then the largest.
-fn largest(mut dead: Vec<Hole>, known: &[Hole]) -> Vec<Hole> {
-    if dead.len() > HOLES_MAX {
-        let punched = |range: &Hole| {
-            let at = known.partition_point(|hole| hole.end <= range.from);
-            known.get(at).is_some_and(|hole| hole.from < range.end)
-        };
-        dead.sort_by_key(|range| (!punched(range), u64::MAX - (range.end - range.from)));
-        dead.truncate(HOLES_MAX);
-        dead.sort_by_key(|range| range.from);
-    }
-    dead
+    let pb::HolesRow { version, holes } = next_holes(&shared.raft.view(), chunk)?;
+    Ok(pb::PunchChunkCmd { chunk: chunk.id, version, holes, garbage })
 }
 
 /// Chunks with holes that their servers may not have freed yet, if all of these servers are alive. Each round goes on

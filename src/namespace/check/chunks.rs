@@ -5,8 +5,8 @@ use crate::ids::{ChunkId, Generation, ServerId, SessionId};
 use crate::namespace::chunks::is_degraded;
 use crate::namespace::holes::hole_unit;
 use crate::namespace::tables::{
-    Chunks, Counters, Degraded, Deletable, Deleting, Doomed, Garbage, Holes, OpenChunks,
-    PendingReplicas, Punching, Refs, ServerChunks, ServerUuids, Servers,
+    Chunks, ClassNames, Classes, Counters, Degraded, Deletable, Deleting, Doomed, Garbage, Holes,
+    OpenChunks, PendingReplicas, Punching, Refs, ServerChunks, ServerUuids, Servers,
 };
 use crate::pb::{Chunk, ChunkState, Hole, PendingReplicaRow, Replica, ServerRow};
 use crate::tables::{Read, Table};
@@ -49,7 +49,12 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     // The uuids of removed servers stay, without a row in `Servers`.
     let uuids = all::<ServerUuids>(read)?.into_iter().map(|(uuid, row)| (uuid, row.id));
     let stored = uuids.filter(|(_, id)| servers.contains_key(&ServerId(*id))).collect();
-    same("server by uuid", &stored, &by_uuid)
+    tally.note(same("server by uuid", &stored, &by_uuid));
+    // A removed class keeps its row, without a name.
+    let named = all::<Classes>(read)?.into_values().filter(|class| !class.name.is_empty());
+    let by_name = named.map(|class| (class.name.into_bytes(), class.id.into())).collect();
+    let stored = all::<ClassNames>(read)?.into_iter().map(|(name, row)| (name, row.id)).collect();
+    same("class by name", &stored, &by_name)
 }
 
 /// The chunk's row; one without a state if there is none.

@@ -15,7 +15,7 @@ impl Rig {
         chunk_of(outcome)
     }
 
-    fn commit(
+    pub fn commit(
         &mut self,
         inode: u64,
         extents: Vec<Extent>,
@@ -349,6 +349,7 @@ fn classes_are_created_by_name_and_inherited() {
             name: name.to_owned(),
             layout,
             policy: None,
+            after: None,
         }));
         Errno::check(outcome.errno).map(|()| id_of(&outcome))
     };

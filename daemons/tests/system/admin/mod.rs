@@ -1,7 +1,9 @@
 //! What an administrator is told, and the commands that look into a running cluster.
 
+mod backups;
 mod commands;
 mod faults;
+mod moves;
 mod serving;
 
 use crate::common::cluster::Cluster;

@@ -33,17 +33,17 @@ async fn run(seed: u64) {
     day.cluster.server_bytes.lock().extend([(1, 12 << 20), (2, 12 << 20)]);
     day.form().await;
     masters_know_rules(&day).await;
-    set(&day, Kind::KeepMs(3_000)).await;
+    set(&day, Kind::KeepMs(2_000)).await;
     with_mount(&day, async move |client| {
         let (mut files, mut rng) = (Files::new(), Rng::new(seed));
         load::write(&client, &mut files, "f", 0, bytes(&mut rng, 768 << 10)).await;
-        for step in 0..8 {
-            load::write(&client, &mut files, "f", step * (28 << 10), bytes(&mut rng, 20 << 10))
+        for step in 0..4 {
+            load::write(&client, &mut files, "f", step * (16 << 10), bytes(&mut rng, 16 << 10))
                 .await;
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         if !marks::hits().contains_key("servers freed holes") {
-            violation("O6", "no hole of a chunk that keeps getting garbage is freed after 8 s");
+            violation("O6", "no hole of a chunk that keeps getting garbage is freed after 4 s");
         }
         client.drop_caches();
         load::verify(&client, &files, &[]).await;

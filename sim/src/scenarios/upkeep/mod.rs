@@ -1,7 +1,10 @@
 //! A cluster grows large and old: repair at scale, backups, and bytes that move.
 
+mod compacted;
+mod converted;
 mod delayed_freeing;
 mod load;
+mod mover_chaos;
 mod mutants;
 mod rebalanced;
 mod restored;
@@ -20,6 +23,9 @@ pub(super) static SUBJECT: Subject = Subject {
         restored::SCENARIO,
         delayed_freeing::SCENARIO,
         rebalanced::SCENARIO,
+        compacted::SCENARIO,
+        converted::SCENARIO,
+        mover_chaos::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

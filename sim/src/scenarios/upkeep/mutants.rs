@@ -29,6 +29,12 @@ pub(super) const ALL: &[Planted] = planted! {
         "replicas move at full speed under any limit";
     BALANCE_CROWDS_RACK in [rebalanced 4]:
         "a replica moves into the rack of the other one";
-    BALANCE_TRUSTS_HEARTBEATS in [rebalanced 8]:
-        "the leader does not count the moves that heartbeats do not show yet";
+    MOVE_FORGETS_OFFSET in [converted 2, mover_chaos 40]:
+        "each reference of a run is pointed at the run's first bytes";
+    MOVE_BEFORE_COPIES in [compacted 3]:
+        "references move to a chunk that has no copy in the other region yet";
+    READ_FORGETS_ONE_CHUNK in [converted 2]:
+        "a read asks for the extents anew once for each chunk that has gone";
+    AGED_BYTES_GO_BACK in [converted 2]:
+        "bytes that were converted for their age count as young, and are converted back";
 };

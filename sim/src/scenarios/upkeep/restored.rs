@@ -13,7 +13,7 @@ use crate::disk::{DISK_BYTES, SimDisk};
 use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
-use crate::scenarios::support::calm_day::{CalmDay, Day};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{calm, make, read, try_create};
 use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
 use crate::world::Role;
@@ -95,8 +95,11 @@ async fn run(seed: u64) {
 async fn work_and_burn(day: &Day) -> (Saved, Saved) {
     let Day { world, cluster, .. } = day;
     let (model, mut rng) = (load::start(day), world.rng("burn"));
+    let shared = model.clone();
+    day.program(2, move |machine| appends_twice(machine, shared.clone()));
     sleep(Duration::from_secs(4)).await;
     let older = back_up(day, &model).await;
+    day.steps.reach(1);
     sleep(Duration::from_secs(2)).await;
     let newer = back_up(day, &model).await;
     let plan = RestorePlan::default();
@@ -107,7 +110,8 @@ async fn work_and_burn(day: &Day) -> (Saved, Saved) {
     // With two drained servers some chunks leave all the places that the backups know.
     let servers =
         cluster.calm_view(world).range::<Servers>(&ServerId(0), None).flatten().collect::<Vec<_>>();
-    for (server, _) in servers.into_iter().skip(rng.index(4)).take(2) {
+    let drained = if world.options.seed.is_multiple_of(4) { 0 } else { 2 };
+    for (server, _) in servers.into_iter().skip(rng.index(4)).take(drained) {
         let Some(leader) = cluster.leader(world) else { continue };
         set_state(&leader, server, pb::ServerState::Draining).await;
     }
@@ -117,6 +121,17 @@ async fn work_and_burn(day: &Day) -> (Saved, Saved) {
         world.power_loss(&name);
     }
     (older, newer)
+}
+
+/// Keeps a chunk open, of which the newer backup has more than the older one.
+async fn appends_twice(machine: Machine, model: Model) -> impl Sized {
+    let (client, mut rng) = (machine.mount().await, machine.rng("log"));
+    for step in 0..2 {
+        machine.steps.wait_for(step).await;
+        let (at, data) = (usize::from(step) * 8192, load::bytes(&mut rng, 8192));
+        load::write(&client, &mut *model.lock().await, "log", at, data).await;
+    }
+    client
 }
 
 async fn back_up(day: &Day, model: &Model) -> Saved {

@@ -1,9 +1,9 @@
 //! Replicas whose disk has moved to another chunkserver (rule A11). They keep their names and change their server.
 
-use super::state::{Outcome, State};
-use super::tables::{Chunks, Doomed, PendingReplicas, ServerChunks, Servers};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, Generation, ServerId};
+use crate::namespace::state::{Outcome, State};
+use crate::namespace::tables::{Chunks, Doomed, PendingReplicas, ServerChunks, Servers};
 use crate::pb::{self, Chunk, EmptyRow, PendingReplicaRow, Replica};
 use crate::tables::Read;
 
@@ -66,7 +66,7 @@ impl State<'_> {
 
     /// A replica has left `chunk` on this server. Takes the chunk out of the server's index, unless an adopted disk has
     /// brought the server another one.
-    pub(super) fn unlist(&mut self, chunk: &Chunk, server: u64) -> Outcome<()> {
+    pub(in crate::namespace) fn unlist(&mut self, chunk: &Chunk, server: u64) -> Outcome<()> {
         if chunk.stored().all(|replica| replica.server != server) {
             self.db.delete::<ServerChunks>(&(ServerId(server), ChunkId(chunk.id)))?;
         }

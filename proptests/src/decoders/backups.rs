@@ -1,0 +1,47 @@
+//! Opens a backup of arbitrary bytes, makes tables of it, and checks them as `mooseng check` does.
+//!
+//! An input whose checksums are corrected is only the rows. They get a head and records that match them.
+
+use super::{machine, split, with_first};
+use crate::mem_disk::MemDisk;
+use mooseng::backup::{Backup, Writer};
+use mooseng::pb;
+use mooseng::seam::{Disk, OpenMode};
+use mooseng::tables::{Db, row_hash, rows_of};
+use std::sync::Arc;
+
+const NAME: &str = "backup";
+
+/// The file of these rows, unless the writer refuses them.
+fn file_of(rows: &[u8]) -> Option<Vec<u8>> {
+    let hashes = rows_of(rows).flatten().map(|(key, row)| row_hash(key, row));
+    let (state_hash, disk) = (hashes.fold(0, u64::wrapping_add), Arc::new(MemDisk::default()));
+    let head =
+        Some(pb::BackupHead { cluster: vec![7; 16].into(), state_hash, ..Default::default() });
+    let mut writer = Writer::create(disk.clone(), NAME).expect("a disk in memory");
+    writer.add(&pb::BackupPiece { head, rows: rows.to_vec().into(), ..Default::default() }).ok()?;
+    writer.finish(NAME).expect("the rows match their hash");
+    disk.files().pop().map(|(_, bytes)| bytes)
+}
+
+pub(super) fn run(input: &[u8]) {
+    let (corrects, _, rest) = split(input);
+    let Some(bytes) = (if corrects { file_of(rest) } else { Some(rest.to_vec()) }) else { return };
+    let disk = MemDisk::default();
+    disk.put(NAME, bytes);
+    let opened = Backup::open(disk.open(NAME, OpenMode::Read).expect("a file in memory"));
+    assert!(
+        !corrects || opened.as_ref().is_ok_and(|it| it.verify().is_ok()),
+        "a new backup is whole"
+    );
+    let (Ok(backup), mut db) = (opened, Db::memory()) else { return };
+    if backup.install(&mut db, pb::RaftLogId::default()).is_ok() {
+        assert_eq!(db.hash(), backup.head.state_hash);
+        mooseng::namespace::violations(&db);
+    }
+}
+
+pub(super) fn seeds() -> Vec<Vec<u8>> {
+    let (rows, _) = machine::base().db().view().piece(&[], usize::MAX).expect("tables in memory");
+    vec![with_first(true, 0, &rows), with_first(false, 0, &file_of(&rows).expect("whole rows"))]
+}

@@ -1,0 +1,50 @@
+//! `cluster_chaos` with movers, in a class that converts all data to another layout after a second or two.
+//!
+//! Checked: all that `cluster_chaos` checks, so that no mount notices a move under any of its faults.
+
+use crate::cluster::full::Cluster;
+use crate::harness::Scenario;
+use crate::scenarios::chaos::cluster_chaos;
+use crate::stats;
+use crate::world::{Options, World};
+use mooseng::marks;
+use mooseng::pb::{self, admin_call::Call};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const SCENARIO: Scenario = Scenario {
+    name: "mover_chaos",
+    about: "the mover converts and compacts through kills, power losses and partitions",
+    seeds: 8,
+    limit: Duration::from_secs(600),
+    must_count: &[stats::OPERATIONS, "blocks checked", MOVED, "fault: kill"],
+    run: |seed| Box::pin(run(seed)),
+};
+
+const MOVED: &str = "references moved";
+
+async fn run(seed: u64) {
+    let drawn = cluster_chaos::options(seed).with_disks();
+    // Both layouts survive the same losses, for which the faults have their budget.
+    let later = pb::Layout { data: if drawn.data == 1 { 2 } else { 1 }, parity: drawn.parity };
+    let chunkservers = drawn.chunkservers.max(later.data + later.parity + 1);
+    let options = Options { chunkservers, tiny: true, chaos_ms: drawn.chaos_ms * 2, ..drawn };
+    cluster_chaos::work_with(options, |world, cluster| {
+        cluster.start_movers();
+        tokio::spawn(let_data_age(world.clone(), cluster.clone(), later));
+    })
+    .await;
+    stats::add(MOVED, marks::hits().get(MOVED).copied().unwrap_or(0));
+}
+
+async fn let_data_age(world: Arc<World>, cluster: Cluster, later: pb::Layout) {
+    let request = pb::CreateClassRequest {
+        name: mooseng::namespace::DEFAULT_CLASS.to_owned(),
+        layout: Some(pb::Layout { data: world.options.data, parity: world.options.parity }),
+        after: Some(pb::Aging { ms: world.rng("age").range(200, 2_000), layout: Some(later) }),
+        policy: None,
+    };
+    while cluster.administer(&world, Call::CreateClass(request.clone())).await.is_err() {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
