@@ -43,7 +43,7 @@ local_cluster() {
         soon "$admin master add $(master_address $n)"
     done
     for n in $(seq "$1"); do
-        mkdir server$n
+        mkdir -p server$n
         mooseng-chunkserver --data server$n --listen $host:943$n --masters $host &
     done
     soon "$admin chunkserver list | grep s$1"
