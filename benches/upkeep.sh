@@ -17,8 +17,13 @@ stored() { du -scB1 server*/chunks 2> /dev/null | awk -v live="$1" 'END {printf 
 # shrinks WHAT BYTES BOUND: waits until that multiple is within the bound and nothing waits to move, ten minutes at most.
 shrinks() {
     local began=$SECONDS before=$(stored "$2")
-    until awk "BEGIN {exit !($(stored "$2") <= $3)}" && [ "$(upkeep moving_bytes)" = 0 ] || ((SECONDS > began + 600)); do sleep 2; done
-    echo "$1: from $before to $(stored "$2") times the live bytes of the layout in $((SECONDS - began)) s"
+    local busy=$began
+    # The mover searches every 5 s.
+    while ((SECONDS < busy + 12 && SECONDS < began + 600)); do
+        sleep 2
+        awk "BEGIN {exit !($(stored "$2") <= $3)}" && [ "$(upkeep moving_bytes)" = 0 ] || busy=$SECONDS
+    done
+    echo "$1: from $before to $(stored "$2") times the live bytes of the layout in $((busy - began)) s"
 }
 
 # lose_masters SERVERS FILE [FLAGS]: kills all processes, and starts the cluster from a backup.
@@ -101,7 +106,7 @@ convert() {
     python3 "$BENCHES/upkeep.py" hold second/data second/data/written &
     for step in "4+2 3 2" "1+1 2 1"; do
         set -- $step
-        sleep 2 && mooseng class set --existing mount/data $1 && sleep 15
+        sleep 2 && mooseng class set --existing mount/data $1
         shrinks "to $1" $((live * $2 / $3)) 1.1
     done
     kill $! && wait $! && rm second/data/written

@@ -63,6 +63,8 @@ async fn run(seed: u64) {
     let mut epoch = None;
     if errs {
         restore(&day, &older, None).await;
+        // Replicas that have moved since the backup count when their servers have reported.
+        finish_when_reported(&day, false).await;
         verify(&day, &older.files, Vec::new()).await;
         sleep(Duration::from_secs(8)).await;
         restore(&day, &newer, None).await;
@@ -83,7 +85,7 @@ async fn run(seed: u64) {
         }
     })
     .await;
-    let lost = finish_when_reported(&day).await;
+    let lost = finish_when_reported(&day, true).await;
     if !is_old && !lost.is_empty() {
         violation("O3", format!("a backup within the delay has lost {lost:?}"));
     }
@@ -191,10 +193,10 @@ async fn finish(day: &Day, confirmed: bool) -> Result<Vec<String>, String> {
     Ok(names.collect())
 }
 
-async fn finish_when_reported(day: &Day) -> Vec<String> {
+async fn finish_when_reported(day: &Day, confirmed: bool) -> Vec<String> {
     let mut why = String::new();
     for _ in 0..30 {
-        match finish(day, true).await {
+        match finish(day, confirmed).await {
             Ok(lost) => return lost,
             Err(refusal) => why = refusal,
         }
