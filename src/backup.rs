@@ -172,7 +172,9 @@ fn piece_at(file: &dyn DiskFile, at: u64) -> Result<(BackupPiece, u64), BackupEr
             Err(CodecError::Magic | CodecError::Kind { .. }) if at == 0 => {
                 return Err(BackupError::Foreign);
             }
-            Err(error) => return Err(damaged(format!("at byte {at}: {error}"))),
+            Err(error) => {
+                return Err(damaged(format!("in the piece that begins at byte {at}: {error}")));
+            }
         }
     }
 }

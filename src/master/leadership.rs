@@ -53,6 +53,9 @@ pub(super) fn upkeep(shared: &Shared) -> pb::UpkeepRow {
     row.map_or(pb::UpkeepRow { restoring: true, ..Default::default() }, Option::unwrap_or_default)
 }
 
+/// Longest wait of a Watch while the cluster is being restored, so that mounts soon hear of the end.
+pub(crate) const RESTORING_WATCH: std::time::Duration = std::time::Duration::from_millis(250);
+
 /// Whether the cluster is being restored. Then no byte on a chunkserver may change, because the administrator may yet
 /// choose another backup (rule U2).
 pub(super) fn is_restoring(shared: &Shared) -> bool {

@@ -220,6 +220,7 @@ impl Mover<'_> {
             run.donor_off = plan::next_offset(end, run);
             run.donor_off + run.len
         });
+        self.link.report(self.backlog);
         let client = self.connect().await?;
         let mut donor = client.create_donor(to).await?;
         let pace = |bytes| self.link.pace(self.term, bytes);

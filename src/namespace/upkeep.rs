@@ -21,12 +21,7 @@ impl State<'_> {
             Kind::BackupNs(ns) => row.backup_ns = row.backup_ns.max(ns.min(self.counters.time_ns)),
             Kind::MoveBytesPerSecond(limit) => row.move_bytes_per_second = Some(limit),
             Kind::FreedEarlyNs(ns) => row.freed_early_ns = row.freed_early_ns.max(ns),
-            Kind::Restoring(restoring) => {
-                // A mount learns with its next session that it may write again.
-                if std::mem::replace(&mut row.restoring, restoring) {
-                    self.end_sessions(|_| true)?;
-                }
-            }
+            Kind::Restoring(restoring) => row.restoring = restoring,
         }
         Ok(self.db.put::<Upkeep>(&0, &row)?)
     }

@@ -89,11 +89,10 @@ async fn keep(common: &Common, time: &str, unless_set: bool) -> Result<(), Fail>
 }
 
 async fn back_up(common: &Common, path: &Path, last: Option<u32>) -> Result<(), Fail> {
-    if last.is_some() && !path.is_dir() {
-        return Err(Fail::usage(format!(
-            "{}: --last needs a directory that exists",
-            path.display()
-        )));
+    let means_directory = last.is_some() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
+    if means_directory && !path.is_dir() {
+        let remedy = if last.is_some() { "--last needs one" } else { "create it" };
+        return Err(Fail::usage(format!("{} is no directory: {remedy}", path.display())));
     }
     let masters = common.connect()?;
     let (file, head, bytes) = fetch(&masters, path).await?;
@@ -161,6 +160,9 @@ fn place(file: &Path) -> Result<(Arc<dyn Disk>, &str), BackupError> {
 
 /// Opens a backup.
 pub(super) fn open(file: &Path) -> Result<Backup, Fail> {
+    if file.is_dir() {
+        return Err(Fail::usage(format!("{} is a directory: name a backup in it", file.display())));
+    }
     let opened =
         place(file).and_then(|(disk, name)| Backup::open(disk.open(name, OpenMode::Read)?));
     opened.map_err(|error| failed(file, error))

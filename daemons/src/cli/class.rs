@@ -101,7 +101,10 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
             let mut text = format!("{}: {name} {data}+{parity}{mark}{policy}", path.display());
             for way in &found.stored {
                 let (width, size) = ((way.data + way.parity) as usize, out::size(way.bytes));
-                if (way.data, way.parity) != (*data, *parity) || way.alive < width {
+                let later = found.class.after.as_ref().map(|after| (after.data, after.parity));
+                let is_wanted =
+                    [Some((*data, *parity)), later].contains(&Some((way.data, way.parity)));
+                if !is_wanted || way.alive < width {
                     let Stored { data, parity, alive, .. } = way;
                     text += &format!(
                         "\n  but {size} are stored as {data}+{parity}, on {alive} of {width} servers that answer"

@@ -292,6 +292,7 @@ impl Watcher {
                     lease.renewed(began);
                     lease.set_has_space(reply.roomy);
                 }
+                *self.masters.restoring.lock() = reply.restoring;
                 if reply.roster_version > 0 {
                     pool.trust().hint(vec![master.to_owned()]);
                     pool.trust().heard(reply.roster_version);

@@ -5,7 +5,9 @@ use crate::guard;
 use crate::ids::{InodeId, ServerId, SessionId};
 use crate::master::Shared;
 use crate::master::leadership::refusal;
-use crate::namespace::tables::{Counters, Exports, Inodes, Parties, Servers, Sessions};
+use crate::namespace::tables::{
+    Counters, Exports, Inodes, Parties, ServerUuids, Servers, Sessions,
+};
 use crate::pb::{self, NodeRole};
 use crate::tables::{Read, Table, View};
 use crate::trust::{self, Stage};
@@ -116,12 +118,22 @@ fn standing(shared: &Shared, view: &View, peer: &Peer) -> Result<Standing, Refus
 fn unknown_server(shared: &Shared, view: &View, peer: &Peer) -> Result<Refusal, Refusal> {
     let (server, key) = (ServerId(peer.identity.node), trust::short(&peer.key()));
     let state = row::<Servers>(shared, view, &server)?.map(|row| row.state());
-    let given = 1..row::<Counters>(shared, view, &0)?.unwrap_or_default().next_server;
-    if given.contains(&server.get()) && state.is_none_or(|it| it == pb::ServerState::Removed) {
-        return Ok(denied(was_removed(server)));
-    }
-    let why = format!("the key {key} of chunkserver {server} was replaced or revoked");
-    Ok(denied(keep_disks(&why)))
+    // The uuid of a removed server stays. Its number proves nothing, because a new epoch skips numbers.
+    let uuids: Result<Vec<_>, _> = view.range::<ServerUuids>(&Vec::new(), None).collect();
+    let was_known =
+        uuids.map_err(|error| shared.broken(&error))?.iter().any(|(_, it)| it.id == server.get());
+    Ok(denied(match state {
+        None | Some(pb::ServerState::Removed) if was_known => was_removed(server),
+        None if server.get() > 0 => never_known(server),
+        _ => keep_disks(&format!("the key {key} of chunkserver {server} was replaced or revoked")),
+    }))
+}
+
+/// The refusal of a chunkserver that has its number from another history (rule R4).
+pub(crate) fn never_known(server: ServerId) -> String {
+    keep_disks(&format!(
+        "chunkserver {server} is newer than the backup or log that the masters have gone on with"
+    ))
 }
 
 fn exported(export: Option<pb::ExportRow>, peer: &Peer) -> Result<Standing, Refusal> {

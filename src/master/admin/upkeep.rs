@@ -3,7 +3,7 @@
 use super::failure::Failure;
 use super::{linearizable_view, unreadable, vet_rules};
 use crate::ids::ServerId;
-use crate::master::leadership::upkeep;
+use crate::master::leadership::{RESTORING_WATCH, upkeep};
 use crate::master::{Shared, chunkservers};
 use crate::namespace::tables::Counters;
 use crate::pb::{self, upkeep_cmd::Kind};
@@ -138,6 +138,8 @@ pub(super) async fn finish_restore(
         shared.propose(pb::proposal::Kind::Upkeep(finish)).await?;
         // The leader seals and deletes replicas when their servers report them.
         shared.leader_state().reports = Default::default();
+        // The administrator's next command may write through a mount.
+        tokio::time::sleep(RESTORING_WATCH * 4).await;
     }
     Ok(pb::FinishRestoreReply { files: Some(files), unknown_bytes })
 }

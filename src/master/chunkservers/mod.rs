@@ -124,6 +124,9 @@ async fn refuse(
     if let Some(why) = removed.or_else(|| known.and_then(|row| contradiction(row, request))) {
         return Ok(Some(why));
     }
+    if known.is_none() && request.server != 0 {
+        return Ok(Some(gate::never_known(ServerId(request.server))));
+    }
     let may_have_moved = known
         .is_some_and(|row| row.address != request.address || row.state() != pb::ServerState::Dead);
     let taken = async {

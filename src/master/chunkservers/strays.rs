@@ -3,6 +3,7 @@
 use crate::ids::{ChunkId, Generation, ServerId};
 use crate::master::Shared;
 use crate::master::chunks::replicas;
+use crate::master::leadership::is_restoring;
 use crate::namespace::tables::{Doomed, PendingReplicas};
 use crate::tables::{Read, TableError, View};
 use crate::{namespace, pb, seam};
@@ -44,8 +45,10 @@ pub(super) fn count(
     page: &pb::ReportRequest,
     outside: &[(pb::ReplicaId, u64)],
 ) -> Result<(), TableError> {
+    // Those of another history are being deleted, unless a restore holds that back.
+    let first = if is_restoring(shared) { 0 } else { namespace::first_id(shared.raft.epoch()) };
     let mut bytes = 0_u64;
-    for (id, length) in outside {
+    for (id, length) in outside.iter().filter(|(id, _)| id.r#gen >= first) {
         let (chunk, generation) = (ChunkId(id.chunk), Generation(id.r#gen));
         let is_named = view.contains::<PendingReplicas>(&(chunk, generation))?
             || view.contains::<Doomed>(&(ServerId(page.server), chunk, generation))?;

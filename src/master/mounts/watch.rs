@@ -11,7 +11,7 @@ use super::{sessions, settle, space};
 use crate::ids::{InodeId, LogIndex, SessionId, Term};
 use crate::limits::WATCH_ANSWER_TIME;
 use crate::master::Shared;
-use crate::master::leadership::{clock, must_lead};
+use crate::master::leadership::{RESTORING_WATCH, clock, is_restoring, must_lead};
 use crate::pb;
 use crate::raft::{Applied, Taken};
 use crate::seam::{self, Mono, Mutex};
@@ -268,7 +268,8 @@ pub(crate) async fn watch(
         if let Some(report) = request.report.take() {
             shared.leader_state().loads.take(session, report, arrived);
         }
-        let wait = Duration::from_millis(request.wait_ms.into()).min(shared.limits.keepalive);
+        let longest = if is_restoring(shared) { RESTORING_WATCH } else { shared.limits.keepalive };
+        let wait = Duration::from_millis(request.wait_ms.into()).min(longest);
         let until = (seam::now() + wait).min(deadline - WATCH_ANSWER_TIME / 2);
         since = wait_for_news(shared, &request, until).await?;
     }
@@ -286,6 +287,7 @@ pub(crate) async fn watch(
         granted,
         recalled: recall::to_tell(shared, session)?,
         roomy: space::has_space(shared)?,
+        restoring: is_restoring(shared),
         roster_version: shared.pool.trust().credential().roster().version,
         shares: if errno == 0 { settle::news(shared, &request, arrived)? } else { None },
     };

@@ -3,7 +3,7 @@
 use crate::common::cluster::{Cluster, Options};
 use crate::common::damage::Damage;
 use crate::common::image::Image;
-use crate::common::{json, need_fuse, noise, one_line, refused, tree, turn, until};
+use crate::common::{free_ports, json, need_fuse, noise, one_line, refused, tree, turn, until};
 use mooseng::codec::{decode_record, encode_record, kind};
 use mooseng::pb;
 use prost::Message;
@@ -61,9 +61,63 @@ fn the_right_backup_after_the_wrong_one_has_every_file() {
         ErrorKind::ReadOnlyFilesystem
     );
     assert_eq!(cluster.admin("restore finish --yes")["unreadable"], json!([]));
-    until("the mount can write", 30, || fs::write(mount.path("new"), noise(2, 100_000)).ok());
+    until("the mount can write", 30, || match fs::write(mount.path("new"), noise(2, 100_000)) {
+        Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => None,
+        written => written.map(Some).unwrap(),
+    });
     fs::remove_file(mount.path("new")).unwrap();
     tree::assert_same("the files after the restore", &before, &tree::hash(&mount.dir));
+}
+
+#[test]
+fn a_chunkserver_that_is_newer_than_the_backup_brings_its_replicas() {
+    let _turn = turn();
+    need_fuse();
+    let mut cluster = Cluster::start("late", Options::new(1, 2));
+    let (backup, dir) = (cluster.temp.path().join("backup"), cluster.temp.dir("late"));
+    let mount = cluster.mount("mount");
+    fs::write(mount.path("file"), noise(1, 100_000)).unwrap();
+    mount.unmount();
+    cluster.admin(&format!("backup {}", name(&backup)));
+    let address = format!("127.0.0.1:{}", free_ports(1));
+    let command = |cluster: &Cluster, flags: &[&str]| {
+        let mut command = cluster.command("mooseng-chunkserver");
+        command
+            .args([
+                "--data",
+                name(&dir),
+                "--listen",
+                &address,
+                "--masters",
+                &cluster.masters_flag(),
+            ])
+            .args(flags);
+        command
+    };
+    let late = cluster.run_beside("late", &mut command(&cluster, &[]));
+    until("the first server is drained", 30, || {
+        cluster.tool("chunkserver drain s1").status.success().then_some(())?;
+        (cluster.status()["servers"][0]["replicas"] == 0).then_some(())
+    });
+    cluster.stop_all();
+    late.stop();
+    // The first server may not have deleted its replica yet.
+    fs::remove_dir_all(cluster.chunkserver_dir(0).join("chunks")).unwrap();
+
+    restore(&mut cluster, &backup, "1");
+    let token = cluster.token("chunkserver");
+    let said = refused("mooseng-chunkserver", &mut command(&cluster, &[]), 1);
+    assert!(said.contains("newer than the backup"), "{said}");
+    let disk = said.split("--adopt-disk ").nth(1).unwrap().trim();
+    let joined = refused("mooseng-chunkserver", &mut command(&cluster, &["--join", &token]), 1);
+    assert!(joined.contains(disk), "{joined}");
+    let _late = cluster
+        .run_beside("adopted", &mut command(&cluster, &["--join", &token, "--adopt-disk", disk]));
+    until("the moved replica counts", 30, || {
+        let status = cluster.status();
+        (status["servers"][2]["replicas"] == 1).then_some(())
+    });
+    assert_eq!(cluster.admin("restore finish --yes")["unreadable"], json!([]));
 }
 
 #[test]
