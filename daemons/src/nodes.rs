@@ -76,7 +76,6 @@ struct MoverThread {
 }
 
 impl MoverThread {
-    #[expect(clippy::disallowed_methods, reason = "the mover must not hold up the master's thread")]
     fn start(link: master::MoverLink) -> io::Result<MoverThread> {
         let ((stop, stopped), (alive, ended)) = (oneshot::channel(), oneshot::channel());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -107,12 +107,7 @@ async fn classes_need_enough_servers() {
     assert!(failed.message().contains("needs 6 chunkservers, the cluster has 0"), "{failed}");
     let classes = node.client.list_classes(pb::ListClassesRequest {}).await.unwrap().into_inner();
     let present = classes.default_class.expect("a default class");
-    let same = pb::CreateClassRequest {
-        name: present.name,
-        layout: present.layout,
-        policy: None,
-        after: None,
-    };
+    let same = pb::CreateClassRequest { layout: present.layout, ..class(&present.name, 1, 0) };
     assert_eq!(node.client.create_class(same).await.unwrap().into_inner().id, 0, "unchanged");
 
     let mut servers = vec![register(&leader, 1).await];

@@ -12,7 +12,7 @@ use crate::pb::{self, region_of};
 use crate::placement::{self, Fill, ServerView};
 use crate::seam::{self, Mono};
 use crate::tables::{Read, TableError};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Moves begin when a server is this much fuller than another, and end at the second difference; millionths.
@@ -33,8 +33,8 @@ struct Region {
     uneven_since: Mono,
     /// Moves that heartbeats may not show yet.
     recent: Vec<Move>,
-    /// These servers have got replicas, and give none until the region is even.
-    takers: BTreeSet<ServerId>,
+    /// When these servers last got a replica. They give none for a while; not for ever, since a region may stay uneven.
+    takers: BTreeMap<ServerId, Mono>,
     givers: BTreeMap<ServerId, Giver>,
     waiting_bytes: u64,
 }
@@ -106,6 +106,7 @@ pub(crate) fn is_calm(shared: &Shared, servers: &Servers) -> bool {
 impl Region {
     fn forget_old_moves(&mut self, shared: &Shared) {
         let (leader, now) = (shared.leader_state(), seam::now());
+        self.takers.retain(|_, took| now.since(*took) < shared.limits.server_dead);
         self.recent.retain_mut(|one| {
             one.seen = if leader.claims.has(one.chunk) { now } else { one.seen };
             now.since(one.seen) < shared.limits.server_suspect
@@ -122,7 +123,7 @@ impl Region {
         let (mut above, mut below) = (Vec::new(), Vec::new());
         for (&id, fill) in fills {
             let (share, rests) = (fill.share_of(mean), |giver: &Giver| now < giver.rests_until);
-            if !self.takers.contains(&id) && !self.givers.get(&id).is_some_and(rests) {
+            if !self.takers.contains_key(&id) && !self.givers.get(&id).is_some_and(rests) {
                 above.push((id, fill.used.saturating_sub(share + moved(|one| one.from, id))));
             }
             below.push((id, share.saturating_sub(fill.used + moved(|one| one.to, id))));
@@ -215,7 +216,7 @@ impl Region {
                 crate::mark!("replica moves to an emptier server");
                 shared.leader_state().pace.charge(bytes);
                 self.recent.push(Move { chunk: chunk.id, from, to, bytes, seen: seam::now() });
-                self.takers.insert(to);
+                self.takers.insert(to, seam::now());
                 self.givers.entry(from).or_default().has_given = true;
                 return Ok(Offer::Started);
             }

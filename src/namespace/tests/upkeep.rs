@@ -52,9 +52,7 @@ fn a_nameless_file_gets_a_name_once() {
     let mut rig = Rig::moving();
     let (before, file, donor) = (rig.attr(ROOT), rig.nameless(false), rig.nameless(true));
     assert_eq!((rig.attr(ROOT), rig.attr(file).unwrap().nlink), (before, 0));
-    let link = |inode| {
-        Op::Link(pb::LinkOp { inode, parent: ROOT, name: "a".into(), ..Default::default() })
-    };
+    let link = |inode| Op::Link(pb::LinkOp { inode, parent: ROOT, name: "a".into() });
     assert_eq!(rig.op(link(donor)).unwrap_err(), Errno::ENOENT);
     assert_eq!(rig.op(link(file)).unwrap().attr.unwrap().nlink, 1);
     rig.unlink(ROOT, "a", true).unwrap();
