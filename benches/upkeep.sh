@@ -85,7 +85,7 @@ balance() {
     echo "percent full after $((SECONDS - began - paused)) s of moves: $(fills); $(du -sm server4 | cut -f1) MiB have moved"
     sleep 30 && echo "$(replicas server[123] | comm -13 old - | wc -l) replicas are new on the old servers"
     local free=$(df --output=avail -m mount | tail -1)
-    dd if=/dev/zero of=mount/rest bs=1M count=$free conv=fsync status=none || true
+    dd if=/dev/zero of=mount/rest bs=1M count=$((free)) conv=fsync status=none || true
     echo "df shows $((free)) MiB, and $(($(stat -c %s mount/rest) >> 20)) MiB were written"
 }
 

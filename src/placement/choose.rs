@@ -40,6 +40,11 @@ pub fn has_room(room_bytes: u64) -> bool {
     room_bytes > RESERVE_BYTES
 }
 
+/// How many of a server's free bytes files can fill. Checksums take a thousandth, and the file system's records about as much.
+pub fn writable(free_bytes: u64) -> u64 {
+    (free_bytes - free_bytes / 512).saturating_sub(RESERVE_BYTES)
+}
+
 /// Picks distinct servers for a chunk of `data` + `parity` shards, none of them in `avoid`. Each shard goes to one of
 /// the servers that share the fewest failure domains with the shards before it: at random, weighted by free space. The
 /// same arguments give the same answer.

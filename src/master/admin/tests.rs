@@ -242,9 +242,10 @@ async fn a_leader_that_has_just_started_knows_the_free_space() {
     }
     let seen = space(&leader).await;
     // Half of each disk is free, and the default class keeps two copies.
+    let free = crate::placement::writable(1 << 39);
     assert_eq!(
         (seen.total_bytes, seen.free_bytes),
-        (1 << 39, 1 << 39),
+        (free, free),
         "without files all space is free"
     );
 

@@ -48,18 +48,24 @@ pub(super) fn fill(
 ) -> Result<(), Refusal> {
     let Some(pb::query_result::Result::Statfs(found)) = &mut result.result else { return Ok(()) };
     let counters = view.get::<Counters>(&0).map_err(|error| shared.broken(&error))?;
-    found.free_bytes = free_bytes(shared, view)?;
+    found.free_bytes = fitting(shared, view, placement::writable)?;
     found.total_bytes = found.free_bytes.saturating_add(counters.unwrap_or_default().bytes);
     Ok(())
 }
 
 /// How many bytes would fit in new files of the default class.
 pub(crate) fn free_bytes(shared: &Shared, view: &View) -> Result<u64, Refusal> {
+    fitting(shared, view, |free| free)
+}
+
+/// The same if of each server's free bytes only those count that `part` gives.
+fn fitting(shared: &Shared, view: &View, part: fn(u64) -> u64) -> Result<u64, Refusal> {
     let class = view.get::<Classes>(&0).map_err(|error| shared.broken(&error))?;
     let layout = class.and_then(|class| class.layout).unwrap_or_default();
     let mut servers = chunkservers::candidates(shared)?;
     // The free remains of full disks do not count, because such a server gets no new shards.
     servers.retain(|server| placement::has_room(server.room_bytes));
+    servers.iter_mut().for_each(|server| server.free_bytes = part(server.free_bytes));
     Ok(room(&servers, layout))
 }
 

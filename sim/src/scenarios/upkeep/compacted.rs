@@ -52,13 +52,13 @@ async fn run(seed: u64) {
     steps.wait_for(1).await;
     let is_copied = || if has_copy { all_are_copied(&day) } else { Ok(()) };
     within("ms until all was copied", PATIENCE, trace::now_ns(), is_copied).await;
-    if is_compact(&day, data.into()).is_ok() {
+    if is_compact(&day, None).is_ok() {
         violation("O6", "the chunks are compact although moves are paused");
     }
     set(&day, Kind::MoveBytesPerSecond(1 << 20)).await;
     within(COMPACTED, Duration::from_secs(60), trace::now_ns(), || {
         is_copied().unwrap_or_else(|why| violation("O6", why));
-        is_compact(&day, data.into())
+        is_compact(&day, Some(data.into()))
     })
     .await;
     steps.reach(2);
@@ -109,8 +109,8 @@ fn all_are_copied(day: &Day) -> Result<(), String> {
     Ok(())
 }
 
-/// Each chunk may keep as much garbage as is not worth a command, and the padding of a stripe.
-fn is_compact(day: &Day, data: u64) -> Result<(), String> {
+/// Given the data shards of a stripe, each chunk may keep a stripe's padding, or garbage that is not worth a command.
+fn is_compact(day: &Day, data: Option<u64>) -> Result<(), String> {
     let view = day.cluster.leader_view(&day.world)?;
     let (mut stored, mut slack) = (0, 0);
     for (id, chunk) in view.range::<Chunks>(&ChunkId(0), None).flatten() {
@@ -118,10 +118,10 @@ fn is_compact(day: &Day, data: u64) -> Result<(), String> {
         stored += chunk.committed_len
             - holes.iter().map(|it| it.end.min(chunk.committed_len) - it.from).sum::<u64>();
         let is_coded = chunk.layout != Some(pb::Layout { data: 1, parity: 1 });
-        slack += if is_coded {
-            data * CELL_BYTES as u64 / 2
-        } else {
-            day.world.limits().punch_garbage_bytes / 2
+        slack += match data {
+            Some(data) if is_coded => data * CELL_BYTES as u64 / 2,
+            Some(_) => day.world.limits().punch_garbage_bytes / 2,
+            None => 0,
         };
     }
     let live = view.get::<Counters>(&0).expect("tables").unwrap_or_default().bytes;

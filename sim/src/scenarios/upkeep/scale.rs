@@ -73,8 +73,10 @@ async fn newest_chunk_lost(seed: u64) {
     let Day { world, cluster, .. } = &day;
     make_chunks(&day, 400).await;
     let view = cluster.calm_view(world);
-    let newest = view.last_before::<Chunks>(&ChunkId(u64::MAX)).expect("tables");
-    let (_, chunk) = newest.expect("there are chunks");
+    // A chunk that the mount has opened ahead has no files.
+    let all = view.range::<Chunks>(&ChunkId(0), None).flatten();
+    let (_, chunk) =
+        all.filter(|(_, chunk)| chunk.committed_len > 0).last().expect("there are chunks");
     let name = machine(world, &view, ServerId(chunk.replicas[0].server));
     drop(view);
     // The server does not miss a replica that goes while it is off.
