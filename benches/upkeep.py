@@ -122,6 +122,7 @@ def churn(mount, mib, minutes):
         until, written = time.monotonic() + 60, 0
         while time.monotonic() < until:
             number = rng.randrange(len(sizes))
+            os.remove(f"{mount}/{number}")
             write(f"{mount}/{number}", data[: sizes[number]])
             written += sizes[number]
         print(f"minute {minute}: {written / MIB / 60:.0f} MiB/s", flush=True)
