@@ -264,7 +264,7 @@ async fn a_leader_that_has_just_started_knows_the_free_space() {
         space(&leader).await
     };
     let (seen, ()) = tokio::join!(ask, register_again);
-    assert_eq!(seen.free_bytes, 1 << 39, "the leader waits for the chunkservers");
+    assert_eq!(seen.free_bytes, free, "the leader waits for the chunkservers");
     node.grpc.stop().await;
     node.master.stop().await;
 }
