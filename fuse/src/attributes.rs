@@ -1,12 +1,12 @@
-//! Changes of attributes (setattr), and the space of the whole filesystem (statfs).
+//! Attributes of inodes, and the space of the whole filesystem (statfs).
 
 use crate::answering::Outcome;
 use crate::convert::{errno, set_time};
 use crate::filesystem::MooseFilesystem;
 use crate::shared::attr;
 use fuser::*;
-use mooseng::client::SetAttr;
-use mooseng::client::kernel::Call;
+use mooseng::client::kernel::{Cacheable, Call};
+use mooseng::client::{Handle, SetAttr};
 use mooseng::limits::NAME_BYTES_MAX;
 use mooseng::pb::StatfsResult;
 
@@ -14,6 +14,25 @@ use mooseng::pb::StatfsResult;
 const STATFS_BLOCK: u32 = 4096;
 
 impl MooseFilesystem {
+    pub(crate) fn get_attributes<R: Send + 'static>(
+        &self,
+        call: Call,
+        handle: Option<FileHandle>,
+        (reply, send): (
+            R,
+            impl FnOnce(R, Result<Cacheable, mooseng::errno::Errno>) + Send + 'static,
+        ),
+    ) {
+        let call = call.through(handle.map(|handle| Handle(handle.0)));
+        if let Some(outcome) = self.shared.frontend.getattr_cached(call) {
+            self.inline();
+            return send(reply, self.shared.root.shown(outcome));
+        }
+        self.spawn_for(call, (reply, send), move |shared| async move {
+            shared.root.shown(shared.frontend.getattr(call).await)
+        });
+    }
+
     pub(crate) fn set_attributes(
         &self,
         call: Call,

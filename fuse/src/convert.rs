@@ -1,6 +1,6 @@
 //! Converts between types of the client and types of fuser.
 
-use fuser::{FileAttr, FileType, FopenFlags, INodeNo, TimeOrNow};
+use fuser::{FileAttr, FileType, FopenFlags, INodeNo, StatxAttr, TimeOrNow};
 use mooseng::client::SetTime;
 use mooseng::client::kernel::{Cacheable, Opened};
 use mooseng::errno::Errno;
@@ -80,6 +80,12 @@ pub(crate) fn file_attr(attr: &Attr) -> FileAttr {
         blksize: BLKSIZE,
         flags: 0,
     }
+}
+
+pub(crate) fn statx_attr(attr: &Attr) -> StatxAttr {
+    let mut shown = StatxAttr::from(file_attr(attr));
+    shown.btime = (attr.btime_ns != 0).then(|| time(attr.btime_ns));
+    shown
 }
 
 fn time(ns: i64) -> SystemTime {

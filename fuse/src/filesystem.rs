@@ -4,7 +4,7 @@ use crate::answering::{self, of_kernel};
 use crate::convert::kind_of_mode;
 use crate::init;
 use crate::locks::KernelLock;
-use crate::shared::{Shared, attr, created, done, entry, opened, pieces};
+use crate::shared::{Shared, attr, attr_with_birth, created, done, entry, opened, pieces};
 use bytes::Bytes;
 use fuser::*;
 use mooseng::client::kernel::{Call, Caller, Request as Kind};
@@ -77,14 +77,20 @@ impl Filesystem for MooseFilesystem {
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        let call = self.begin(request, ino, Kind::Getattr).through(fh.map(|fh| Handle(fh.0)));
-        if let Some(outcome) = self.shared.frontend.getattr_cached(call) {
-            self.inline();
-            return attr(reply, self.shared.root.shown(outcome));
-        }
-        self.spawn_for(call, (reply, attr), move |shared| async move {
-            shared.root.shown(shared.frontend.getattr(call).await)
-        });
+        self.get_attributes(self.begin(request, ino, Kind::Getattr), fh, (reply, attr));
+    }
+
+    /// The kernel sends this in place of getattr if a program wants a time of birth that the kernel has not cached.
+    fn statx(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: Option<FileHandle>,
+        _flags: u32,
+        _mask: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        self.get_attributes(self.begin(request, ino, Kind::Getattr), fh, (reply, attr_with_birth));
     }
 
     fn setattr(
@@ -198,17 +204,20 @@ impl Filesystem for MooseFilesystem {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
-        _owner: Option<Owner>,
+        owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let call = self.begin(request, parent, Kind::Rename);
-        if flags.contains(RenameFlags::RENAME_WHITEOUT) {
-            return reply.error(Errno::EINVAL);
-        }
-        let (name, new_name, flags) = (bytes(name), bytes(new_name), flags.bits());
+        let whiteout = match (flags.contains(RenameFlags::RENAME_WHITEOUT), owner) {
+            (true, Some(Owner { uid, gid })) => Some(mooseng::pb::Owner { uid, gid }),
+            (true, None) => return reply.error(Errno::EINVAL),
+            (false, _) => None,
+        };
+        let flags = flags.difference(RenameFlags::RENAME_WHITEOUT).bits();
+        let (name, new_name) = (bytes(name), bytes(new_name));
         self.spawn_for(call, (reply, done), move |shared| async move {
             let new = (shared.root.inner(new_parent), new_name);
-            shared.frontend.rename(call, name, new, flags).await
+            shared.frontend.rename(call, name, new, flags, whiteout).await
         });
     }
 

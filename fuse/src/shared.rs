@@ -2,13 +2,13 @@
 
 use crate::answering::{self, Orphans, Outcome};
 use crate::attach::Place;
-use crate::convert::{Root, errno, file_attr, open_flags};
+use crate::convert::{Root, errno, file_attr, open_flags, statx_attr};
 use crate::locks::LockWaits;
 use crate::notifier::KernelNotifier;
 use crate::syncing::Refusal;
 use bytes::Bytes;
 use fuser::{FileHandle, Generation, ReplyAttr, ReplyCreate, ReplyData, ReplyEmpty};
-use fuser::{ReplyEntry, ReplyOpen, ReplyWrite, ReplyXattr};
+use fuser::{ReplyEntry, ReplyOpen, ReplyStatx, ReplyWrite, ReplyXattr};
 use mooseng::client::Client;
 use mooseng::client::kernel::{Cacheable, Call, Frontend, Opened};
 use mooseng::errno::Errno;
@@ -119,6 +119,13 @@ pub(crate) fn entry(reply: ReplyEntry, outcome: Result<Cacheable, Errno>) {
 pub(crate) fn attr(reply: ReplyAttr, outcome: Result<Cacheable, Errno>) {
     match outcome {
         Ok(found) => reply.attr(&found.ttl, &file_attr(&found.attr)),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+pub(crate) fn attr_with_birth(reply: ReplyStatx, outcome: Result<Cacheable, Errno>) {
+    match outcome {
+        Ok(found) => reply.statx(&found.ttl, &statx_attr(&found.attr)),
         Err(error) => reply.error(errno(error)),
     }
 }

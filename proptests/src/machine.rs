@@ -315,6 +315,7 @@ impl Machine {
                     new_name: new_name.into(),
                     flags,
                     pin_victim: false,
+                    whiteout: None,
                 })
             }
             FsOp::Chmod { ino, mode } => {

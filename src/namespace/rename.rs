@@ -1,12 +1,14 @@
 //! Rename. It succeeds and fails as in Linux, and checks for errors in the same order.
 
+use super::sessions::note_used;
 use super::state::{Inode, Outcome, State, vet_name};
+use super::usage::Charge;
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{ROOT, SessionId};
 use crate::limits::LINKS_MAX;
-use crate::pb::{Attr, DentryRow, FileKind, OpResult, RenameOp};
-use crate::posix::effects;
+use crate::pb::{Attr, DentryRow, FileKind, OpResult, RenameOp, SessionRow};
+use crate::posix::{RULES_WHITEOUTS, effects};
 
 const NOREPLACE: u32 = 1;
 const EXCHANGE: u32 = 2;
@@ -31,7 +33,7 @@ impl Dirs {
 }
 
 impl State<'_> {
-    pub fn rename(&mut self, session: SessionId, op: &RenameOp) -> Outcome<OpResult> {
+    pub fn rename(&mut self, session: &mut SessionRow, op: &RenameOp) -> Outcome<OpResult> {
         if !matches!(op.flags, 0 | NOREPLACE | EXCHANGE) {
             return Err(Errno::EINVAL.into());
         }
@@ -64,19 +66,43 @@ impl State<'_> {
         if across {
             vet_links(&source, target.as_ref(), (&old, &new), exchange)?;
         }
+        let whiteout = self.vet_whiteout(session, op, &old)?;
         let mut dirs = Dirs { old, new: across.then_some(new) };
         let target_is_dir = target.as_ref().is_some_and(|target| target.inode.is_dir());
         let subdirs = effects::moved_subdirs((source.inode.is_dir(), target_is_dir), exchange);
         let (attr, victim) = match target {
             Some(target) if exchange => self.exchange(&mut dirs, source, target)?,
             Some(target) => {
-                let pin = op.pin_victim.then_some(session);
+                let pin = op.pin_victim.then_some(SessionId(session.id));
                 self.replace(&mut dirs, source, target, pin)?
             }
             None => (self.move_to(&mut dirs, source, &op.new_name)?, None),
         };
+        if let Some(whiteout) = whiteout {
+            self.add_entry(&mut dirs.old, &op.name, &whiteout.attr)?;
+            note_used(session, whiteout.attr.inode);
+            self.charge(Charge::InodeMade);
+            self.save_new(whiteout)?;
+        }
         let (parent, new_parent) = self.save_dirs(dirs, subdirs)?;
         Ok(OpResult { attr: Some(attr), parent, new_parent, victim, ..OpResult::default() })
+    }
+
+    /// The inode that takes the old name in `dir`, if the rename asks for one.
+    fn vet_whiteout(
+        &self,
+        session: &SessionRow,
+        op: &RenameOp,
+        dir: &Inode,
+    ) -> Outcome<Option<Inode>> {
+        let Some(new) = op.whiteout.filter(|_| self.rules >= RULES_WHITEOUTS) else {
+            return Ok(None);
+        };
+        if op.flags == EXCHANGE {
+            return Err(Errno::EINVAL.into());
+        }
+        self.vet_new_inode(session, new.inode)?;
+        Ok(Some(Inode::from_row(effects::new_inode(&dir.attr, &effects::as_create(new), self.at)?)))
     }
 
     /// Writes both directories, which have so many more subdirectories now. Returns their attributes.

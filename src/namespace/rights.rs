@@ -78,6 +78,9 @@ impl State<'_> {
             (Op::Create(op), User::Mapped(user)) => {
                 refuse_if(op.uid != user.uid || op.gid != user.gid, Errno::EPERM)
             }
+            (Op::Rename(pb::RenameOp { whiteout: Some(new), .. }), User::Mapped(user)) => {
+                refuse_if(new.uid != user.uid || new.gid != user.gid, Errno::EPERM)
+            }
             // A holder answers its programs early, and a refusal afterwards would end its session (rule G4).
             (Op::Hold(op), User::Ordinary { .. }) => {
                 refuse_if(self.inode(op.inode)?.attr.uid == 0, Errno::EBUSY)

@@ -59,6 +59,7 @@ impl State<'_> {
             atime_ns: self.now,
             mtime_ns: self.now,
             ctime_ns: self.now,
+            btime_ns: self.at.birth(),
             change: 1,
             ..Attr::default()
         };

@@ -289,7 +289,7 @@ impl State<'_> {
             op::Op::Link(op) => self.link(op),
             op::Op::Unlink(op) => self.unlink(id, op),
             op::Op::Rmdir(op) => self.rmdir(op),
-            op::Op::Rename(op) => self.rename(id, op),
+            op::Op::Rename(op) => self.rename(session, op),
             op::Op::Setattr(op) => self.setattr(op),
             op::Op::Commit(op) => self.commit(id, op),
             op::Op::Setxattr(op) => self.setxattr(op),

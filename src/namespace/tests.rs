@@ -199,6 +199,7 @@ impl Rig {
             new_name: to.1.to_owned().into(),
             flags,
             pin_victim: false,
+            whiteout: None,
         }))
     }
 

@@ -1,10 +1,10 @@
 //! The one description of each operation: which inodes it touches, and what it needs. The match has no `_` arm, so a new
 //! operation does not compile until it is described in every respect.
 
-use super::{RULES_LEASES, RULES_LOCAL_LOCKS, RULES_LOCKS, RULES_MOVES};
+use super::{RULES_LEASES, RULES_LOCAL_LOCKS, RULES_LOCKS, RULES_MOVES, RULES_WHITEOUTS};
 use crate::ids::InodeId;
 use crate::pb::op::Op;
-use crate::pb::{CreateOp, FileKind, RmdirOp, SetattrOp, UnlinkOp};
+use crate::pb::{CreateOp, FileKind, RenameOp, RmdirOp, SetattrOp, UnlinkOp};
 
 /// What an operation does to an inode, ordered from the weakest effect to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,8 +60,8 @@ pub enum Privilege {
 pub struct Description<'a> {
     /// See [`touched`].
     touches: [Option<Touched<'a>>; 4],
-    /// Further inodes that it only uses.
-    uses: &'a [u64],
+    /// Further inodes, and what it does to each of them.
+    further: (&'a [u64], Touch),
     /// It grows the metadata, or is not worth the space of its log entry. A leader with a nearly full disk refuses it.
     pub grows: bool,
     /// Whether a squashed mount may do it.
@@ -104,7 +104,10 @@ pub fn describe(op: &Op) -> Description<'_> {
                 entry(op.parent, &op.name, Touch::Name),
                 entry(op.new_parent, &op.new_name, Touch::Name),
             ];
-            (touches, Keeps, free, ALWAYS)
+            match op.whiteout {
+                Some(_) => (touches, Grows, Privilege::Root, Some(RULES_WHITEOUTS)),
+                None => (touches, Keeps, free, ALWAYS),
+            }
         }
         Op::Setattr(op) => {
             let touch = if op.size.is_some() { Touch::Content } else { Touch::Attributes };
@@ -141,15 +144,24 @@ pub fn describe(op: &Op) -> Description<'_> {
         Op::Release(_) => (none, Keeps, free, Some(RULES_LEASES)),
         Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_) => (none, Keeps, free, ALWAYS),
     };
-    let uses: &[u64] = if let Op::Release(op) = op { &op.inodes } else { &[] };
-    Description { touches, uses, grows: space == Grows, privilege, rules }
+    Description { touches, further: further(op), grows: space == Grows, privilege, rules }
+}
+
+fn further(op: &Op) -> (&[u64], Touch) {
+    match op {
+        Op::Release(op) => (&op.inodes, Touch::Uses),
+        Op::Rename(RenameOp { whiteout: Some(new), .. }) => {
+            (std::slice::from_ref(&new.inode), Touch::Creates)
+        }
+        _ => (&[], Touch::Uses),
+    }
 }
 
 /// Every inode that the operation may change, and those that it names and only uses. An inode may be listed twice. A
 /// rename also reads the ancestors of its two directories, which are not listed.
 pub fn touched(op: &Op) -> impl Iterator<Item = Touched<'_>> {
-    let Description { touches, uses, .. } = describe(op);
-    touches.into_iter().flatten().chain(uses.iter().filter_map(|id| inode(*id, Touch::Uses)))
+    let Description { touches, further: (ids, touch), .. } = describe(op);
+    touches.into_iter().flatten().chain(ids.iter().filter_map(move |id| inode(*id, touch)))
 }
 
 fn created(op: &CreateOp) -> [Option<Touched<'_>>; 4] {

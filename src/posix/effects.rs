@@ -4,11 +4,11 @@
 //! **Invariant:** nothing here reads a table. The caller has checked that the operation is allowed, except for what
 //! [`new_inode`] checks.
 
-use super::{FIRST_COOKIE, RULES_CAPABILITIES, RULES_TIMES, TIME_AHEAD_NS_MAX};
+use super::{FIRST_COOKIE, RULES_BIRTH, RULES_CAPABILITIES, RULES_TIMES, TIME_AHEAD_NS_MAX};
 use crate::errno::Errno;
 use crate::guard;
 use crate::limits::{LINKS_MAX, TARGET_BYTES_MAX};
-use crate::pb::{Attr, CommitOp, CreateOp, Extent, FileKind, InodeRow, SetattrOp};
+use crate::pb::{Attr, CommitOp, CreateOp, Extent, FileKind, InodeRow, SetattrOp, Whiteout};
 
 const SETUID: u32 = 0o4000;
 const SETGID: u32 = 0o2000;
@@ -32,6 +32,11 @@ impl Moment {
         let own_time = at_ns > 0 && rules >= RULES_TIMES;
         let at_ns = if own_time { at_ns.min(latest_ns) } else { command_ns };
         Moment { at_ns, latest_ns, rules }
+    }
+
+    /// The btime of an inode that is created at this moment.
+    pub(crate) fn birth(self) -> i64 {
+        if self.rules >= RULES_BIRTH { self.at_ns } else { 0 }
     }
 
     /// Records a change of an inode, of whatever kind. Returns its new ctime.
@@ -93,6 +98,7 @@ pub(crate) fn new_inode(dir: &Attr, op: &CreateOp, at: Moment) -> Result<InodeRo
         atime_ns: at.at_ns,
         mtime_ns: at.at_ns,
         ctime_ns: at.at_ns,
+        btime_ns: at.birth(),
         change: 1,
         class: if op.class == 0 { dir.class } else { op.class },
         volume: dir.volume,
@@ -112,6 +118,11 @@ pub(crate) fn new_inode(dir: &Attr, op: &CreateOp, at: Moment) -> Result<InodeRo
         next_cookie: if is_dir { FIRST_COOKIE } else { 0 },
         ..InodeRow::default()
     })
+}
+
+/// The create that makes the same inode as this whiteout.
+pub(crate) fn as_create(Whiteout { inode, uid, gid }: Whiteout) -> CreateOp {
+    CreateOp { inode, uid, gid, kind: FileKind::CharDevice.into(), ..CreateOp::default() }
 }
 
 /// The target of a symlink. Other kinds must have none.

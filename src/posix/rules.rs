@@ -43,3 +43,8 @@ pub const RULES_UPKEEP: u32 = 7;
 /// From these rules on, a file can be created without a name, references move to other chunks, and files and classes can
 /// ask for conversion.
 pub const RULES_MOVES: u32 = 8;
+
+/// From these rules on, a new inode has a time of birth.
+pub(crate) const RULES_BIRTH: u32 = 9;
+/// From these rules on, a rename can leave a whiteout.
+pub(crate) const RULES_WHITEOUTS: u32 = 9;

@@ -233,7 +233,7 @@ impl Kernel {
     ) -> Result<(), Errno> {
         let call = self.begin(thread, Request::Rename, dir);
         let [name, new_name] = [name, new_name].map(|name| Bytes::from(name.to_owned()));
-        self.waited(self.frontend.rename(call, name, (new_dir, new_name), flags)).await
+        self.waited(self.frontend.rename(call, name, (new_dir, new_name), flags, None)).await
     }
 
     // ---- open files ----

@@ -435,7 +435,9 @@ impl Cache {
     fn renamed(&self, op: &pb::RenameOp, result: &OpResult, moved: Option<Target>, basis: Basis) {
         let exchange = op.flags & libc::RENAME_EXCHANGE != 0;
         let victim = result.victim.as_ref().map(Target::of);
-        let left = if exchange { victim } else { None };
+        let device =
+            |new: pb::Whiteout| Target { inode: InodeId(new.inode), kind: FileKind::CharDevice };
+        let left = if exchange { victim } else { op.whiteout.map(device) };
         let old: (&[u8], Option<Target>) = (&op.name, left);
         let new: (&[u8], Option<Target>) = (&op.new_name, moved);
         self.keep_names(result.attr.as_ref(), Some(InodeId(op.new_parent)), basis);

@@ -205,5 +205,6 @@ fn rename_op(old: Entry<'_>, new: Entry<'_>, replaces: bool, pin_victim: bool) -
         new_name: Bytes::copy_from_slice(new.1),
         flags: if replaces { 0 } else { libc::RENAME_NOREPLACE },
         pin_victim,
+        whiteout: None,
     })
 }

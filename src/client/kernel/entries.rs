@@ -4,7 +4,7 @@ use super::{Call, Frontend, Request, export};
 use crate::client::{Attempt, Handle, NewNode, SetAttr};
 use crate::errno::Errno;
 use crate::ids::InodeId;
-use crate::pb::{Attr, FileKind};
+use crate::pb::{Attr, FileKind, Owner};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -178,13 +178,15 @@ impl Frontend {
         self.settle(call, self.client.rmdir(call.ino, name).await)
     }
 
-    /// Renames a name in the directory of the call. `flags` are those of renameat2(2).
+    /// Renames a name in the directory of the call. `flags` are those of renameat2(2), but for RENAME_WHITEOUT,
+    /// which is given as the whiteout's owner.
     pub async fn rename(
         &self,
         call: Call,
         name: Bytes,
         new: (InodeId, Bytes),
         flags: u32,
+        whiteout: Option<Owner>,
     ) -> Result<(), Errno> {
         let _locked = [call.ino, new.0].map(|dir| self.revoker.lock(dir, true));
         // A directory that moves gets another `..`.
@@ -194,7 +196,8 @@ impl Frontend {
         {
             self.pages.drop_listing(dir).await;
         }
-        let renamed = self.client.rename(call.ino, &name, new.0, &new.1, flags).await;
+        let renamed =
+            self.client.rename_leaving(whiteout, (call.ino, &name), (new.0, &new.1), flags).await;
         if let Some(replaced) = &moved[1] {
             self.pages.upset(replaced.id, call.caller.thread).await;
         }

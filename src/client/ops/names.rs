@@ -12,6 +12,7 @@ use crate::pb::op::Op;
 use crate::pb::query::Query;
 use crate::pb::query_result::Result as Found;
 use crate::pb::{self, Attr, FileKind};
+use crate::posix::RULES_WHITEOUTS;
 use crate::seam;
 use bytes::Bytes;
 use std::time::Duration;
@@ -252,10 +253,27 @@ impl Client {
         new_name: &[u8],
         flags: u32,
     ) -> Result<(), Errno> {
+        self.rename_leaving(None, (parent, name), (new_parent, new_name), flags).await
+    }
+
+    /// [`Client::rename`]. With an owner, a whiteout of this owner takes the old name in the same step
+    /// (`RENAME_WHITEOUT`). That gives EINVAL while older masters are in the group.
+    pub async fn rename_leaving(
+        &self,
+        whiteout: Option<pb::Owner>,
+        (parent, name): (InodeId, &[u8]),
+        (new_parent, new_name): (InodeId, &[u8]),
+        flags: u32,
+    ) -> Result<(), Errno> {
+        if whiteout.is_some() && self.session.rules() < RULES_WHITEOUTS {
+            return Err(Errno::EINVAL);
+        }
+        let whiteout = whiteout.map(|owner| self.grant().owner(owner.uid, owner.gid));
         self.permit_name(parent, Some(name), parent != new_parent).await?;
         self.permit_name(new_parent, Some(new_name), parent != new_parent).await?;
         let early = || {
             let replaces = match flags {
+                _ if whiteout.is_some() => return None,
                 0 => true,
                 libc::RENAME_NOREPLACE => false,
                 _ => return None,
@@ -289,6 +307,7 @@ impl Client {
             new_name: Bytes::copy_from_slice(new_name),
             flags,
             pin_victim,
+            whiteout: whiteout.map(|pb::Owner { uid, gid }| pb::Whiteout { inode: 0, uid, gid }),
         });
         let result = self.session.run(Operation { session, ..op.into() }).await?;
         drop(removal);

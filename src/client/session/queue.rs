@@ -323,11 +323,13 @@ impl Stream {
 
     /// Gives a new inode its id, if it has none.
     pub fn give_id(&mut self, op: &mut op::Op) {
-        if lacks_id(op)
-            && let op::Op::Create(create) = op
-            && let Some(id) = self.take_id()
-        {
-            create.inode = id;
+        let new = match op {
+            op::Op::Create(create) => &mut create.inode,
+            op::Op::Rename(pb::RenameOp { whiteout: Some(whiteout), .. }) => &mut whiteout.inode,
+            _ => return,
+        };
+        if *new == 0 {
+            *new = self.take_id().unwrap_or(0);
         }
     }
 
@@ -354,7 +356,11 @@ impl Stream {
 }
 
 fn lacks_id(op: &op::Op) -> bool {
-    matches!(op, op::Op::Create(create) if create.inode == 0)
+    match op {
+        op::Op::Create(create) => create.inode == 0,
+        op::Op::Rename(rename) => rename.whiteout.is_some_and(|whiteout| whiteout.inode == 0),
+        _ => false,
+    }
 }
 
 /// Sends the outcome to the caller. `false` if no caller waits for it.

@@ -209,3 +209,26 @@ fn inode_ids_come_from_the_session() {
     let more = rig.op(Op::AllocInodes(pb::AllocInodesOp { count: 1000 })).unwrap();
     assert_eq!(more.inode_count, Limits::tiny().inode_range);
 }
+
+#[test]
+fn a_whiteout_takes_the_old_name_in_the_same_operation() {
+    let mut rig = Rig { rules: crate::posix::RULES_WHITEOUTS, ..Rig::production() };
+    let (dir, file) = (rig.mkdir(ROOT, "d"), rig.file(ROOT, "f"));
+    rig.file(dir, "g");
+    let rename = |rig: &mut Rig, inode, flags| {
+        let (name, new_name) = ("f".into(), "g".into());
+        let whiteout = Some(pb::Whiteout { inode, uid: 7, gid: 8 });
+        let op =
+            pb::RenameOp { parent: ROOT, name, new_parent: dir, new_name, ..Default::default() };
+        rig.op(Op::Rename(pb::RenameOp { flags, whiteout, ..op })).map(drop)
+    };
+    let new = rig.new_inode_id();
+    assert_eq!(rename(&mut rig, new, 1), Err(Errno::EEXIST));
+    assert_eq!(rename(&mut rig, new, 2), Err(Errno::EINVAL));
+    assert_eq!(rename(&mut rig, dir, 0), Err(Errno::EINVAL), "the number is in use");
+    assert_eq!((rig.lookup(ROOT, "f"), rig.attr(new)), (Ok(file), Err(Errno::ESTALE)));
+    assert_eq!(rename(&mut rig, new, 0), Ok(()));
+    assert_eq!((rig.lookup(ROOT, "f"), rig.lookup(dir, "g")), (Ok(new), Ok(file)));
+    let left = rig.attr(new).unwrap();
+    assert_eq!((left.kind(), left.rdev, left.mode, left.uid), (FileKind::CharDevice, 0, 0, 7));
+}

@@ -132,3 +132,16 @@ fn by_rules_0_the_time_of_the_command_counts() {
     let f = rig.file_at(5, "f");
     assert_eq!(f.ctime_ns, rig.time as i64);
 }
+
+#[test]
+fn only_the_create_sets_btime_and_older_files_have_none() {
+    let mut rig = Rig::production();
+    let old = rig.file(ROOT, "old");
+    rig.rules = crate::posix::RULES_BIRTH;
+    let new = rig.file(ROOT, "new");
+    let born = rig.time as i64;
+    for (inode, btime_ns) in [(old, 0), (new, born)] {
+        let op = pb::SetattrOp { inode, size: Some(5), mtime_ns: Some(1), ..Default::default() };
+        assert_eq!(rig.op(Op::Setattr(op)).unwrap().attr.unwrap().btime_ns, btime_ns);
+    }
+}

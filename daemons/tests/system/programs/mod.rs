@@ -7,6 +7,7 @@
 mod archives;
 mod databases;
 mod git;
+mod overlays;
 mod two_hosts;
 
 use crate::common::cluster::{Cluster, Options};
