@@ -117,7 +117,7 @@ impl Orphans {
     }
 }
 
-/// Whether the request may change a file's content or locks. `Other` includes fallocate(2).
+/// Whether the request may change a file's content or locks. `Other` includes fallocate(2) and copy_file_range(2).
 fn is_ordered(call: Call) -> bool {
     use Kind::{Flush, Lock, Other, Release, Setattr, Write};
     matches!(call.kind, Write | Setattr | Other | Lock | Flush | Release)

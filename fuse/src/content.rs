@@ -1,4 +1,4 @@
-//! Contents of files: reading, writing, allocating space.
+//! Contents of files: reading, writing, copying, allocating space.
 
 use crate::answering::of_kernel;
 use crate::callers::{CAP_FSETID, capable};
@@ -81,7 +81,22 @@ impl MooseFilesystem {
         });
     }
 
-    /// Handles fallocate(2). Of its modes only the default one and FALLOC_FL_KEEP_SIZE are supported.
+    pub(crate) fn copy_range(
+        &self,
+        call: Call,
+        from: (FileHandle, u64),
+        to: (FileHandle, u64),
+        len: u64,
+        reply: ReplyWrite,
+    ) {
+        let [from, to] = [from, to].map(|(handle, off)| (Handle(handle.0), off));
+        // The answer has 32 bits for the number of bytes.
+        let (len, clears_setid) = (len.min(1 << 31), !capable(call.caller, CAP_FSETID));
+        self.spawn(call, (reply, written), move |shared| async move {
+            Ok(shared.frontend.copy_range(call, from, to, len, clears_setid).await? as usize)
+        });
+    }
+
     pub(crate) fn allocate(
         &self,
         call: Call,
@@ -90,9 +105,6 @@ impl MooseFilesystem {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        if mode & !libc::FALLOC_FL_KEEP_SIZE != 0 {
-            return reply.error(Errno::EOPNOTSUPP);
-        }
         let clears_setid = !capable(call.caller, CAP_FSETID);
         self.spawn(call, (reply, done), move |shared| async move {
             shared.frontend.allocate(call, Handle(handle.0), range, mode, clears_setid).await

@@ -580,21 +580,20 @@ impl Filesystem for MooseFilesystem {
         self.seek(call, handle, offset, whence, reply);
     }
 
-    /// Not supported. After ENOSYS the kernel copies by reads and writes, and does not send this request again.
     fn copy_file_range(
         &self,
         request: &Request,
-        ino_in: INodeNo,
-        _handle_in: FileHandle,
-        _offset_in: u64,
-        _ino_out: INodeNo,
-        _handle_out: FileHandle,
-        _offset_out: u64,
-        _len: u64,
+        _ino_in: INodeNo,
+        handle_in: FileHandle,
+        offset_in: u64,
+        ino_out: INodeNo,
+        handle_out: FileHandle,
+        offset_out: u64,
+        len: u64,
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        self.begin(request, ino_in, Kind::Other);
-        reply.error(Errno::ENOSYS);
+        let call = self.begin(request, ino_out, Kind::Other);
+        self.copy_range(call, (handle_in, offset_in), (handle_out, offset_out), len, reply);
     }
 }

@@ -28,7 +28,7 @@ mod xattrs;
 pub mod mountinfo;
 
 pub use mooseng::client::kernel::xattrs::{
-    CLASS, CLASSES, CONVERT, DROP_CACHES, EXTENTS, MOUNT, STATS,
+    CLASS, CLASSES, CONVERT, DROP_CACHES, EXTENTS, MOUNT, STATS, SYNC,
 };
 pub use mount::{KIND, MountConfig, MountError, Mounted, mount, remount};
 pub use options::{check_options, split_options};

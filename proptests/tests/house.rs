@@ -32,8 +32,9 @@ const FILES_MAX: usize = 25;
 /// Most words in a cell of a table.
 const CELL_WORDS_MAX: usize = 25;
 /// The pages that state the rules of the protocol.
-const RULES_PAGES: [&str; 3] = [
+const RULES_PAGES: [&str; 4] = [
     "docs/internals/rules.md",
+    "docs/internals/clone-rules.md",
     "docs/internals/sharing-rules.md",
     "docs/internals/upkeep-rules.md",
 ];

@@ -243,7 +243,11 @@ impl Mover<'_> {
             }
         }
         for some in runs.chunks(RUNS_IN_COMMAND) {
-            let command = pb::MoveCmd { donor: donor.id.get(), runs: some.to_vec() };
+            let command = pb::MoveCmd {
+                donor: donor.id.get(),
+                runs: some.to_vec(),
+                class: Some(donor.to.class),
+            };
             while self.link.commit(pb::proposal::Kind::Move(command.clone())).await? > 0 {
                 crate::mark!("references moved");
             }

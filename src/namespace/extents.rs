@@ -41,6 +41,44 @@ pub(super) fn overlapping(
     Ok(found)
 }
 
+/// [`overlapping`] without the extents under cuts.
+pub(super) fn live_extents(
+    read: &impl Read,
+    file: &Inode,
+    (from, to): (u64, u64),
+    max: usize,
+) -> Outcome<Vec<Extent>> {
+    let mut found = Vec::new();
+    if file.row.extents > 0 && from < to {
+        for part in uncut_parts(read, file, (from, to))? {
+            found.extend(overlapping(read, file.id(), part, max - found.len())?);
+            if found.len() >= max {
+                break;
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// `[from, to)` without the file's cuts, in order.
+fn uncut_parts(read: &impl Read, file: &Inode, (from, to): (u64, u64)) -> Outcome<Vec<(u64, u64)>> {
+    if file.row.cuts == 0 {
+        return Ok(vec![(from, to)]);
+    }
+    let mut parts = Vec::new();
+    let mut at = from;
+    for (start, end) in cuts_over(read, file.id(), (from, to))? {
+        if start > at {
+            parts.push((at, start));
+        }
+        at = at.max(end);
+    }
+    if at < to {
+        parts.push((at, to));
+    }
+    Ok(parts)
+}
+
 /// The cuts of an inode that overlap `[from, to)`, in order.
 pub(super) fn cuts_over(
     read: &impl Read,

@@ -72,7 +72,7 @@ impl State<'_> {
                     self.vet_range(session, content.epochs, (range, extent.len), &mut chunks)?;
                 }
             }
-            let (fewer, freed) = self.displaced(inode, extent, &mut replaceable)?;
+            let (fewer, freed) = self.displaced(inode, (extent.file_off, end), &mut replaceable)?;
             extents = (extents + 1).saturating_sub_signed(fewer);
             inline -= freed;
         }
@@ -89,16 +89,15 @@ impl State<'_> {
         if too_big { Err(Errno::EFBIG.into()) } else { Ok(chunks) }
     }
 
-    /// How many extents and how many inline bytes the inode loses when `piece` takes their place. The number of
-    /// extents is negative if `piece` splits one. Each replaced extent is subtracted from `replaceable`; E2BIG if
+    /// How many extents and how many inline bytes the inode loses when `[from, to)` is cleared. The number of
+    /// extents is negative if that splits one. Each replaced extent is subtracted from `replaceable`; E2BIG if
     /// that does not suffice.
-    fn displaced(
+    pub fn displaced(
         &self,
         inode: &Inode,
-        piece: &Extent,
+        (from, to): (u64, u64),
         replaceable: &mut usize,
     ) -> Outcome<(i64, u64)> {
-        let (from, to) = (piece.file_off, end_of(piece));
         let (mut fewer, mut inline) = (0, 0);
         if inode.row.extents == 0 {
             return Ok((0, 0));
@@ -215,6 +214,11 @@ impl State<'_> {
         let content = Content { extents: &op.extents, epochs: &op.epochs, size: op.size_at_least };
         let chunks = self.vet_content(session, &inode, &content)?;
         self.put_content(&mut inode, &content, chunks)?;
+        self.save_content(inode, op)
+    }
+
+    /// Saves a file whose extents have changed, with the size, times and privileges that this commit gives it.
+    pub fn save_content(&mut self, mut inode: Inode, op: &CommitOp) -> Outcome<OpResult> {
         self.content_changed(&mut inode);
         if effects::commit(&mut inode.attr, op, self.at) {
             self.drop_capabilities(&mut inode)?;
@@ -296,7 +300,7 @@ fn anchor(inode: &mut Inode, op: &CommitOp) -> CommitOp {
     }
 }
 
-fn vet_regular(inode: &Inode) -> Result<(), Errno> {
+pub(super) fn vet_regular(inode: &Inode) -> Result<(), Errno> {
     match inode.attr.kind() {
         FileKind::Regular => Ok(()),
         FileKind::Directory => Err(Errno::EISDIR),

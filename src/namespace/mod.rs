@@ -15,6 +15,7 @@
 mod access;
 mod check;
 mod chunks;
+mod clones;
 mod dirs;
 mod extents;
 mod files;

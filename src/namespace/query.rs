@@ -1,6 +1,6 @@
 //! Answers queries from any consistent view of the tables.
 
-use super::extents::{cuts_over, overlapping};
+use super::extents::live_extents;
 use super::leases::{is_held, vet_holder};
 use super::locks::conflicting;
 use super::state::{Fault, Inode, Outcome, dir, inode};
@@ -242,39 +242,11 @@ fn extents(read: &impl Read, file: Inode, q: &pb::ExtentsQuery) -> Outcome<Exten
     }
     let limit = (q.limit as usize).clamp(1, ROWS_MAX);
     let to = if q.to == 0 { file.attr.size } else { q.to.min(file.attr.size) };
-    let mut found = Vec::new();
-    if file.row.extents > 0 && q.from < to {
-        for (from, to) in uncut_parts(read, &file, (q.from, to))? {
-            let room = limit + 1 - found.len();
-            found.extend(overlapping(read, file.id(), (from, to), room)?);
-            if found.len() > limit {
-                break;
-            }
-        }
-    }
+    let mut found = live_extents(read, &file, (q.from, to), limit + 1)?;
     let end = found.len() <= limit;
     found.truncate(limit);
     let chunks = chunks_of(read, &found)?;
     Ok(ExtentsResult { extents: found, chunks, attr: Some(file.attr), end })
-}
-
-/// `[from, to)` without the file's cuts, in order.
-fn uncut_parts(read: &impl Read, file: &Inode, (from, to): (u64, u64)) -> Outcome<Vec<(u64, u64)>> {
-    if file.row.cuts == 0 {
-        return Ok(vec![(from, to)]);
-    }
-    let mut parts = Vec::new();
-    let mut at = from;
-    for (start, end) in cuts_over(read, file.id(), (from, to))? {
-        if start > at {
-            parts.push((at, start));
-        }
-        at = at.max(end);
-    }
-    if at < to {
-        parts.push((at, to));
-    }
-    Ok(parts)
 }
 
 fn chunks_of(read: &impl Read, extents: &[Extent]) -> Outcome<Vec<ChunkInfo>> {

@@ -88,6 +88,12 @@ impl State<'_> {
             (Op::Link(op), _) => user.may_link(&attr(op.inode)?),
             (Op::Setattr(op), _) => user.may_set(&attr(op.inode)?, op),
             (Op::Commit(op), _) => user.may_use(&attr(op.inode)?, WRITE),
+            (Op::Clone(op), _) => {
+                if op.source != 0 {
+                    user.may_use(&attr(op.source)?, READ)?;
+                }
+                user.may_use(&attr(op.inode)?, WRITE)
+            }
             (Op::Setxattr(op), _) => user.may(&attr(op.inode)?, WRITE),
             (Op::Removexattr(op), _) => user.may(&attr(op.inode)?, WRITE),
             // The permissions of the directories were checked above.

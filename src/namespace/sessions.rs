@@ -292,6 +292,7 @@ impl State<'_> {
             op::Op::Rename(op) => self.rename(session, op),
             op::Op::Setattr(op) => self.setattr(op),
             op::Op::Commit(op) => self.commit(id, op),
+            op::Op::Clone(op) => self.clone_range(op),
             op::Op::Setxattr(op) => self.setxattr(op),
             op::Op::Removexattr(op) => self.removexattr(op),
             op::Op::Pin(op) => self.pin_op(id, op.inode),

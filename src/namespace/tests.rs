@@ -2,6 +2,7 @@
 
 mod chunks;
 mod claims;
+mod clones;
 mod dirs;
 mod files;
 mod leases;

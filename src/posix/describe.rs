@@ -1,7 +1,9 @@
 //! The one description of each operation: which inodes it touches, and what it needs. The match has no `_` arm, so a new
 //! operation does not compile until it is described in every respect.
 
-use super::{RULES_LEASES, RULES_LOCAL_LOCKS, RULES_LOCKS, RULES_MOVES, RULES_WHITEOUTS};
+use super::{
+    RULES_CLONES, RULES_LEASES, RULES_LOCAL_LOCKS, RULES_LOCKS, RULES_MOVES, RULES_WHITEOUTS,
+};
 use crate::ids::InodeId;
 use crate::pb::op::Op;
 use crate::pb::{CreateOp, FileKind, RenameOp, RmdirOp, SetattrOp, UnlinkOp};
@@ -122,6 +124,10 @@ pub fn describe(op: &Op) -> Description<'_> {
             let space = if op.extents.is_empty() { Keeps } else { Grows };
             (one(op.inode, Touch::Content), space, free, ALWAYS)
         }
+        Op::Clone(op) if op.source == 0 => {
+            (one(op.inode, Touch::Content), Keeps, free, Some(RULES_CLONES))
+        }
+        Op::Clone(op) => (one(op.inode, Touch::Content), Grows, free, Some(RULES_CLONES)),
         Op::Setxattr(op) => {
             (one(op.inode, Touch::Attributes), Grows, root_if(is_reserved(&op.name)), ALWAYS)
         }
@@ -153,6 +159,7 @@ fn further(op: &Op) -> (&[u64], Touch) {
         Op::Rename(RenameOp { whiteout: Some(new), .. }) => {
             (std::slice::from_ref(&new.inode), Touch::Creates)
         }
+        Op::Clone(op) if op.source != 0 => (std::slice::from_ref(&op.source), Touch::Uses),
         _ => (&[], Touch::Uses),
     }
 }

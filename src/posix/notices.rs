@@ -43,6 +43,7 @@ pub fn caused(op: &Op, result: &OpResult, index: LogIndex) -> impl Iterator<Item
         }
         Op::Setattr(_)
         | Op::Commit(_)
+        | Op::Clone(_)
         | Op::Setxattr(_)
         | Op::Removexattr(_)
         | Op::MakeVolume(_) => [changed(attr), None, None, None],

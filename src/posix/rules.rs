@@ -48,3 +48,6 @@ pub const RULES_MOVES: u32 = 8;
 pub(crate) const RULES_BIRTH: u32 = 9;
 /// From these rules on, a rename can leave a whiteout.
 pub(crate) const RULES_WHITEOUTS: u32 = 9;
+
+/// From these rules on, files can share bytes, and a range of a file can become a hole.
+pub(crate) const RULES_CLONES: u32 = 10;

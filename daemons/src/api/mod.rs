@@ -6,6 +6,7 @@
 pub(crate) mod backups;
 mod channel;
 pub(crate) mod classes;
+pub(crate) mod clones;
 mod connect;
 mod convert;
 pub(crate) mod exports;

@@ -6,6 +6,7 @@ mod backup;
 mod ca;
 mod check;
 mod class;
+mod clone;
 mod events;
 mod export;
 mod file;
@@ -118,6 +119,13 @@ enum Command {
     /// Show where files are stored, and which are at risk
     #[command(subcommand)]
     File(FileCommand),
+    /// Copy a file or a tree within one mount, with all attributes; the copies share the stored bytes
+    Clone {
+        /// A file or directory; a symbolic link is not followed
+        source: PathBuf,
+        /// The new name, which must not exist
+        target: PathBuf,
+    },
     /// Write the masters' tables to a file: all names, attributes and keys, but not the bytes on the chunkservers
     Backup(backup::BackupArgs),
     /// Make a master's data directory from a backup, after those of all masters are lost
@@ -192,6 +200,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Top => wait(mounts::top(&common)),
         Command::Locks { path } => wait(mounts::locks(&common, &path)),
         Command::Stats { dir } => mounts::stats(&common, &dir),
+        Command::Clone { source, target } => clone::run(&common, &source, &target),
         Command::Manual { dir } => manual::write(&dir),
         Command::File(FileCommand::AtRisk { without }) => wait(file::at_risk(&common, &without)),
         Command::Master(command) => wait(admin::master(&common, command)),

@@ -304,8 +304,7 @@ fn space_is_allocated_at_once() {
     fallocate(&file, FallocateFlags::empty(), 0, 10).unwrap();
     assert_eq!(file.metadata().unwrap().len(), 1 << 20, "fallocate never makes a file shorter");
     assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
-    let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-    assert_eq!(fallocate(&file, punch, 0, 4096), Err(Errno::OPNOTSUPP));
+    assert_eq!(fallocate(&file, FallocateFlags::COLLAPSE_RANGE, 0, 4096), Err(Errno::OPNOTSUPP));
     let more = rustix::fs::statvfs(dir).map(|space| space.f_bfree * space.f_frsize * 2).unwrap();
     assert_eq!(fallocate(&file, FallocateFlags::empty(), 0, more), Err(Errno::NOSPC));
     drop(file);

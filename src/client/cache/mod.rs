@@ -418,6 +418,7 @@ impl Cache {
                 self.keep_names(result.attr.as_ref(), None, basis);
             }
             op::Op::Commit(_)
+            | op::Op::Clone(_)
             | op::Op::Pin(_)
             | op::Op::Unpin(_)
             | op::Op::AllocInodes(_)
@@ -498,6 +499,11 @@ impl Cache {
         let Some(file) = &mut state.file else { return };
         let (known, version) = (file.extents.change, attr.change);
         tracing::trace!(inode = attr.inode, known, version, "this mount's operation answered");
+        // The answer to a clone has no extents, and the lease of a file would keep the old ones valid.
+        let is_cloned = matches!(op, op::Op::Clone(op) if op.source != 0 && known < version);
+        if crate::guard!(CLONE_KEEPS_CACHED_EXTENTS, is_cloned) {
+            return file.extents.reset(version);
+        }
         // The map stays valid only if this operation was the single change between the two versions. An operation that
         // never raises the change counter, such as an unpin, cannot have been that change.
         if !is_own {
@@ -505,9 +511,15 @@ impl Cache {
         }
         match op {
             op::Op::Commit(commit) => file.extents.committed(commit, attr),
+            op::Op::Clone(op) if result.covered > 0 => {
+                if op.source == 0 {
+                    file.extents.set(op.off, result.covered, extents::Source::Hole);
+                }
+            }
             op::Op::Setattr(_) | op::Op::Link(_) | op::Op::Setxattr(_) | op::Op::Removexattr(_) => {
             }
             op::Op::Create(_)
+            | op::Op::Clone(_)
             | op::Op::Unlink(_)
             | op::Op::Rmdir(_)
             | op::Op::Rename(_)

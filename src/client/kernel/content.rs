@@ -473,32 +473,11 @@ impl Frontend {
         Written { outcome, call, is_held_back, tail, outdated, appended_to }
     }
 
-    /// fallocate(2) with `mode` 0 or FALLOC_FL_KEEP_SIZE. `clears_setid` tells whether it clears setuid and setgid.
-    pub async fn allocate(
-        &self,
-        call: Call,
-        handle: Handle,
-        (off, len): (u64, u64),
-        mode: i32,
-        clears_setid: bool,
-    ) -> Result<(), Errno> {
-        let changed = if clears_setid { self.client.kill_priv(handle) } else { None };
-        let outcome = self.client.allocate(handle, off, len, mode != 0).await;
-        if outcome.is_ok() && mode == 0 {
-            self.drop_old_bytes(call.ino, off.saturating_add(len)).await;
-            self.view.moves_tail(call.ino, off.saturating_add(len));
-            self.view.extends(call.ino, off.saturating_add(len), || false);
-            self.pages.upset(call.ino, call.caller.thread).await;
-        }
-        self.mode_changed(changed);
-        self.settle(call, outcome)
-    }
-
     /// Makes the kernel drop its cached attributes of a file that has lost setuid or setgid. This must happen before
     /// the write is answered, because the kernel runs programs with the setuid and setgid bits of the cached mode.
     ///
     /// During the write the kernel holds the inode's lock. Invalidating only attributes does not wait for that lock.
-    fn mode_changed(&self, changed: Option<InodeId>) {
+    pub(super) fn mode_changed(&self, changed: Option<InodeId>) {
         if let Some(ino) = changed {
             self.cache.drop_attributes(ino);
         }

@@ -17,6 +17,7 @@ mod open_pages;
 mod opening;
 mod promises;
 mod races;
+mod ranges;
 mod requests;
 mod revoking;
 mod sizes;

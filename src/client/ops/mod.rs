@@ -2,6 +2,7 @@
 
 pub mod appends;
 pub mod attributes;
+pub mod cloning;
 pub mod closing;
 pub mod commands;
 pub mod creating;

@@ -37,7 +37,8 @@ pub(crate) struct Donor {
     pub handle: Handle,
     /// The chunks that hold its bytes.
     pub chunks: BTreeSet<ChunkId>,
-    to: Destination,
+    /// Where its bytes go.
+    pub to: Destination,
     /// Bytes that are committed.
     stored: u64,
     /// The bytes after these.

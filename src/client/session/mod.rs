@@ -343,6 +343,7 @@ impl Session {
             op::Op::Rename(op) => [op.parent, op.new_parent],
             op::Op::Setattr(_)
             | op::Op::Commit(_)
+            | op::Op::Clone(_)
             | op::Op::Setxattr(_)
             | op::Op::Removexattr(_)
             | op::Op::Pin(_)

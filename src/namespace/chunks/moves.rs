@@ -8,9 +8,9 @@ use crate::errno::Errno;
 use crate::ids::{ChunkId, InodeId};
 use crate::namespace::extents::{end_of, overlapping};
 use crate::namespace::state::{Inode, Outcome, State};
-use crate::namespace::tables::{Extents, Inodes, Refs};
+use crate::namespace::tables::{Chunks, Extents, Inodes, Refs};
 use crate::pb::{self, Extent, extent::Source};
-use crate::posix::clip;
+use crate::posix::{RULES_CLONES, clip};
 use crate::tables::Read;
 
 impl State<'_> {
@@ -27,14 +27,9 @@ impl State<'_> {
         for run in &cmd.runs {
             let end =
                 run.off.checked_add(run.len).filter(|_| donor.row.donor).ok_or(Errno::EINVAL)?;
-            let key = |off| (ChunkId(run.chunk), off, InodeId(0), 0);
-            // The writer of the chunk may have extended an extent since the mover has read the references.
-            let is_inside = |row: &Result<((_, u64, _, _), pb::RefRow), _>| {
-                row.as_ref().map_or(true, |(key, row)| key.1 + row.len <= end)
-            };
-            let rows = self.db.range::<Refs>(&key(run.off), Some(&key(end))).filter(is_inside);
-            for ((_, off, inode, at), _) in
-                rows.take(most - moved).collect::<Result<Vec<_>, _>>()?
+            let class = cmd.class.filter(|_| self.rules >= RULES_CLONES);
+            for (off, inode, at) in
+                self.to_move(ChunkId(run.chunk), (run.off, end), class, most - moved)?
             {
                 let skip = if crate::guard!(MOVE_FORGETS_OFFSET, true) { off - run.off } else { 0 };
                 self.redirect((inode, at), &donor, run.donor_off.saturating_add(skip))?;
@@ -45,6 +40,33 @@ impl State<'_> {
             }
         }
         Ok(moved as u64)
+    }
+
+    /// At most `most` references that lie wholly in `[from, end)` of the chunk: the offset in the chunk, the file, and the
+    /// offset in that. With a class, only references whose bytes belong into it (rule Y3).
+    fn to_move(
+        &self,
+        chunk: ChunkId,
+        (from, end): (u64, u64),
+        class: Option<u32>,
+        most: usize,
+    ) -> Outcome<Vec<(u64, InodeId, u64)>> {
+        let (key, mut found) = (|off| (chunk, off, InodeId(0), 0), Vec::new());
+        let present = self.db.get::<Chunks>(&chunk)?.unwrap_or_default().class;
+        for row in self.db.range::<Refs>(&key(from), Some(&key(end))) {
+            let ((_, off, inode, at), row) = row?;
+            let file = self.db.get::<Inodes>(&inode)?.ok_or(Errno::EIO)?;
+            let wanted = if file.converts { file.attr.unwrap_or_default().class } else { present };
+            let stays = crate::guard!(MOVE_CONVERTS_CLONES, class.is_some_and(|it| it != wanted));
+            // The writer of the chunk may have extended an extent since the mover has read the references.
+            if off + row.len <= end && !stays {
+                found.push((off, inode, at));
+            }
+            if found.len() == most {
+                break;
+            }
+        }
+        Ok(found)
     }
 
     /// Points an extent at the donor's bytes from `from` on. It is split only where these go on in another chunk.

@@ -21,7 +21,7 @@ impl Rig {
     }
 
     /// Commits ranges of a new chunk to a file: offset in the file, length, offset in the chunk.
-    fn store(&mut self, inode: u64, ranges: &[(u64, u64, u64)]) -> u64 {
+    pub(super) fn store(&mut self, inode: u64, ranges: &[(u64, u64, u64)]) -> u64 {
         let servers = self.servers.clone();
         let chunk = self.open_chunk(self.index, &servers[..2]).unwrap();
         let extents =
@@ -32,11 +32,11 @@ impl Rig {
 
     fn move_run(&mut self, donor: u64, (chunk, off, len): (u64, u64, u64)) -> Result<u64, Errno> {
         let runs = vec![pb::MovedRun { chunk, off, len, donor_off: 0 }];
-        let outcome = self.ask(Kind::Move(pb::MoveCmd { donor, runs }));
+        let outcome = self.ask(Kind::Move(pb::MoveCmd { donor, runs, class: None }));
         Errno::check(outcome.errno).map(|()| id_of(&outcome))
     }
 
-    fn extents_of(&self, inode: u64) -> Vec<Extent> {
+    pub(super) fn extents_of(&self, inode: u64) -> Vec<Extent> {
         let rows =
             self.ns.db().range::<Extents>(&(InodeId(inode), 0), Some(&(InodeId(inode + 1), 0)));
         let plain = |extent: Extent| match extent.source {

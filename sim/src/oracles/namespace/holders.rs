@@ -177,6 +177,7 @@ pub fn needed(fs: &ModelFs, op: &Op) -> Vec<u64> {
         ],
         Op::Setattr(op) => [Some(op.inode), None, None, None],
         Op::Commit(op) => [Some(op.inode), None, None, None],
+        Op::Clone(op) => [Some(op.inode), Some(op.source), None, None],
         Op::Setxattr(op) => [Some(op.inode), None, None, None],
         Op::Removexattr(op) => [Some(op.inode), None, None, None],
         Op::Hold(op) => [Some(op.inode), None, None, None],

@@ -1,5 +1,6 @@
 //! A cluster grows large and old: repair at scale, backups, and bytes that move.
 
+mod cloned;
 mod compacted;
 mod converted;
 mod delayed_freeing;
@@ -26,6 +27,7 @@ pub(super) static SUBJECT: Subject = Subject {
         compacted::SCENARIO,
         converted::SCENARIO,
         mover_chaos::SCENARIO,
+        cloned::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

@@ -37,4 +37,16 @@ pub(super) const ALL: &[Planted] = planted! {
         "a read asks for the extents anew once for each chunk that has gone";
     AGED_BYTES_GO_BACK in [converted 2]:
         "bytes that were converted for their age count as young, and are converted back";
+    CLONE_KEEPS_BYTES_UNDER_HOLE in [cloned 4]:
+        "a clone leaves the target's old bytes where its source has a hole";
+    CLONE_MISSES_DIRTY_SOURCE in [cloned 4]:
+        "a clone is made without the bytes that the mount has not committed to its source";
+    DIRTY_BYTES_COVER_CLONE in [cloned 4]:
+        "bytes that were written before a clone or punch are committed after it";
+    CLONE_KEEPS_CACHED_EXTENTS in [cloned 4]:
+        "a mount reads the target of its own clone by the old extents";
+    CLONE_SHARES_OTHER_CLASS in [cloned 20]:
+        "a file gets bytes that are stored by another class than its own";
+    MOVE_CONVERTS_CLONES in [cloned 20]:
+        "the conversion of a file takes along the files that share its bytes";
 };

@@ -1,0 +1,91 @@
+//! Requests that change a range of a file without bringing bytes. The kernel writes the range's pages back before such a
+//! request, and drops them after its success.
+
+use super::{Call, Frontend};
+use crate::client::Handle;
+use crate::errno::Errno;
+use libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE};
+
+/// The kernel copies fewer bytes than these by itself. A clone waits for the masters, and the write of a small file
+/// mostly does not.
+const CLONED_BYTES_MIN: u64 = 256 << 10;
+
+impl Frontend {
+    /// fallocate(2). `clears_setid` tells whether it clears setuid and setgid.
+    pub async fn allocate(
+        &self,
+        call: Call,
+        handle: Handle,
+        (off, len): (u64, u64),
+        mode: i32,
+        clears_setid: bool,
+    ) -> Result<(), Errno> {
+        let (keep_size, client) = (mode & FALLOC_FL_KEEP_SIZE != 0, &self.client);
+        let mut changed = None;
+        let outcome = match mode & !FALLOC_FL_KEEP_SIZE {
+            0 => {
+                changed = if clears_setid { client.kill_priv(handle) } else { None };
+                client.allocate(handle, off, len, keep_size).await
+            }
+            FALLOC_FL_PUNCH_HOLE | FALLOC_FL_ZERO_RANGE => {
+                changed = Some(call.ino).filter(|_| clears_setid && self.has_setid(call));
+                let punched = client.punch(handle, (off, len), keep_size, clears_setid).await;
+                self.drop_if_unknown(call, punched).await
+            }
+            _ => Err(Errno::EOPNOTSUPP),
+        };
+        if outcome.is_ok() && !keep_size {
+            self.reaches(call, off.saturating_add(len)).await;
+        }
+        self.mode_changed(changed);
+        self.settle(call, outcome)
+    }
+
+    /// copy_file_range(2) into the file of the call, from and to an open file and an offset. Returns the number of bytes.
+    /// After EXDEV and EOPNOTSUPP the kernel copies by reads and writes.
+    pub async fn copy_range(
+        &self,
+        call: Call,
+        from: (Handle, u64),
+        to: (Handle, u64),
+        len: u64,
+        clears_setid: bool,
+    ) -> Result<u64, Errno> {
+        let size = self.client.handles.get(from.0)?.inode.lock().size();
+        // The kernel splits the copy of a large file, so its last part may be small.
+        let ends_large_file = size >= CLONED_BYTES_MIN && from.1.saturating_add(len) >= size;
+        if len < CLONED_BYTES_MIN && !ends_large_file {
+            return self.settle(call, Err(Errno::EXDEV));
+        }
+        let changed = Some(call.ino).filter(|_| clears_setid && self.has_setid(call));
+        let cloned = self.client.clone_range(from, to, len, clears_setid).await;
+        let outcome = self.drop_if_unknown(call, cloned).await;
+        if let Ok(done @ 1..) = outcome {
+            self.reaches(call, to.1.saturating_add(done)).await;
+        }
+        self.mode_changed(changed);
+        self.settle(call, outcome)
+    }
+
+    fn has_setid(&self, call: Call) -> bool {
+        let attr = self.client.known_attr(call.ino);
+        attr.is_none_or(|attr| attr.mode & (libc::S_ISUID | libc::S_ISGID) != 0)
+    }
+
+    /// Drops the file's pages after an error that may have come when a part of the range was changed already.
+    async fn drop_if_unknown<T>(&self, call: Call, outcome: Result<T, Errno>) -> Result<T, Errno> {
+        if outcome.as_ref().is_err_and(|errno| !matches!(*errno, Errno::EXDEV | Errno::EOPNOTSUPP))
+        {
+            self.pages.drop_all(call.ino).await;
+        }
+        outcome
+    }
+
+    /// Must be called before the kernel learns that the file has at least `size` bytes now.
+    async fn reaches(&self, call: Call, size: u64) {
+        self.drop_old_bytes(call.ino, size).await;
+        self.view.moves_tail(call.ino, size);
+        self.view.extends(call.ino, size, || false);
+        self.pages.upset(call.ino, call.caller.thread).await;
+    }
+}

@@ -1,0 +1,102 @@
+//! Changes of a range of a file that store no bytes: the range gets the extents of another one, or becomes a hole. The
+//! masters must have all that was written before, and no program is answered early (rule Y1).
+
+use crate::client::Client;
+use crate::client::handles::OpenFile;
+use crate::client::handles::reported_errors::Reporter;
+use crate::client::session::Operation;
+use crate::client::types::Handle;
+use crate::errno::Errno;
+use crate::ids::NthSession;
+use crate::pb::{CloneOp, op::Op};
+use crate::posix::RULES_CLONES;
+
+impl Client {
+    /// copy_file_range(2): makes `len` bytes of the open file `to` share those of `from`, each from its offset on. With
+    /// `kill_priv` the target loses setuid and setgid. Returns the number of bytes, which is smaller at the end of the
+    /// source, and before bytes for which the next call fails.
+    ///
+    /// - EXDEV: the caller must copy the bytes, because they belong to another volume or class, or have too many extents.
+    /// - EOPNOTSUPP: older masters are in the group.
+    /// - EINVAL: the ranges overlap in one file.
+    pub async fn clone_range(
+        &self,
+        (from, source_off): (Handle, u64),
+        (to, off): (Handle, u64),
+        mut len: u64,
+        kill_priv: bool,
+    ) -> Result<u64, Errno> {
+        let (source, target) = (self.handles.get(from)?, self.handles.get(to)?);
+        if !source.readable() {
+            return Err(Errno::EBADF);
+        }
+        let session = self.prepare_range(&target).await?;
+        source.check_lock(|| session)?;
+        if crate::guard!(CLONE_MISSES_DIRTY_SOURCE, true) {
+            self.writeback.commit_all(&source.inode).await?;
+        }
+        if source.inode.id == target.inode.id {
+            // The first steps may move the end of the source.
+            self.refresh_size(&source.inode).await?;
+            len = len.min(source.inode.lock().size().saturating_sub(source_off));
+        }
+        let (inode, source) = (target.inode.id.get(), source.inode.id.get());
+        let op = CloneOp { inode, off, len, source, source_off, keep_size: false, kill_priv };
+        match self.cover(session, op).await {
+            (0, Err(errno)) => Err(errno),
+            (done, _) => Ok(done),
+        }
+    }
+
+    /// fallocate(2) with `FALLOC_FL_PUNCH_HOLE` or `FALLOC_FL_ZERO_RANGE`: makes `len` bytes from `off` on a hole. The file
+    /// grows to the hole's end, unless `keep_size` is set. After an error the beginning of the range may be a hole.
+    /// EOPNOTSUPP while older masters are in the group.
+    pub async fn punch(
+        &self,
+        handle: Handle,
+        (off, len): (u64, u64),
+        keep_size: bool,
+        kill_priv: bool,
+    ) -> Result<(), Errno> {
+        let open = self.handles.get(handle)?;
+        let (session, inode) = (self.prepare_range(&open).await?, open.inode.id.get());
+        let op = CloneOp { inode, off, len, keep_size, kill_priv, ..CloneOp::default() };
+        self.cover(session, op).await.1
+    }
+
+    /// Commits what was written to the file, which would otherwise replace the new range later. Returns the session that
+    /// has these bytes.
+    async fn prepare_range(&self, open: &OpenFile) -> Result<NthSession, Errno> {
+        if !open.writable() {
+            return Err(Errno::EBADF);
+        }
+        if self.session.rules() < RULES_CLONES {
+            return Err(Errno::EOPNOTSUPP);
+        }
+        let session = self.session.for_writing().await?;
+        open.check_lock(|| session)?;
+        if crate::guard!(DIRTY_BYTES_COVER_CLONE, true)
+            && let Err(errno) = self.writeback.commit_all(&open.inode).await
+        {
+            // This call reports the failure, so that a later fsync does not repeat it.
+            return open.failure(&open.inode.lock(), Reporter::SyncOrWrite).and(Err(errno));
+        }
+        open.inode.lock().end_own_cut();
+        Ok(session)
+    }
+
+    /// Repeats the operation for the rest of its range. Returns how many bytes are done, and why the rest is not.
+    async fn cover(&self, session: NthSession, op: CloneOp) -> (u64, Result<(), Errno>) {
+        let mut done = 0;
+        while done < op.len {
+            let (off, source_off) = (op.off + done, op.source_off + done);
+            let rest = Op::Clone(CloneOp { off, source_off, len: op.len - done, ..op });
+            match self.session.run(Operation::of(session, rest)).await {
+                Ok(result) if result.covered == 0 => break,
+                Ok(result) => done += result.covered,
+                Err(errno) => return (done, Err(errno)),
+            }
+        }
+        (done, Ok(()))
+    }
+}

@@ -1,0 +1,101 @@
+//! Clones: a range of a file gets the extents of another range, or none (rules Y1 and Y2).
+//!
+//! A clone refers only to bytes to which its source refers at that moment. So it revives no chunk and no hole, and leaves
+//! every map of holes valid.
+
+use super::extents::{live_extents, overlapping};
+use super::files::vet_regular;
+use super::state::{Inode, Outcome, State};
+use super::tables::Chunks;
+use crate::errno::Errno;
+use crate::guard;
+use crate::ids::ChunkId;
+use crate::limits::FILE_BYTES_MAX;
+use crate::pb::{CloneOp, CommitOp, Extent, OpResult, extent::Source};
+use crate::posix::{RULES_CLONES, clip};
+use crate::tables::Read;
+
+impl State<'_> {
+    /// Carries out as much of the operation as one command may (rule A9).
+    pub fn clone_range(&mut self, op: &CloneOp) -> Outcome<OpResult> {
+        if self.rules < RULES_CLONES || (op.keep_size && op.source != 0) {
+            return Err(Errno::EINVAL.into());
+        }
+        let mut file = self.unheld(op.inode)?;
+        vet_regular(&file)?;
+        let most = self.limits.purge_extents.max(1) as usize;
+        let (len, found) =
+            if op.source == 0 { (op.len, Vec::new()) } else { self.shared(&file, op, most)? };
+        if len == 0 {
+            return Ok(OpResult { attr: Some(file.attr), ..OpResult::default() });
+        }
+        let end =
+            op.off.checked_add(len).filter(|end| *end <= FILE_BYTES_MAX).ok_or(Errno::EFBIG)?;
+        let replaced = overlapping(self.db, file.id(), (op.off, end), most + 1)?;
+        let end = replaced.get(most).map_or(end, |next| next.file_off);
+        let covered = end - op.off;
+        crate::maybe!(covered < len, "clone stops at the bound of replaced extents");
+        let source_end = op.source_off.saturating_add(covered);
+        let moved = |extent: &Extent| {
+            let part = clip(extent, op.source_off, source_end);
+            Extent { file_off: part.file_off - op.source_off + op.off, ..part }
+        };
+        let pieces: Vec<Extent> =
+            found.iter().take_while(|extent| extent.file_off < source_end).map(moved).collect();
+        if !self.has_room(&file, (op.off, end), &pieces)? {
+            // A copy needs fewer extents, and puts no bytes inline that do not fit there.
+            return Err(if op.source == 0 { Errno::EFBIG } else { Errno::EXDEV }.into());
+        }
+        if op.source == 0 || guard!(CLONE_KEEPS_BYTES_UNDER_HOLE, true) {
+            self.clear_range(&mut file, (op.off, end))?;
+        }
+        for piece in pieces {
+            self.place(&mut file, piece)?;
+        }
+        let size_at_least = if op.keep_size { 0 } else { end };
+        let commit = CommitOp { size_at_least, kill_priv: op.kill_priv, ..CommitOp::default() };
+        Ok(OpResult { covered, ..self.save_content(file, &commit)? })
+    }
+
+    /// How many bytes of the source's range `file` may get at once, and at most `most` extents that overlap these bytes.
+    fn shared(&self, file: &Inode, op: &CloneOp, most: usize) -> Outcome<(u64, Vec<Extent>)> {
+        let source = self.unheld(op.source)?;
+        vet_regular(&source)?;
+        let (from, len) =
+            (op.source_off, op.len.min(source.attr.size.saturating_sub(op.source_off)));
+        if op.source == op.inode && op.off.abs_diff(from) < len {
+            return Err(Errno::EINVAL.into());
+        }
+        // A ticket opens a whole replica, so a chunk holds bytes of one volume only.
+        if source.attr.volume != file.attr.volume {
+            return Err(Errno::EXDEV.into());
+        }
+        let mut found = live_extents(self.db, &source, (from, from + len), most + 1)?;
+        let mut taken = 0;
+        while taken < found.len().min(most) && self.fits_class(file, &found[taken])? {
+            taken += 1;
+        }
+        let end = found.get(taken).map_or(from + len, |next| next.file_off.max(from));
+        found.truncate(taken);
+        if end == from && len > 0 { Err(Errno::EXDEV.into()) } else { Ok((end - from, found)) }
+    }
+
+    /// Whether the extent's bytes are stored as the file's own writes would be.
+    fn fits_class(&self, file: &Inode, extent: &Extent) -> Outcome<bool> {
+        let Some(Source::Chunk(range)) = &extent.source else { return Ok(true) };
+        let chunk = self.db.get::<Chunks>(&ChunkId(range.chunk))?.ok_or(Errno::EIO)?;
+        Ok(!guard!(CLONE_SHARES_OTHER_CLASS, chunk.class != file.attr.class))
+    }
+
+    /// Whether the file stays within its bounds, or at least does not grow, if these pieces replace the range.
+    fn has_room(&self, file: &Inode, range: (u64, u64), pieces: &[Extent]) -> Outcome<bool> {
+        let (fewer, freed) = self.displaced(file, range, &mut { usize::MAX })?;
+        let is_inline = |piece: &&Extent| matches!(piece.source, Some(Source::Inline(_)));
+        let added: u64 = pieces.iter().filter(is_inline).map(|piece| piece.len).sum();
+        let (row, limits) = (&file.row, &self.limits);
+        let extents = (row.extents + pieces.len() as u64).saturating_sub_signed(fewer);
+        Ok(extents <= limits.extents_max.max(row.extents)
+            && row.inline_bytes + added - freed
+                <= limits.inline_total_bytes_max.max(row.inline_bytes))
+    }
+}
