@@ -8,7 +8,7 @@ use crate::shared::{Shared, attr, attr_with_birth, created, done, entry, opened,
 use bytes::Bytes;
 use fuser::*;
 use mooseng::client::kernel::{Call, Caller, Request as Kind};
-use mooseng::client::{Handle, NewFile, NewNode};
+use mooseng::client::{Handle, NewFile, NewNode, with_umask};
 use mooseng::pb::FileKind;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -56,7 +56,9 @@ impl Filesystem for MooseFilesystem {
             self.shared.frontend.allow_expiry();
         }
         let checked_reads = self.shared.frontend.needs_checked_reads();
-        let _ = self.shared.granted.set(init::negotiate(config, self.shared.locks, checked_reads));
+        let acls = self.shared.client.grant().all_as.is_none();
+        let granted = init::negotiate(config, self.shared.locks, checked_reads, acls);
+        let _ = self.shared.granted.set(granted);
         Ok(())
     }
 
@@ -132,14 +134,14 @@ impl Filesystem for MooseFilesystem {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         rdev: u32,
         Owner { uid, gid }: Owner,
         reply: ReplyEntry,
     ) {
         let call = self.begin(request, parent, Kind::Mknod);
         let Some(kind) = kind_of_mode(mode) else { return reply.error(Errno::EINVAL) };
-        let new = NewNode { kind, mode: mode & 0o7777, uid, gid, rdev };
+        let new = NewNode { kind, mode: with_umask(mode, umask), uid, gid, rdev };
         let name = bytes(name);
         self.spawn_for(call, (reply, entry), move |shared| async move {
             shared.frontend.mknod(call, &name, new).await
@@ -152,12 +154,13 @@ impl Filesystem for MooseFilesystem {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         Owner { uid, gid }: Owner,
         reply: ReplyEntry,
     ) {
         let call = self.begin(request, parent, Kind::Mkdir);
-        let new = NewNode { kind: FileKind::Directory, mode: mode & 0o7777, uid, gid, rdev: 0 };
+        let new =
+            NewNode { kind: FileKind::Directory, mode: with_umask(mode, umask), uid, gid, rdev: 0 };
         let name = bytes(name);
         self.spawn_for(call, (reply, entry), move |shared| async move {
             shared.frontend.mkdir(call, &name, new).await
@@ -506,14 +509,14 @@ impl Filesystem for MooseFilesystem {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         flags: i32,
         _kills_setid: bool,
         Owner { uid, gid }: Owner,
         reply: ReplyCreate,
     ) {
         let call = self.begin(request, parent, Kind::Create);
-        let new = NewFile { mode: mode & 0o7777, uid, gid, flags };
+        let new = NewFile { mode: with_umask(mode, umask), uid, gid, flags };
         let name = bytes(name);
         self.spawn_for(call, (reply, created), move |shared| async move {
             shared.frontend.create(call, &name, new).await
@@ -525,14 +528,14 @@ impl Filesystem for MooseFilesystem {
         request: &Request,
         parent: INodeNo,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         flags: i32,
         _kills_setid: bool,
         Owner { uid, gid }: Owner,
         reply: ReplyCreate,
     ) {
         let call = self.begin(request, parent, Kind::Create);
-        let new = NewFile { mode: mode & 0o7777, uid, gid, flags };
+        let new = NewFile { mode: with_umask(mode, umask), uid, gid, flags };
         self.spawn_for(call, (reply, created), move |shared| async move {
             shared.frontend.create_nameless(call, new).await
         });

@@ -13,7 +13,8 @@ const MAX_BACKGROUND: u16 = 64;
 ///   changes of other mounts.
 /// - With FUSE_ASYNC_DIO, the kernel splits a large append into requests that it sends all at once. The mount's threads
 ///   would append these parts in any order.
-const WANTED: [InitFlags; 7] = [
+const WANTED: [InitFlags; 8] = [
+    InitFlags::FUSE_DONT_MASK,
     InitFlags::FUSE_EXPORT_SUPPORT,
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     InitFlags::FUSE_PARALLEL_DIROPS,
@@ -34,14 +35,22 @@ const LOCKS: [InitFlags; 2] = [InitFlags::FUSE_POSIX_LOCKS, InitFlags::FUSE_FLOC
 /// With this the kernel checks the attributes before each read. That costs a file its pages after each write of this mount.
 const CHECKED_READS: InitFlags = InitFlags::FUSE_AUTO_INVAL_DATA;
 
-/// Requests the features and limits above, [`LOCKS`] and [`CHECKED_READS`] only if their flags are set. Returns what the kernel granted, for
-/// [`crate::STATS`].
-pub(crate) fn negotiate(config: &mut KernelConfig, locks: bool, checked_reads: bool) -> Granted {
+/// With this the kernel evaluates ACLs. It then checks all permissions, which it must not where all users count as one.
+const ACLS: InitFlags = InitFlags::FUSE_POSIX_ACL;
+
+/// Requests the features and limits above, [`LOCKS`], [`CHECKED_READS`] and [`ACLS`] only if their flags are set. Returns
+/// what the kernel granted, for [`crate::STATS`].
+pub(crate) fn negotiate(
+    config: &mut KernelConfig,
+    locks: bool,
+    checked_reads: bool,
+    acls: bool,
+) -> Granted {
     // fuser requests these by itself.
     let mut granted = InitFlags::FUSE_ASYNC_READ | InitFlags::FUSE_BIG_WRITES;
     granted |= config.capabilities() & InitFlags::FUSE_MAX_PAGES;
     let chosen = LOCKS.into_iter().filter(|_| locks).chain(checked_reads.then_some(CHECKED_READS));
-    for flag in WANTED.into_iter().chain(chosen) {
+    for flag in WANTED.into_iter().chain(chosen).chain(acls.then_some(ACLS)) {
         match config.add_capabilities(flag) {
             Ok(()) => granted |= flag,
             Err(_) => tracing::info!("this kernel lacks {flag:?}; the mount works without it"),

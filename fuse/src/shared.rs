@@ -111,7 +111,12 @@ pub(crate) fn done(reply: ReplyEmpty, outcome: Result<(), Errno>) {
 
 pub(crate) fn entry(reply: ReplyEntry, outcome: Result<Cacheable, Errno>) {
     match outcome {
-        Ok(found) => reply.entry(&found.ttl, &file_attr(&found.attr), GENERATION),
+        Ok(found) => reply.entry_with_ttls(
+            &found.ttl_beside_name(),
+            &found.ttl,
+            &file_attr(&found.attr),
+            GENERATION,
+        ),
         Err(error) => reply.error(errno(error)),
     }
 }

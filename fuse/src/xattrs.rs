@@ -1,7 +1,7 @@
 //! Requests about extended attributes. The client has those of files; the mount itself answers those that
 //! [`xattrs`] names.
 
-use crate::callers::{CAP_SYS_ADMIN, capable};
+use crate::callers::{CAP_FSETID, CAP_SYS_ADMIN, capable, groups};
 use crate::filesystem::{MooseFilesystem, bytes};
 use crate::shared::{done, xattr};
 use bytes::Bytes;
@@ -38,6 +38,16 @@ impl MooseFilesystem {
                 };
                 return self.spawn_for(call, (reply, done), move |shared| async move {
                     shared.frontend.settle(call, shared.client.convert(call.ino, class).await)
+                });
+            }
+            Ok(Set::Acl) => {
+                let (name, value) = (bytes(name), Bytes::copy_from_slice(value));
+                let keeps_setgid = move |gid| {
+                    capable(call.caller, CAP_FSETID)
+                        || groups(call.caller).is_some_and(|all| all.contains(&gid))
+                };
+                return self.spawn_for(call, (reply, done), move |shared| async move {
+                    shared.frontend.set_acl(call, (&name, &value), keeps_setgid).await
                 });
             }
             Ok(Set::Stored) => {}

@@ -34,7 +34,7 @@ const CELL_WORDS_MAX: usize = 25;
 /// The pages that state the rules of the protocol.
 const RULES_PAGES: [&str; 4] = [
     "docs/internals/rules.md",
-    "docs/internals/clone-rules.md",
+    "docs/internals/file-rules.md",
     "docs/internals/sharing-rules.md",
     "docs/internals/upkeep-rules.md",
 ];

@@ -1,6 +1,6 @@
 //! Builds the operations that the masters get for the parameters of a call.
 
-use crate::client::types::{NewNode, SetAttr, SetTime};
+use crate::client::types::{NewNode, SetAttr, SetTime, UMASKED_SHIFT};
 use crate::ids::InodeId;
 use crate::pb;
 use crate::pb::op::Op;
@@ -18,7 +18,8 @@ pub fn create_op(
         parent: parent.get(),
         name: Bytes::copy_from_slice(name),
         kind: new.kind.into(),
-        mode: new.mode,
+        mode: new.mode & 0o7777,
+        umasked: new.mode >> UMASKED_SHIFT,
         uid: new.uid,
         gid: new.gid,
         rdev: new.rdev,

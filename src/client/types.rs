@@ -122,10 +122,19 @@ pub struct OldPages {
     pub after: Duration,
 }
 
+/// Where [`with_umask`] keeps the bits that the umask takes.
+pub(super) const UMASKED_SHIFT: u32 = 16;
+
+/// The mode of a new inode, whose umask counts unless its directory has a default ACL.
+pub fn with_umask(mode: u32, umask: u32) -> u32 {
+    let taken = mode & umask & 0o777;
+    (mode & 0o7777 & !taken) | (taken << UMASKED_SHIFT)
+}
+
 /// A regular file to create and open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NewFile {
-    /// Permission bits after umask.
+    /// Permission bits after umask, or the result of [`with_umask`].
     pub mode: u32,
     /// Owner.
     pub uid: u32,
@@ -140,7 +149,7 @@ pub struct NewFile {
 pub struct NewNode {
     /// Its type.
     pub kind: pb::FileKind,
-    /// Permission bits after umask.
+    /// Permission bits after umask, or the result of [`with_umask`].
     pub mode: u32,
     /// Owner.
     pub uid: u32,

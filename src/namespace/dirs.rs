@@ -56,7 +56,7 @@ impl State<'_> {
             return Ok(OpResult { errno, attr, parent: Some(dir.attr), ..OpResult::default() });
         }
         self.vet_new_inode(session, op.inode)?;
-        let mut inode = Inode::from_row(effects::new_inode(&dir.attr, op, self.at)?);
+        let mut inode = self.new_inode(&dir, op)?;
         self.vet_class(op.class)?;
         let content = Content { extents: &op.extents, epochs: &op.epochs, size: op.size };
         let chunks = self.vet_content(SessionId(session.id), &inode, &content)?;
@@ -86,7 +86,7 @@ impl State<'_> {
         }
         self.vet_new_inode(session, op.inode)?;
         self.vet_class(op.class)?;
-        let mut inode = Inode::from_row(effects::new_inode(&dir.attr, op, self.at)?);
+        let mut inode = self.new_inode(&dir, op)?;
         (inode.attr.nlink, inode.row.linkable, inode.row.donor) = (0, !op.donor, op.donor);
         self.pin(SessionId(session.id), &mut inode)?;
         note_used(session, op.inode);

@@ -52,7 +52,7 @@ use crate::errno::Errno;
 use crate::ids::{LogIndex, Term};
 use crate::limits::Limits;
 use crate::pb::{self, outcome, proposal};
-use crate::posix::{RULES_COPIES, RULES_MONITOR, RULES_MOVES, RULES_UPKEEP};
+use crate::posix::{RULES_ACLS, RULES_COPIES, RULES_MONITOR, RULES_MOVES, RULES_UPKEEP};
 use crate::tables::{Db, Read, TableError};
 use state::{Outcome, State, settle};
 use std::sync::Arc;
@@ -168,6 +168,10 @@ impl State<'_> {
             }
             Kind::Move(_) if self.rules < RULES_MOVES => return Err(Errno::EINVAL.into()),
             Kind::Move(cmd) => Reply::Id(self.move_runs(cmd)?),
+            Kind::AllowAcls(_) if self.rules < RULES_ACLS => return Err(Errno::EINVAL.into()),
+            Kind::AllowAcls(volume) => {
+                return self.raise_acls(*volume, pb::Acls::Allowed).map(|()| None);
+            }
             Kind::Upkeep(cmd) => return self.upkeep(cmd).map(|()| None),
             Kind::InheritReplicas(cmd) => Reply::Id(self.inherit_replicas(cmd)?),
             Kind::Monitor(cmd) => return self.monitor(cmd).map(|()| None),

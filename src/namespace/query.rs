@@ -15,7 +15,7 @@ use crate::pb::{
     NamesResult, QueryResult, ReaddirResult, ServerAddr, ServerState, StatfsResult, extent::Source,
     query, query_result,
 };
-use crate::posix::RULES_LOCAL_LOCKS;
+use crate::posix::{RULES_LOCAL_LOCKS, acl};
 use crate::tables::{Read, TableError};
 use std::collections::BTreeMap;
 
@@ -264,6 +264,10 @@ fn chunks_of(read: &impl Read, extents: &[Extent]) -> Outcome<Vec<ChunkInfo>> {
 fn getxattr(asker: Asker, read: &impl Read, q: &pb::GetxattrQuery) -> Outcome<bytes::Bytes> {
     vet_xattr_name(&q.name)?;
     let inode = asker.inode(read, InodeId(q.inode))?;
+    if acl::is_acl(&q.name) {
+        let value = if q.name == acl::ACCESS { inode.row.acl } else { inode.row.default_acl };
+        return if value.is_empty() { Err(Errno::ENODATA.into()) } else { Ok(value) };
+    }
     if inode.row.xattrs == 0 {
         return Err(Errno::ENODATA.into());
     }

@@ -102,7 +102,7 @@ impl State<'_> {
             return Err(Errno::EINVAL.into());
         }
         self.vet_new_inode(session, new.inode)?;
-        Ok(Some(Inode::from_row(effects::new_inode(&dir.attr, &effects::as_create(new), self.at)?)))
+        self.new_inode(dir, &effects::as_create(new)).map(Some)
     }
 
     /// Writes both directories, which have so many more subdirectories now. Returns their attributes.

@@ -1,5 +1,7 @@
 //! Checks operations and queries against the grant of their export (rule H4), by the permissions of [`crate::posix::rights`].
 
+mod acls;
+
 use super::leases::is_held;
 use super::query_by;
 use super::state::{Outcome, State, inode, settle};
@@ -7,8 +9,9 @@ use super::tables::Refs;
 use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{ChunkId, InodeId, SessionId};
-use crate::pb::{self, Attr, Grant, op::Op, query::Query, query_result};
-use crate::posix::rights::{READ, SEARCH, User, WRITE, refuse_if, subject};
+use crate::pb::{self, Grant, op::Op, query::Query, query_result};
+use crate::posix::acl::is_acl;
+use crate::posix::rights::{Guarded, READ, SEARCH, User, WRITE, refuse_if, subject};
 use crate::posix::{RULES_GUARDS, Target, Touch, touched};
 use crate::tables::{Read, TableError};
 use bytes::Bytes;
@@ -49,9 +52,9 @@ impl State<'_> {
 
     fn vet_user(&self, user: User, op: &Op) -> Outcome<()> {
         // The holder of an inode may have changed its mode without the masters.
-        let attr = |id: u64| -> Outcome<Attr> {
-            let attr = self.inode(id)?.attr;
-            Ok(if user.is_bound_by(&attr) { self.unheld(id)?.attr } else { attr })
+        let attr = |id: u64| -> Outcome<Guarded> {
+            let attr = self.inode(id)?.guarded();
+            Ok(if user.is_bound_by(&attr) { self.unheld(id)?.guarded() } else { attr })
         };
         if let Op::Create(pb::CreateOp { nameless: true, parent, .. }) = op {
             user.may(&attr(*parent)?, WRITE | SEARCH)?;
@@ -69,7 +72,7 @@ impl State<'_> {
                         continue;
                     }
                     let Some(entry) = self.dentry(&dir, name)? else { continue };
-                    user.may_unname(&dir.attr, &self.inode(entry.inode)?.attr, moves)?;
+                    user.may_unname(&dir.attr, &self.inode(entry.inode)?.guarded(), moves)?;
                 }
                 _ => {}
             }
@@ -94,6 +97,7 @@ impl State<'_> {
                 }
                 user.may_use(&attr(op.inode)?, WRITE)
             }
+            (Op::SetAcl(op), _) => user.may_set_acl(&attr(op.inode)?.attr),
             (Op::Setxattr(op), _) => user.may(&attr(op.inode)?, WRITE),
             (Op::Removexattr(op), _) => user.may(&attr(op.inode)?, WRITE),
             // The permissions of the directories were checked above.
@@ -131,9 +135,9 @@ pub fn query_within(
     match &mut result.result {
         Some(query_result::Result::Readdir(listing)) if at_root => listing.parent = grant.volume,
         Some(query_result::Result::Extents(found)) => {
-            let is_unreadable =
-                |user: User| found.attr.is_some_and(|attr| !user.may_have_bytes(&attr));
-            if grant.caller(false).is_some_and(is_unreadable) {
+            if let Some((user, id)) = grant.caller(false).zip(subject(kind))
+                && !may_have_bytes(user, read, id)?
+            {
                 conceal(found);
             }
         }
@@ -198,21 +202,26 @@ fn may_read_chunk(
     for row in read.range::<Refs>(&first(chunk.id), Some(&first(chunk.id + 1))).take(*refs_left) {
         *refs_left -= 1;
         let ((_, _, file, _), _) = row?;
-        if settle(inode(read, file))?.is_ok_and(|file| user.may_have_bytes(&file.attr)) {
+        if may_have_bytes(user, read, file)? {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
+fn may_have_bytes(user: User, read: &impl Read, file: InodeId) -> Result<bool, TableError> {
+    Ok(settle(inode(read, file))?.is_ok_and(|file| user.may_have_bytes(&file.guarded())))
+}
+
 fn vet_query(grant: &Grant, read: &impl Read, query: &Query, by_root: bool) -> Outcome<()> {
     let Some(id) = subject(query) else { return Ok(()) };
-    let attr = inode(read, id)?.attr;
+    let attr = inode(read, id)?.guarded();
     refuse_if(guard!(OTHER_VOLUME_QUERIED, !grant.covers(read, attr.volume)?), Errno::ESTALE)?;
     let Some(user) = grant.caller(by_root) else { return Ok(()) };
     Ok(match query {
         Query::Lookup(_) => user.may(&attr, SEARCH),
         Query::Readdir(_) => user.may_use(&attr, READ),
+        Query::Getxattr(query) if is_acl(&query.name) => Ok(()),
         Query::Getxattr(query) if !query.name.starts_with(b"security.") => user.may(&attr, READ),
         // A mount asks for the extents at each open, also to write the file.
         Query::Extents(_) if !user.may_have_bytes(&attr) => user.may(&attr, WRITE),

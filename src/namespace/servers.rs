@@ -47,6 +47,9 @@ impl State<'_> {
         self.counters.next_inode = self.counters.next_inode.max(ROOT.get() + 1);
         self.put_class_row(0, DEFAULT_CLASS, cmd.default_layout, (None, None))?;
         self.make_root()?;
+        if self.rules >= crate::posix::RULES_ACLS {
+            self.raise_acls(0, pb::Acls::Allowed)?;
+        }
         Ok(cmd.cluster_epoch)
     }
 

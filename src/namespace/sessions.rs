@@ -11,8 +11,8 @@ use crate::errno::Errno;
 use crate::guard;
 use crate::ids::{ChunkId, InodeId, Seq, SessionId};
 use crate::pb::{self, BatchReply, OpResult, SessionRow, op};
-use crate::posix::RULES_LEASES;
 use crate::posix::effects::Moment;
+use crate::posix::{RULES_ACLS, RULES_LEASES};
 use crate::tables::Read;
 
 impl State<'_> {
@@ -35,7 +35,11 @@ impl State<'_> {
             let export = self.db.get::<Exports>(&cmd.export.clone().into_bytes())?;
             grant = Some(export.ok_or(Errno::EACCES)?.grant.unwrap_or_default());
         }
+        if cmd.ignores_acls && self.reaches_acls(&grant.unwrap_or_default())? {
+            return Err(Errno::EPERM.into());
+        }
         let mut session = SessionRow {
+            acls: self.rules >= RULES_ACLS && !cmd.ignores_acls,
             id: self.next_id(),
             export: cmd.export.clone(),
             grant,
@@ -295,6 +299,7 @@ impl State<'_> {
             op::Op::Clone(op) => self.clone_range(op),
             op::Op::Setxattr(op) => self.setxattr(op),
             op::Op::Removexattr(op) => self.removexattr(op),
+            op::Op::SetAcl(op) => self.set_acl(op),
             op::Op::Pin(op) => self.pin_op(id, op.inode),
             op::Op::Unpin(op) => self.unpin_op(id, op.inode),
             op::Op::AllocInodes(op) => Ok(self.alloc_inodes(session, op)),

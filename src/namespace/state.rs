@@ -7,6 +7,7 @@ use crate::ids::{InodeId, LogIndex, SessionId, Term};
 use crate::limits::{Limits, NAME_BYTES_MAX};
 use crate::pb::{self, ApplyLimits, Attr, FileKind, InodeRow};
 use crate::posix::effects::Moment;
+use crate::posix::rights::Guarded;
 use crate::posix::{RULES_LEASES, RULES_LINGER};
 use crate::tables::{Db, Read, TableError};
 
@@ -68,6 +69,10 @@ impl Inode {
 
     pub fn is_dir(&self) -> bool {
         self.attr.kind() == FileKind::Directory
+    }
+
+    pub fn guarded(self) -> Guarded {
+        Guarded { attr: self.attr, acl: self.row.acl }
     }
 
     /// Whether the inode has neither a name nor a pin, and so waits to be purged.

@@ -1,5 +1,6 @@
 //! Unit tests of the state machine. They apply commands one by one, as a master applies its log.
 
+mod acls;
 mod chunks;
 mod claims;
 mod clones;

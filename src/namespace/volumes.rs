@@ -13,7 +13,7 @@ use crate::tables::{Read, TableError};
 const DEPTH_MAX: usize = 16;
 
 /// The volume and those around it, from the inside out.
-fn outwards(read: &impl Read, mut volume: u64) -> Result<Vec<u64>, TableError> {
+pub(super) fn outwards(read: &impl Read, mut volume: u64) -> Result<Vec<u64>, TableError> {
     let mut all = Vec::new();
     while volume != 0 && all.len() < DEPTH_MAX {
         all.push(volume);
@@ -45,8 +45,14 @@ impl State<'_> {
             if outwards(self.db, dir.attr.volume)?.len() >= DEPTH_MAX {
                 return Err(Errno::ELOOP.into());
             }
-            let row =
-                pb::VolumeRow { volume: op.inode, parent: dir.attr.volume, path: op.path.clone() };
+            let has_acl = dir.attr.has_acl() || dir.attr.default_acl.is_some();
+            let acls = if has_acl { pb::Acls::Used } else { pb::Acls::Unspecified }.into();
+            let row = pb::VolumeRow {
+                volume: op.inode,
+                parent: dir.attr.volume,
+                path: op.path.clone(),
+                acls,
+            };
             self.db.put::<Volumes>(&dir.id(), &row)?;
             dir.attr.volume = op.inode;
             self.at.touch(&mut dir.attr);

@@ -2,7 +2,8 @@
 //! operation does not compile until it is described in every respect.
 
 use super::{
-    RULES_CLONES, RULES_LEASES, RULES_LOCAL_LOCKS, RULES_LOCKS, RULES_MOVES, RULES_WHITEOUTS,
+    RULES_ACLS, RULES_CLONES, RULES_LEASES, RULES_LOCAL_LOCKS, RULES_LOCKS, RULES_MOVES,
+    RULES_WHITEOUTS,
 };
 use crate::ids::InodeId;
 use crate::pb::op::Op;
@@ -113,12 +114,8 @@ pub fn describe(op: &Op) -> Description<'_> {
         }
         Op::Setattr(op) => {
             let touch = if op.size.is_some() { Touch::Content } else { Touch::Attributes };
-            (
-                one(op.inode, touch),
-                Keeps,
-                to_set(op),
-                if op.converts { Some(RULES_MOVES) } else { ALWAYS },
-            )
+            let rules = if op.converts { Some(RULES_MOVES) } else { ALWAYS };
+            (one(op.inode, touch), Keeps, to_set(op), rules)
         }
         Op::Commit(op) => {
             let space = if op.extents.is_empty() { Keeps } else { Grows };
@@ -135,6 +132,10 @@ pub fn describe(op: &Op) -> Description<'_> {
             // The kernel removes the capabilities of a file before each user's write.
             let privilege = root_if(is_reserved(&op.name) && op.name != "security.capability");
             (one(op.inode, Touch::Attributes), Keeps, privilege, ALWAYS)
+        }
+        Op::SetAcl(op) => {
+            let space = if op.value.is_empty() { Keeps } else { Grows };
+            (one(op.inode, Touch::Attributes), space, free, Some(RULES_ACLS))
         }
         // The administration makes volumes after it has checked that the cluster is ready for them.
         Op::MakeVolume(op) => (one(op.inode, Touch::Attributes), Keeps, free, None),

@@ -107,6 +107,13 @@ pub(crate) fn new_inode(dir: &Attr, op: &CreateOp, at: Moment) -> Result<InodeRo
     if matches!(kind, FileKind::CharDevice | FileKind::BlockDevice) {
         attr.rdev = op.rdev;
     }
+    if let Some(default) = dir.default_acl.filter(|_| kind != FileKind::Symlink) {
+        let umasked =
+            if guard!(UMASK_BINDS_UNDER_DEFAULT_ACL, true) { op.umasked & 0o777 } else { 0 };
+        attr.mode = (attr.mode | umasked) & (default.mode | !0o777);
+        attr.default_acl = is_dir.then_some(default);
+        attr.has_acl = (default.extended || is_dir).then_some(default.extended);
+    }
     if dir.mode & SETGID != 0 {
         attr.gid = dir.gid;
         attr.mode |= if is_dir { SETGID } else { 0 };

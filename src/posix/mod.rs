@@ -2,6 +2,7 @@
 //!
 //! **Invariant:** nothing here knows a table.
 
+pub mod acl;
 mod describe;
 pub(crate) mod effects;
 pub(crate) mod locks;

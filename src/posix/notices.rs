@@ -46,6 +46,7 @@ pub fn caused(op: &Op, result: &OpResult, index: LogIndex) -> impl Iterator<Item
         | Op::Clone(_)
         | Op::Setxattr(_)
         | Op::Removexattr(_)
+        | Op::SetAcl(_)
         | Op::MakeVolume(_) => [changed(attr), None, None, None],
         Op::Hold(_) => {
             [changed(attr).map(|notice| Notice { held: true, ..notice }), None, None, None]

@@ -5,6 +5,7 @@
 //! capability. So where root is squashed, the masters check root's calls as those of uid 65534, and guard the inodes of
 //! uid 0 or gid 0 against all other callers.
 
+use super::acl::{Acl, Tag};
 use super::{Privilege, Touch, describe, touched};
 use crate::errno::Errno;
 use crate::guard;
@@ -62,6 +63,22 @@ impl Grant {
     }
 }
 
+/// All that decides who may use an inode.
+pub struct Guarded {
+    /// Its owner and mode.
+    pub attr: Attr,
+    /// Its access ACL as it is stored; empty if it has none.
+    pub acl: bytes::Bytes,
+}
+
+impl std::ops::Deref for Guarded {
+    type Target = Attr;
+
+    fn deref(&self) -> &Attr {
+        &self.attr
+    }
+}
+
 /// A caller whose permissions the mount's kernel cannot be trusted to check.
 #[derive(Clone, Copy)]
 pub enum User {
@@ -95,49 +112,88 @@ impl User {
         }
     }
 
-    /// EACCES unless the mode gives the caller all the permissions in `wanted`.
-    pub fn may(self, attr: &Attr, wanted: u32) -> Result<(), Errno> {
+    /// EACCES unless mode and ACL give the caller all the permissions in `wanted`.
+    pub fn may(self, attr: &Guarded, wanted: u32) -> Result<(), Errno> {
         let [owner, group, others] = [6, 3, 0].map(|shift| (attr.mode >> shift) & wanted == wanted);
         let owns = self.may_own(attr);
         let is_allowed = match self {
             _ if !self.is_bound_by(attr) => true,
             User::Mapped(_) | User::Ordinary { uid: Some(_), .. } if owns => owner,
+            User::Ordinary { .. } if owns && owner => true,
+            // As in Linux, an ACL with an empty mask does not count.
+            _ if !attr.acl.is_empty() && attr.mode & 0o070 != 0 => {
+                let listed = Acl::parse(&attr.acl).ok().flatten();
+                listed.is_some_and(|acl| self.by_acl(&acl, attr, wanted).unwrap_or(others))
+            }
             User::Mapped(user) if user.gid == attr.gid => group,
             User::Mapped(_) => others,
-            User::Ordinary { .. } if owns && owner => true,
             User::Ordinary { .. } if attr.gid == 0 || group == others => others,
             User::Ordinary { is_in, .. } => is_in(attr.gid).is_none_or(|is_in| is_in == group),
         };
         refuse_if(guard!(SQUASHED_ROOT_PASSES_MODES, !is_allowed), Errno::EACCES)
     }
 
+    /// Whether the entries for users and groups give the permissions. `None` if none is certainly for the caller, and none
+    /// that may be gives them.
+    fn by_acl(self, acl: &Acl, attr: &Attr, wanted: u32) -> Option<bool> {
+        let uid = match self {
+            User::Mapped(user) => Some(user.uid),
+            User::Ordinary { uid, .. } => uid,
+        };
+        let mut found = None;
+        for entry in &acl.0 {
+            let gives = entry.permissions & (attr.mode >> 3) & wanted == wanted;
+            let gid = if entry.tag == Tag::Group { entry.id } else { attr.gid };
+            let applies = match (entry.tag, self) {
+                (Tag::User, _) if uid == Some(entry.id) => return Some(gives),
+                (Tag::User, _) => (uid.is_some() || entry.id == 0).then_some(false),
+                (Tag::OwningGroup | Tag::Group, User::Mapped(user)) => Some(user.gid == gid),
+                (Tag::OwningGroup | Tag::Group, User::Ordinary { is_in, .. }) if gid != 0 => {
+                    is_in(gid)
+                }
+                _ => Some(false),
+            };
+            match applies {
+                Some(true) | None if gives => return Some(true),
+                Some(true) => found = Some(false),
+                _ => {}
+            }
+        }
+        found
+    }
+
     /// [`User::may`] for content. The owner always may, as with NFS: the file may be open since before its mode
     /// changed.
-    pub(crate) fn may_use(self, attr: &Attr, wanted: u32) -> Result<(), Errno> {
+    pub(crate) fn may_use(self, attr: &Guarded, wanted: u32) -> Result<(), Errno> {
         if self.may_own(attr) { Ok(()) } else { self.may(attr, wanted) }
     }
 
     /// Whether the caller may have the bytes of a file. A mount needs them also to execute it.
-    pub(crate) fn may_have_bytes(self, attr: &Attr) -> bool {
+    pub(crate) fn may_have_bytes(self, attr: &Guarded) -> bool {
         self.may_use(attr, READ).or_else(|_| self.may(attr, SEARCH)).is_ok()
     }
 
     /// Refuses a further name for the inode with EPERM, as `fs.protected_hardlinks` does.
-    pub fn may_link(self, attr: &Attr) -> Result<(), Errno> {
+    pub fn may_link(self, attr: &Guarded) -> Result<(), Errno> {
         self.may_use(attr, READ | WRITE).map_err(|_| Errno::EPERM)
     }
 
     /// Refuses to take the name of `named` out of a writable directory: with EPERM if that is sticky, and with EACCES
     /// if a directory `moves` to another one and its `..` may not be changed.
-    pub fn may_unname(self, dir: &Attr, named: &Attr, moves: bool) -> Result<(), Errno> {
+    pub fn may_unname(self, dir: &Attr, named: &Guarded, moves: bool) -> Result<(), Errno> {
         let is_bound = self.is_bound_by(dir) || self.is_bound_by(named);
         let is_own = self.may_own(dir) || self.may_own(named);
         refuse_if(is_bound && dir.mode & libc::S_ISVTX != 0 && !is_own, Errno::EPERM)?;
         if moves && named.kind() == FileKind::Directory { self.may(named, WRITE) } else { Ok(()) }
     }
 
+    /// Refuses a change of an ACL to all but the owner.
+    pub fn may_set_acl(self, attr: &Attr) -> Result<(), Errno> {
+        refuse_if(self.is_bound_by(attr) && !self.may_own(attr), Errno::EPERM)
+    }
+
     /// Refuses a change of attributes as chmod(2), chown(2), truncate(2) and utimensat(2) do.
-    pub fn may_set(self, attr: &Attr, op: &pb::SetattrOp) -> Result<(), Errno> {
+    pub fn may_set(self, attr: &Guarded, op: &pb::SetattrOp) -> Result<(), Errno> {
         if !self.is_bound_by(attr) {
             return Ok(());
         }

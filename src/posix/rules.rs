@@ -51,3 +51,6 @@ pub(crate) const RULES_WHITEOUTS: u32 = 9;
 
 /// From these rules on, files can share bytes, and a range of a file can become a hole.
 pub(crate) const RULES_CLONES: u32 = 10;
+
+/// From these rules on, inodes can have ACLs, and a new cluster allows them.
+pub const RULES_ACLS: u32 = 11;

@@ -207,6 +207,13 @@ impl Target {
         Ok(reply.volumes.pop().unwrap_or_default().into())
     }
 
+    /// Allows ACLs in this volume and those inside it.
+    pub(crate) async fn allow_acls(&self) -> Result<super::Done, Fail> {
+        let request =
+            pb::CreateVolumeRequest { path: self.path.clone(), base: self.base, owner: None };
+        self.masters.access(Kind::AllowAcls(request)).await.map(|_| super::Done {})
+    }
+
     /// Exports this volume, and stores the credential at `place`. Without a place the export is open. Unless `rights`
     /// says otherwise, mounts at any address can read and write, and root is squashed.
     pub(crate) async fn create_export(

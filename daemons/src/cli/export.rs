@@ -28,6 +28,11 @@ pub(super) enum VolumeCommand {
         /// The volume on a mount, or its path from the root of the cluster's filesystem
         dir: PathBuf,
     },
+    /// Allow POSIX ACLs in a volume and those inside it; from the first ACL on, mounts before 0.3.0 are refused there
+    Acls {
+        /// The volume on a mount, or its path from the root of the cluster's filesystem; / is all of that
+        dir: PathBuf,
+    },
     /// Show all volumes
     List,
 }
@@ -143,6 +148,10 @@ pub(super) async fn volume(common: &Common, command: VolumeCommand) -> Result<()
         VolumeCommand::Remove { dir } => {
             let removed = common.locator().resolve_directory(&dir)?.remove_volume().await?;
             out::result(common.json, &removed, &format!("volume {} is removed", dir.display()));
+        }
+        VolumeCommand::Acls { dir } => {
+            let done = common.locator().resolve_directory(&dir)?.allow_acls().await?;
+            out::result(common.json, &done, &format!("{} allows ACLs", dir.display()));
         }
         VolumeCommand::List => {
             let volumes = common.connect()?.list_volumes().await?;

@@ -4,6 +4,7 @@
 //! Nearly every input would fail at a checksum. If the first byte of an input is odd, the checksums in the rest are
 //! corrected first, so that the code behind them runs too.
 
+mod acls;
 mod backups;
 mod bytes;
 mod credentials;
@@ -70,6 +71,13 @@ pub const ALL: &[Decoder] = &[
         about: "a credential file or a token",
         run: credentials::run,
         seeds: credentials::seeds,
+        fixed_bytes: LITTLE,
+    },
+    Decoder {
+        name: "acls",
+        about: "an ACL as an extended attribute",
+        run: acls::run,
+        seeds: acls::seeds,
         fixed_bytes: LITTLE,
     },
     Decoder {

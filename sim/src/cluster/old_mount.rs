@@ -83,6 +83,7 @@ impl OldMount {
                 client_nonce,
                 host: host.to_owned(),
                 leases: false,
+                acls: false,
                 epoch: 0,
             };
             let reply = masters.call::<OpenSession>(&request).await;

@@ -23,6 +23,7 @@ impl Cache {
             op::Op::Setattr(op) => self.forget(InodeId(op.inode)),
             op::Op::Commit(op) => self.forget(InodeId(op.inode)),
             op::Op::Clone(op) => self.forget(InodeId(op.inode)),
+            op::Op::SetAcl(op) => self.forget(InodeId(op.inode)),
             op::Op::Setxattr(_)
             | op::Op::Removexattr(_)
             | op::Op::Pin(_)

@@ -414,7 +414,10 @@ impl Cache {
             op::Op::Rmdir(op) => self.own_change(parent, &[(&op.name, None)], basis),
             op::Op::Rename(op) => self.renamed(op, result, target, basis),
             // These change attributes of a directory and none of its names.
-            op::Op::Setattr(_) | op::Op::Setxattr(_) | op::Op::Removexattr(_) => {
+            op::Op::Setattr(_)
+            | op::Op::Setxattr(_)
+            | op::Op::Removexattr(_)
+            | op::Op::SetAcl(_) => {
                 self.keep_names(result.attr.as_ref(), None, basis);
             }
             op::Op::Commit(_)
@@ -516,8 +519,11 @@ impl Cache {
                     file.extents.set(op.off, result.covered, extents::Source::Hole);
                 }
             }
-            op::Op::Setattr(_) | op::Op::Link(_) | op::Op::Setxattr(_) | op::Op::Removexattr(_) => {
-            }
+            op::Op::Setattr(_)
+            | op::Op::Link(_)
+            | op::Op::Setxattr(_)
+            | op::Op::Removexattr(_)
+            | op::Op::SetAcl(_) => {}
             op::Op::Create(_)
             | op::Op::Clone(_)
             | op::Op::Unlink(_)

@@ -17,7 +17,7 @@ const VALUE_BYTES_MAX: usize = 512;
 pub struct Xattrs {
     /// The value that the inode's change counter had when they were read.
     change: u64,
-    /// Whether the inode has none at all.
+    /// Whether the inode has none at all, apart from ACLs.
     none: bool,
     /// Values by name; `None` for an absent name.
     known: Vec<(Bytes, Option<Bytes>)>,
@@ -32,7 +32,7 @@ impl InodeState {
     }
 
     /// The cached extended attributes, if they are still valid. They stay valid when this mount changes the inode,
-    /// because `Client::change_xattr` drops them when it sets or removes one.
+    /// because `Client::run_on_xattrs` drops them when it sets or removes one.
     fn xattrs(&mut self) -> Option<&mut Xattrs> {
         let change = self.fresh(seam::now())?.change;
         let at = self.xattrs.as_ref()?.change;
@@ -52,8 +52,9 @@ impl InodeState {
             return Some(None);
         }
         let xattrs = self.xattrs()?;
+        let is_acl = crate::guard!(INHERITED_ACL_CACHED_AS_ABSENT, crate::posix::acl::is_acl(name));
         let known = xattrs.known.iter().find(|(known, _)| known == name);
-        known.map(|(_, value)| value.clone()).or(xattrs.none.then_some(None))
+        known.map(|(_, value)| value.clone()).or((xattrs.none && !is_acl).then_some(None))
     }
 
     /// Whether an uncommitted write removes the file's capabilities.

@@ -16,6 +16,14 @@ pub struct Cacheable {
     pub ttl: Duration,
 }
 
+impl Cacheable {
+    /// How long the kernel may cache the attributes in the answer to a name. There it keeps the ACLs that it has cached,
+    /// and it drops them only when it asks for attributes by themselves (rule Z3).
+    pub fn ttl_beside_name(&self) -> Duration {
+        if self.attr.has_acl.is_some() { Duration::ZERO } else { self.ttl }
+    }
+}
+
 impl Frontend {
     /// [`Frontend::lookup`] from the client's caches; `None` if the masters must be asked.
     pub fn lookup_cached(&self, call: Call, name: &[u8]) -> Option<Result<Cacheable, Errno>> {
@@ -104,6 +112,24 @@ impl Frontend {
         drop(resizing);
         // The kernel would take these attributes even after it was told to drop them, so no share may cover them.
         Ok(Cacheable { attr, ttl: self.ttl.min(self.client.cache.timed_for(None, call.ino)) })
+    }
+
+    /// Sets an ACL. `keeps_setgid` tells whether the caller may keep that bit on an inode of a group.
+    pub async fn set_acl(
+        &self,
+        call: Call,
+        (name, value): (&[u8], &[u8]),
+        keeps_setgid: impl Fn(u32) -> bool,
+    ) -> Result<(), Errno> {
+        self.check_path(call)?;
+        let attr = self.client.getattr(call.ino).await.map_err(|error| self.failed(call, error))?;
+        let kill_setgid = attr.mode & libc::S_ISGID != 0 && !keeps_setgid(attr.gid);
+        let done = self.client.set_acl(call.ino, name, value, kill_setgid).await;
+        if self.client.grant().all_as.is_some() {
+            // A kernel that does not evaluate ACLs does not expect them to change the mode.
+            self.pages.drop_attributes_for(call).await;
+        }
+        self.settle(call, done)
     }
 
     /// Creates a FIFO, socket, device or regular file.

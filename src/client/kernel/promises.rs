@@ -3,6 +3,7 @@
 
 use super::{Call, Frontend};
 use crate::client::cache::truncated_tail::APPLIED_AFTER;
+use crate::client::ops::rights::is_searchable;
 use crate::ids::InodeId;
 use crate::pb::Attr;
 use crate::seam::{Mono, now};
@@ -136,8 +137,7 @@ impl Frontend {
         // Without expiry, names must run out by themselves. So must those that a squashed root may not look up: the
         // kernel lets root use the names that other users have brought into its cache.
         let is_closed = |dir| {
-            let is_open =
-                || self.client.known_attr(dir).is_some_and(|attr| attr.mode & 0o111 == 0o111);
+            let is_open = || self.client.known_attr(dir).is_some_and(|attr| is_searchable(&attr));
             self.client.grant().squash && !is_open()
         };
         let lasts = dir

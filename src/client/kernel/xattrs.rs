@@ -37,8 +37,10 @@ enum Name {
     Extents(u64),
     /// Any other name that begins with `mooseng.`.
     Unknown,
-    /// POSIX ACLs, which are not supported.
+    /// A POSIX ACL.
     Acl,
+    /// See [`REFUSED`].
+    Refused,
     /// A name outside [`NAMESPACES`]. Such attributes cannot be set. Earlier versions of MooseNG allowed them, so files
     /// may still have some, which can be read and removed.
     Foreign,
@@ -64,7 +66,8 @@ fn parse(name: &[u8]) -> Option<Name> {
         _ if name == DROP_CACHES.as_bytes() => Some(Name::DropCaches),
         _ if name == SYNC.as_bytes() => Some(Name::Sync),
         _ if name.starts_with(b"mooseng.") => Some(Name::Unknown),
-        _ if name.starts_with(b"system.posix_acl_") => Some(Name::Acl),
+        _ if crate::posix::acl::is_acl(name) => Some(Name::Acl),
+        _ if name.starts_with(REFUSED.as_bytes()) => Some(Name::Refused),
         _ if NAMESPACES.contains(&name) => Some(Name::Bare),
         _ if NAMESPACES.iter().any(|space| name.starts_with(space)) => None,
         _ => Some(Name::Foreign),
@@ -76,6 +79,8 @@ fn parse(name: &[u8]) -> Option<Name> {
 pub enum Set {
     /// Sets an attribute of the file.
     Stored,
+    /// Sets an ACL.
+    Acl,
     /// See [`DROP_CACHES`].
     DropCaches,
     /// See [`CLASS`].
@@ -119,7 +124,8 @@ pub fn to_set(name: &[u8]) -> Result<Set, Errno> {
         Some(Name::DropCaches) => Ok(Set::DropCaches),
         Some(Name::Class) => Ok(Set::Class),
         Some(Name::Convert) => Ok(Set::Convert),
-        Some(Name::Acl | Name::Foreign) => Err(Errno::EOPNOTSUPP),
+        Some(Name::Acl) => Ok(Set::Acl),
+        Some(Name::Refused | Name::Foreign) => Err(Errno::EOPNOTSUPP),
         Some(Name::Bare) => Err(Errno::EINVAL),
         Some(_) => Err(Errno::EPERM),
     }
@@ -145,9 +151,9 @@ pub fn to_remove(name: &[u8]) -> Result<Absent, Errno> {
 /// Refuses a name that no file can have.
 fn stored(name: Option<Name>) -> Result<Absent, Errno> {
     match name {
-        None => Ok(Absent(Errno::ENODATA)),
+        None | Some(Name::Acl) => Ok(Absent(Errno::ENODATA)),
         Some(Name::Foreign) => Ok(Absent(Errno::EOPNOTSUPP)),
-        Some(Name::Acl) => Err(Errno::EOPNOTSUPP),
+        Some(Name::Refused) => Err(Errno::EOPNOTSUPP),
         Some(Name::Bare) => Err(Errno::EINVAL),
         Some(_) => Err(Errno::ENODATA),
     }

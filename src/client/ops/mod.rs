@@ -1,5 +1,6 @@
 //! The calls of a mount: the methods of [`Client`](super::Client), by subject.
 
+pub mod acls;
 pub mod appends;
 pub mod attributes;
 pub mod cloning;

@@ -47,6 +47,7 @@ impl Client {
             client_nonce: nonce,
             host,
             leases: true,
+            acls: true,
             epoch: self.masters.epoch(),
         };
         let found = self.masters.call::<calls::OpenSession>(&request, until).await;

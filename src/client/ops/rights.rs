@@ -7,10 +7,15 @@ use crate::errno::Errno;
 use crate::ids::{InodeId, ROOT};
 use crate::pb::op::Op;
 use crate::pb::{self, Attr, FileKind, Owner};
-use crate::posix::rights::{READ, SEARCH, User, WRITE};
+use crate::posix::rights::{Guarded, READ, SEARCH, User, WRITE};
 
 /// The flag by which the kernel opens a file to execute it (`FMODE_EXEC`).
 const TO_EXECUTE: i32 = 0x20;
+
+/// Whether every user may look names up in the directory.
+pub(in crate::client) fn is_searchable(dir: &Attr) -> bool {
+    dir.mode & 0o111 == 0o111 && !dir.has_acl()
+}
 
 impl Client {
     /// What the mount's export allows.
@@ -52,10 +57,10 @@ impl Client {
     }
 
     /// Applies a check to the inode if the kernel's own does not suffice for the present task.
-    async fn vet(
+    pub(super) async fn vet(
         &self,
         ino: InodeId,
-        check: impl FnOnce(User, &Attr) -> Result<(), Errno>,
+        check: impl FnOnce(User, &Guarded) -> Result<(), Errno>,
     ) -> Result<(), Errno> {
         let Some(user) = self.masters.user() else { return Ok(()) };
         let is_ordinary = matches!(user, User::Ordinary { .. });
@@ -64,7 +69,7 @@ impl Client {
             return Ok(());
         }
         // The query would make the future of every call larger.
-        match Box::pin(self.getattr(ino)).await {
+        match Box::pin(async { self.guarded(self.getattr(ino).await?).await }).await {
             Ok(attr) => check(user, &attr),
             // The call itself finds out whether its path leads to another inode by now.
             Err(Errno::ESTALE | Errno::ENOENT) if is_ordinary => Ok(()),
@@ -76,7 +81,7 @@ impl Client {
     pub(in crate::client) fn needs_permit(&self, uid: u32, ino: InodeId) -> bool {
         let is_public = |user: User, attr: Attr| {
             let all = if attr.kind() == FileKind::Directory { 0o555 } else { 0o444 };
-            !user.is_bound_by(&attr) || attr.mode & all == all
+            !user.is_bound_by(&attr) || (attr.mode & all == all && !attr.has_acl())
         };
         self.grant().caller(uid == 0).is_some_and(|user| {
             matches!(user, User::Mapped(_))
@@ -87,7 +92,7 @@ impl Client {
     /// Whether the kernel must not cache the names of this directory, because it would let a thread with a capability
     /// pass where only another ordinary user may.
     pub(in crate::client) fn judges_each_lookup(&self, dir: InodeId) -> bool {
-        let is_closed = |attr: Attr| User::UNNAMED.is_bound_by(&attr) && attr.mode & 0o111 != 0o111;
+        let is_closed = |attr: Attr| User::UNNAMED.is_bound_by(&attr) && !is_searchable(&attr);
         matches!(self.grant().caller(false), Some(User::Ordinary { .. }))
             && self.known_attr(dir).is_none_or(is_closed)
     }
@@ -107,7 +112,9 @@ impl Client {
         // The kernel has just looked the name up.
         let named = name.and_then(|name| self.cache.hint(dir, name)?.lock().view());
         match (self.masters.user(), named, self.known_attr(dir)) {
-            (Some(user), Some(named), Some(dir)) => user.may_unname(&dir, &named, moves),
+            (Some(user), Some(named), Some(dir)) => {
+                user.may_unname(&dir, &Box::pin(self.guarded(named)).await?, moves)
+            }
             _ => Ok(()),
         }
     }

@@ -11,15 +11,24 @@ use crate::pb;
 use crate::pb::op::Op;
 use crate::pb::query::Query;
 use crate::pb::query_result::Result as Found;
+use crate::posix::acl::is_acl;
 use bytes::Bytes;
 
 impl Client {
     /// The value of an extended attribute; `ENODATA` if there is none.
     pub async fn getxattr(&self, ino: InodeId, name: &[u8]) -> Result<Bytes, Errno> {
+        if is_acl(name) {
+            return self.acl(ino, name).await;
+        }
         if !name.starts_with(b"security.") {
             self.permit(ino, crate::posix::rights::READ).await?;
         }
-        if let Some(known) = self.getxattr_cached(ino, name) {
+        self.stored_xattr(ino, name).await
+    }
+
+    /// The value as the masters have it.
+    pub(super) async fn stored_xattr(&self, ino: InodeId, name: &[u8]) -> Result<Bytes, Errno> {
+        if let Some(known) = self.stored_xattr_cached(ino, name) {
             return known;
         }
         let change = self.known_attr(ino).map(|attr| attr.change);
@@ -39,6 +48,10 @@ impl Client {
 
     /// [`Client::getxattr`] from the cache, if that may still be used.
     pub fn getxattr_cached(&self, ino: InodeId, name: &[u8]) -> Option<Result<Bytes, Errno>> {
+        if is_acl(name) { self.acl_cached(ino, name) } else { self.stored_xattr_cached(ino, name) }
+    }
+
+    fn stored_xattr_cached(&self, ino: InodeId, name: &[u8]) -> Option<Result<Bytes, Errno>> {
         if !(1..=XATTR_NAME_BYTES_MAX).contains(&name.len()) {
             return Some(Err(Errno::ERANGE));
         }
@@ -48,6 +61,13 @@ impl Client {
 
     /// Names of the extended attributes.
     pub async fn listxattr(&self, ino: InodeId) -> Result<Vec<Bytes>, Errno> {
+        let mut names = self.stored_names(ino).await?;
+        names.extend(super::acls::names(&self.getattr(ino).await?).map(Bytes::from_static));
+        Ok(names)
+    }
+
+    /// The same without ACLs.
+    async fn stored_names(&self, ino: InodeId) -> Result<Vec<Bytes>, Errno> {
         let none = |inode: &Inode| inode.lock().has_no_xattrs();
         if self.cache.table.get(ino).is_some_and(|inode| none(&inode)) {
             return Ok(Vec::new());
@@ -81,6 +101,9 @@ impl Client {
         value: &[u8],
         flags: u32,
     ) -> Result<(), Errno> {
+        if is_acl(name) {
+            return self.set_acl(ino, name, value, false).await;
+        }
         if name == CAPABILITY
             && let Some(inode) = self.cache.table.get(ino)
         {
@@ -99,12 +122,20 @@ impl Client {
 
     /// Removes an extended attribute; `ENODATA` if there is none.
     pub async fn removexattr(&self, ino: InodeId, name: &[u8]) -> Result<(), Errno> {
+        if is_acl(name) {
+            return self.set_acl(ino, name, &[], false).await;
+        }
         let name = Bytes::copy_from_slice(name);
         self.change_xattr(ino, Op::Removexattr(pb::RemovexattrOp { inode: ino.get(), name })).await
     }
 
     async fn change_xattr(&self, ino: InodeId, op: Op) -> Result<(), Errno> {
         self.permit(ino, crate::posix::rights::WRITE).await?;
+        self.run_on_xattrs(ino, op).await
+    }
+
+    /// Runs an operation that makes the cached extended attributes of the inode wrong.
+    pub(super) async fn run_on_xattrs(&self, ino: InodeId, op: Op) -> Result<(), Errno> {
         // Keeps the inode cached until the answer is there. It tells whether the inode still has a name; otherwise the
         // kernel must repeat the call (see `was_in_vain`).
         let inode = self.cache.table.get_or_new(ino);

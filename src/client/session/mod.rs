@@ -346,6 +346,7 @@ impl Session {
             | op::Op::Clone(_)
             | op::Op::Setxattr(_)
             | op::Op::Removexattr(_)
+            | op::Op::SetAcl(_)
             | op::Op::Pin(_)
             | op::Op::Unpin(_)
             | op::Op::AllocInodes(_)

@@ -117,8 +117,13 @@ pub(super) async fn open_session(
         // The masters recognise a repeated request by this number. They refuse 0.
         let client_nonce = seam::rng::random_u64() | 1;
         let host = host.to_owned();
-        let request =
-            pb::OpenSessionRequest { client_nonce, host, leases: true, epoch: masters.epoch() };
+        let request = pb::OpenSessionRequest {
+            client_nonce,
+            host,
+            leases: true,
+            acls: true,
+            epoch: masters.epoch(),
+        };
         let reply = masters.call::<calls::OpenSession>(&request, until).await?;
         if reply.errno == 0 {
             return Ok((reply, client_nonce, asked));

@@ -33,6 +33,7 @@ pub(super) async fn carry_out(
     let is_enforced = authority::is_enforced(shared, &view)?;
     match kind {
         Kind::CreateAuthority(public_key) => return create(shared, &public_key).await,
+        Kind::AllowAcls(request) => return exports::allow_acls(shared, request).await,
         _ if authority::gate(shared, &view)?.is_none() => {
             return Err(not_now("the cluster has no identity yet: run `mooseng ca create`"));
         }

@@ -9,7 +9,7 @@ use crate::master::access::gate::{self, Pass, Standing};
 use crate::master::admin;
 use crate::namespace::tables::{Inodes, Parties};
 use crate::pb::{self, access_request::Kind, admin_answer::Answer, admin_call::Call};
-use crate::posix::rights::{READ, WRITE};
+use crate::posix::rights::{Guarded, READ, WRITE};
 use crate::tables::Read;
 use crate::wire::{Peer, Refusal, RefusalCode};
 use bytes::Bytes;
@@ -121,7 +121,9 @@ fn is_for_mounts(shared: &Shared, export: &pb::ExportRow, call: &Call) -> Result
     };
     // Base 0 stands for the root of the filesystem.
     let row = shared.raft.view().get::<Inodes>(&InodeId(inode).max(ROOT));
-    let attr = row.map_err(|error| shared.broken(&error))?.and_then(|row| row.attr);
+    let attr = row
+        .map_err(|error| shared.broken(&error))?
+        .and_then(|row| Some(Guarded { attr: row.attr?, acl: row.acl }));
     let is_refused = pass
         .grant
         .caller(false)

@@ -70,9 +70,29 @@ pub(super) async fn create_volume(
         files::one_operation(shared, Op::Setattr(chown), &what).await?;
     }
     Ok(AccessReply {
-        volumes: vec![pb::VolumeRow { volume: inode, parent: 0, path }],
+        volumes: vec![pb::VolumeRow { volume: inode, path, ..Default::default() }],
         ..Default::default()
     })
+}
+
+/// Allows ACLs in a volume and those inside it.
+pub(super) async fn allow_acls(
+    shared: &Shared,
+    request: pb::CreateVolumeRequest,
+) -> Result<AccessReply, Failure> {
+    super::vet_rules(shared, crate::posix::RULES_ACLS)?;
+    let (_, attr) = files::resolve(shared, request.base, &request.path).await?;
+    if attr.inode != attr.volume && attr.inode != ROOT.get() {
+        let what = String::from_utf8_lossy(&request.path);
+        return Err(invalid(format!(
+            "/{what} is no volume: name one of `mooseng volume list`, or /"
+        )));
+    }
+    let (_, _, outcome) = shared.propose(pb::proposal::Kind::AllowAcls(attr.volume)).await?;
+    if outcome.errno != 0 {
+        return Err(Failure::new(Code::NotFound, "the volume was removed meanwhile"));
+    }
+    Ok(AccessReply::default())
 }
 
 /// The path of a directory at which a mount begins. With `subdir=` that is no volume.

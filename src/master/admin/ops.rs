@@ -56,6 +56,7 @@ fn describe(call: &Call) -> Option<String> {
             Kind::RemoveVolume(it) => {
                 format!("removed volume {}", String::from_utf8_lossy(&it.path))
             }
+            Kind::AllowAcls(it) => format!("allowed ACLs in {}", String::from_utf8_lossy(&it.path)),
             Kind::CreateExport(it) => format!("created export {}", export(&it.export)),
             Kind::AddCredential(it) => {
                 format!("made a credential for export {}", export(&it.export))

@@ -88,13 +88,23 @@ pub(crate) async fn open(
     }
     settle::expire(shared)?;
     let (client_nonce, host, leases) = (request.client_nonce, request.host, request.leases);
-    let command = pb::OpenSessionCmd { client_nonce, host, leases, export: pass.export };
+    let command = pb::OpenSessionCmd {
+        client_nonce,
+        host,
+        leases,
+        export: pass.export,
+        ignores_acls: !request.acls,
+    };
     let (_, _, outcome) =
         shared.propose(pb::proposal::Kind::OpenSession(command)).await.map_err(refusal)?;
     // An earlier request with this nonce has opened a session, but its reply was lost. The session has expired since.
     if outcome.errno == Errno::ESTALE.get() {
         let reply = pb::OpenSessionReply { errno: outcome.errno, ..Default::default() };
         return Ok(Outgoing::new::<calls::OpenSession>(&reply));
+    }
+    if outcome.errno == Errno::EPERM.get() {
+        let why = "the volume has ACLs, which this mount would ignore: upgrade the mount to 0.3.0 or later";
+        return Err(Refusal::new(RefusalCode::Denied, why));
     }
     let Some(pb::outcome::Kind::Session(mut reply)) = outcome.kind else {
         return Err(Refusal::new(

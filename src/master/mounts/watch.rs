@@ -479,8 +479,13 @@ mod lock_tests {
             let pool = Pool::new(me, Arc::new(Limits::production()));
             let mut mount = Mount { pool, master: master.to_owned(), session: 0, next_seq: 1 };
             let host = "test".to_owned();
-            let request =
-                pb::OpenSessionRequest { client_nonce: nonce, host, leases: true, epoch: 0 };
+            let request = pb::OpenSessionRequest {
+                client_nonce: nonce,
+                host,
+                leases: true,
+                acls: true,
+                epoch: 0,
+            };
             mount.session = mount.call::<calls::OpenSession>(&request).await.session;
             mount
         }

@@ -5,6 +5,7 @@ use crate::ids::{ChunkId, InodeId};
 use crate::namespace::state::Inode;
 use crate::namespace::tables::{Counters, Cuts, Extents, Inodes, Orphans, Xattrs};
 use crate::pb::{Extent, FileKind, extent::Source};
+use crate::posix::acl::Acl;
 use crate::tables::Read;
 
 const EXTENT: &str = "extents of the inode";
@@ -98,6 +99,15 @@ impl Content {
         let link = attr.kind() == FileKind::Symlink;
         hold!(link != row.target.is_empty(), "{id}: symlinks have a target, other kinds have none");
         hold!(!link || attr.size == row.target.len() as u64, "{id}: size differs from its target");
+        let [access, default] = [&row.acl, &row.default_acl].map(|value| Acl::parse(value));
+        let access = access.map(|acl| acl.map(|acl| acl.is_extended()));
+        hold!(
+            access == Ok(attr.has_acl.filter(|has| *has)),
+            "{id}: its ACL differs from its attributes"
+        );
+        let default = default.map(|acl| acl.map(|acl| (acl.mode(), acl.is_extended())));
+        let shown = attr.default_acl.map(|shown| (shown.mode, shown.extended));
+        hold!(default == Ok(shown), "{id}: its default ACL differs from its attributes");
         Ok(())
     }
 }

@@ -138,8 +138,13 @@ impl Trial {
     }
 
     fn open(&self, who: &str, client_nonce: u64) -> u64 {
-        let request =
-            pb::OpenSessionRequest { client_nonce, host: who.to_owned(), leases: true, epoch: 0 };
+        let request = pb::OpenSessionRequest {
+            client_nonce,
+            host: who.to_owned(),
+            leases: true,
+            acls: true,
+            epoch: 0,
+        };
         self.call::<calls::OpenSession>(who, &request).unwrap().session
     }
 

@@ -304,3 +304,43 @@ fn a_mount_that_is_admitted_like_an_export_shares_its_fate() {
     assert!(!cluster.admin("ca list").to_string().contains("home"), "the key is revoked");
     is_refused("cat file", "Permission denied");
 }
+
+#[test]
+fn acls_bind_squashed_root_and_change_on_all_mounts_at_once() {
+    if !crate::programs::is_installed("setfacl", "setfacl --version") {
+        return;
+    }
+    let _turn = turn();
+    let cluster = Cluster::start("acls", Options::new(1, 2));
+    let all = cluster.mount("all");
+    cluster.admin("volume acls /");
+    shell(
+        &all,
+        0,
+        "mkdir -m 700 closed; echo secret > file; chmod 600 file; ln file other; sync .",
+    )
+    .unwrap();
+    let line = one_line("mooseng", &["volume", "acls", &all.path("closed").to_string_lossy()], 1);
+    assert!(line.contains("is no volume"), "{line}");
+    let squashed = cluster.mount_with("squashed", &[&cluster.export("squashed", "--volume /")]);
+    for (acl, root_reads, user_reads) in [
+        ("-m u:1000:r", false, true),
+        ("-m u:65534:r,u:1000:-", true, false),
+        ("-x u:65534 -m g:65534:r,u:1000:r", true, true),
+        ("-m m::x", false, false),
+        ("-m o::r,m::r,g:65534:-,u:1000:-", false, false),
+        ("-b", true, true),
+    ] {
+        shell(&all, 0, &format!("setfacl {acl} file")).unwrap();
+        for (uid, reads) in [(0, root_reads), (1000, user_reads)] {
+            let read = shell(&squashed, uid, "cat other file");
+            assert_eq!(read.is_ok(), reads, "{acl}, user {uid}: {read:?}");
+        }
+    }
+    fails(&squashed, 0, "setfacl -m u:65534:rw file", "not permitted");
+    fails(&squashed, 1000, "touch closed/new", "denied");
+    shell(&all, 0, "setfacl -m u:1000:rwx,d:u:1001:r closed").unwrap();
+    let said = shell(&squashed, 1000, "echo a > closed/new; getfacl -n closed/new").unwrap();
+    assert!(said.contains("user:1001:r--"), "{said}");
+    fails(&squashed, 0, "ls closed", "denied");
+}

@@ -4,6 +4,7 @@
 //!
 //! A test whose program is not installed says that it was skipped. `.ci/run` installs all of them.
 
+mod acls;
 mod archives;
 mod databases;
 mod git;

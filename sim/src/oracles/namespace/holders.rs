@@ -180,6 +180,7 @@ pub fn needed(fs: &ModelFs, op: &Op) -> Vec<u64> {
         Op::Clone(op) => [Some(op.inode), Some(op.source), None, None],
         Op::Setxattr(op) => [Some(op.inode), None, None, None],
         Op::Removexattr(op) => [Some(op.inode), None, None, None],
+        Op::SetAcl(op) => [Some(op.inode), None, None, None],
         Op::Hold(op) => [Some(op.inode), None, None, None],
         Op::MakeVolume(op) => [Some(op.inode), None, None, None],
         Op::Pin(_) | Op::Unpin(_) | Op::Lock(_) | Op::Unlock(_) | Op::Release(_) => [None; 4],

@@ -272,7 +272,9 @@ impl Replay {
             }
             Op::Release(_) => Ok(Expected::default()),
             Op::Refused(op) => Err(Errno::new(op.errno)),
-            Op::Clone(_) => unreachable!("scenarios with clones are judged by O3"),
+            Op::Clone(_) | Op::SetAcl(_) => {
+                unreachable!("scenarios with clones or ACLs have models of their own")
+            }
             Op::MakeVolume(_) => unreachable!("scenarios with volumes are judged by O17"),
             Op::AllocInodes(_) | Op::SealOwn(_) => Err(Errno::EINVAL),
             Op::Lock(_) | Op::Unlock(_) | Op::SetLocks(_) => Err(Errno::EINVAL),

@@ -1,5 +1,6 @@
 //! Keys, tokens and the rights of exports, and machines that do not have them.
 
+mod acls;
 mod export_rights;
 mod foreign_cluster;
 mod identity_chaos;
@@ -10,6 +11,7 @@ use super::Subject;
 
 pub(super) static SUBJECT: Subject = Subject {
     scenarios: &[
+        acls::SCENARIO,
         foreign_cluster::SCENARIO,
         identity_chaos::SCENARIO,
         export_rights::SCENARIO,

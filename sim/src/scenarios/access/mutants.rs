@@ -3,6 +3,10 @@
 use crate::harness::Planted;
 
 pub(super) const ALL: &[Planted] = planted! {
+    UMASK_BINDS_UNDER_DEFAULT_ACL in [acls 4]:
+        "the umask takes bits from a new inode's mode although its directory has a default ACL";
+    INHERITED_ACL_CACHED_AS_ABSENT in [acls 4]:
+        "a mount believes that an inode which it has created has no ACL";
     UNKNOWN_KEY_ANSWERED in [export_rights 20]:
         "the masters answer a key that they do not know";
     EXPORT_KEY_NOT_CHECKED in [export_rights 20]:

@@ -310,7 +310,8 @@ impl Client {
 
     async fn open(&mut self) {
         let (client_nonce, host) = (seam::rng::random_u64(), "sim".into());
-        let request = pb::OpenSessionRequest { client_nonce, host, leases: true, epoch: 0 };
+        let request =
+            pb::OpenSessionRequest { client_nonce, host, leases: true, acls: true, epoch: 0 };
         self.session = self.call::<OpenSession>(&request).await;
     }
 

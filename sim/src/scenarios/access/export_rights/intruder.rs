@@ -298,6 +298,7 @@ impl Intruder {
             client_nonce: self.rng.u64() | 1,
             host: "intruder".into(),
             leases: true,
+            acls: true,
             epoch: 0,
         };
         let opened =

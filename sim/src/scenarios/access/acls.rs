@@ -1,0 +1,177 @@
+//! Two mounts take turns to create inodes, and to change their modes and ACLs. In some runs leaders fail.
+//!
+//! Checked: both mounts show the mode and the ACLs of a model that keeps whole ACLs, as Linux does (O1); no call fails (O7);
+//! O10.
+
+use crate::failure::violation;
+use crate::harness::Scenario;
+use crate::rng::Rng;
+use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::files::calm;
+use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
+use crate::stats;
+use mooseng::client::{Client, NewNode, SetAttr, with_umask};
+use mooseng::errno::Errno;
+use mooseng::ids::{InodeId, ROOT};
+use mooseng::pb::FileKind;
+use mooseng::posix::acl::{ACCESS, DEFAULT};
+use std::time::Duration;
+
+pub const SCENARIO: Scenario = Scenario {
+    name: "acls",
+    about: "inodes inherit ACLs, and two mounts change modes and ACLs in turns",
+    seeds: 4,
+    limit: Duration::from_secs(600),
+    must_count: &[COMPARED],
+    run: |seed| Box::pin(run(seed)),
+};
+
+const COMPARED: &str = "ACLs compared";
+const PATIENCE: Duration = Duration::from_secs(240);
+
+async fn run(seed: u64) {
+    let day = CalmDay::new(seed).masters(3).shares(true).clocks_off_ms(50).begin().await;
+    masters_know_rules(&day).await;
+    let program = day.program(1, changes);
+    strike_leaders(&day, seed % 3, &mut day.world.rng("strikes"), |_| {}).await;
+    program.ends(PATIENCE, "the changes do not end").await;
+    day.cluster.converge(&day.world).await;
+}
+
+/// The permissions of an ACL.
+#[derive(Clone, Copy, Debug)]
+struct Listed {
+    owner: u32,
+    group: u32,
+    others: u32,
+    /// Those of user 1000, and the mask.
+    named: Option<(u32, u32)>,
+}
+
+impl Listed {
+    fn of_mode(mode: u32) -> Listed {
+        Listed { owner: mode >> 6, group: (mode >> 3) & 7, others: mode & 7, named: None }
+    }
+
+    fn draw(rng: &mut Rng) -> Listed {
+        let named = rng.chance(2, 3).then(|| (rng.below(8) as u32, rng.below(8) as u32));
+        Listed { named, ..Listed::of_mode(rng.below(0o1000) as u32) }
+    }
+
+    fn mode(self) -> u32 {
+        self.owner << 6 | self.named.map_or(self.group, |(_, mask)| mask) << 3 | self.others
+    }
+
+    fn chmod(self, mode: u32) -> Listed {
+        let new = Listed::of_mode(mode);
+        let Some((user, _)) = self.named else { return new };
+        Listed { group: self.group, named: Some((user, new.group)), ..new }
+    }
+
+    fn value(self) -> Vec<u8> {
+        let (user, mask) = self.named.unzip();
+        let all = [
+            (1, Some(self.owner)),
+            (2, user),
+            (4, Some(self.group)),
+            (16, mask),
+            (32, Some(self.others)),
+        ];
+        let entry = |(tag, given): (u32, Option<u32>)| {
+            Some([tag | given? << 16, if tag == 2 { 1000 } else { u32::MAX }])
+        };
+        let words = std::iter::once(2).chain(all.into_iter().filter_map(entry).flatten());
+        words.flat_map(u32::to_le_bytes).collect()
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Node {
+    id: InodeId,
+    is_dir: bool,
+    access: Listed,
+    default: Option<Listed>,
+}
+
+async fn changes(machine: Machine) -> impl Sized {
+    let (mounts, mut rng) = ([machine.mount().await, machine.mount().await], machine.rng("acls"));
+    let root = Node { id: ROOT, is_dir: true, access: Listed::of_mode(0o755), default: None };
+    let (mut nodes, mut turn) = (vec![root], 0);
+    for nth in 0..150 {
+        turn ^= usize::from(rng.chance(1, 8));
+        let (client, at) = (&mounts[turn], nodes.len() - 1 - rng.index(nodes.len().min(6)));
+        let (node, new) = (&mut nodes[at], Listed::draw(&mut rng));
+        // A chmod of the cached mode is right only if that is current, which a leader's absence may delay.
+        calm(client.getattr_now(node.id).await);
+        match rng.below(8) {
+            0 => {
+                let set = SetAttr { mode: Some(new.mode()), ..SetAttr::default() };
+                calm(client.setattr(node.id, set).await);
+                node.access = node.access.chmod(new.mode());
+            }
+            1 if rng.chance(1, 2) => {
+                calm(client.removexattr(node.id, ACCESS).await);
+                node.access = Listed::of_mode(node.access.mode());
+            }
+            2 | 3 if node.is_dir => {
+                node.default = rng.chance(3, 4).then_some(new);
+                let value = node.default.map(Listed::value).unwrap_or_default();
+                calm(client.setxattr(node.id, DEFAULT, &value, 0).await);
+            }
+            4.. if node.is_dir => {
+                let made = create(client, *node, &nth.to_string(), &mut rng).await;
+                compare(client, made).await;
+                nodes.push(made);
+            }
+            _ => {
+                calm(client.setxattr(node.id, ACCESS, &new.value(), 0).await);
+                node.access = new;
+            }
+        }
+        compare(client, nodes[at]).await;
+        if rng.chance(1, 4) {
+            let other = &mounts[turn ^ 1];
+            calm(other.getattr_now(nodes[at].id).await);
+            compare(other, nodes[at]).await;
+        }
+        stats::count(stats::OPERATIONS);
+        tokio::time::sleep(Duration::from_millis(rng.below(100))).await;
+    }
+    mounts
+}
+
+async fn create(client: &Client, dir: Node, name: &str, rng: &mut Rng) -> Node {
+    let (mode, umask, is_dir) =
+        (rng.below(0o1000) as u32, rng.below(0o1000) as u32, rng.chance(2, 3));
+    let kind = if is_dir { FileKind::Directory } else { FileKind::Regular };
+    let (new, name) =
+        (NewNode { kind, mode: with_umask(mode, umask), uid: 0, gid: 0, rdev: 0 }, name.as_bytes());
+    let made = if is_dir {
+        client.mkdir(dir.id, name, new).await
+    } else {
+        client.mknod(dir.id, name, new).await
+    };
+    let access =
+        dir.default.map_or(Listed::of_mode(mode & !umask), |acl| acl.chmod(acl.mode() & mode));
+    Node { id: InodeId(calm(made).inode), is_dir, access, default: dir.default.filter(|_| is_dir) }
+}
+
+async fn compare(client: &Client, node: Node) {
+    let mode = calm(client.getattr(node.id).await).mode;
+    let names = calm(client.listxattr(node.id).await);
+    for (name, wanted) in
+        [(ACCESS, node.access.named.map(|_| node.access)), (DEFAULT, node.default)]
+    {
+        let found = client.getxattr(node.id, name).await.map(|value| value.to_vec());
+        if found != wanted.map(Listed::value).ok_or(Errno::ENODATA)
+            || names.iter().any(|listed| listed == name) != wanted.is_some()
+            || mode != node.access.mode()
+        {
+            violation(
+                "O1",
+                format!("{node:?} has the mode {mode:o}, the names {names:?} and {found:?}"),
+            );
+        }
+        stats::add(COMPARED, u64::from(wanted.is_some()));
+    }
+}

@@ -1,0 +1,113 @@
+//! POSIX ACLs, in the form of Linux's extended attributes: a version, and entries of a tag, permissions and an id.
+
+use crate::errno::Errno;
+use bytes::Bytes;
+
+/// The extended attribute with the ACL that guards an inode.
+pub const ACCESS: &[u8] = b"system.posix_acl_access";
+/// The one with the ACL that new inodes inherit from a directory.
+pub const DEFAULT: &[u8] = b"system.posix_acl_default";
+/// Most entries of an ACL. They fill 4 KiB.
+pub const ENTRIES_MAX: usize = 511;
+
+const VERSION: [u8; 4] = 2_u32.to_le_bytes();
+
+/// Whom an entry is for. The entries of an ACL are in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Tag {
+    Owner = 1,
+    User = 2,
+    OwningGroup = 4,
+    Group = 8,
+    Mask = 16,
+    Others = 32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub tag: Tag,
+    /// Read, write and search, as in a mode.
+    pub permissions: u32,
+    /// Of a named user or group; otherwise `u32::MAX`.
+    pub id: u32,
+}
+
+impl Entry {
+    fn parse(bytes: &[u8; 8]) -> Option<Entry> {
+        use Tag::{Group, Mask, Others, Owner, OwningGroup, User};
+        let [tag, permissions] = [0, 2].map(|at| u16::from_le_bytes([bytes[at], bytes[at + 1]]));
+        let tag = [Owner, User, OwningGroup, Group, Mask, Others]
+            .into_iter()
+            .find(|it| *it as u16 == tag)?;
+        let is_named = matches!(tag, User | Group);
+        let id = if is_named { u32::from_le_bytes(*bytes.last_chunk()?) } else { u32::MAX };
+        let is_valid = permissions <= 7 && is_named == (id != u32::MAX);
+        is_valid.then_some(Entry { tag, permissions: permissions.into(), id })
+    }
+}
+
+/// An ACL that Linux accepts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Acl(pub(super) Vec<Entry>);
+
+/// Whether the extended attribute of this name is an ACL.
+pub fn is_acl(name: &[u8]) -> bool {
+    name == ACCESS || name == DEFAULT
+}
+
+impl Acl {
+    /// `None` if the value has no entries, which stands for no ACL. EINVAL if the value is malformed, ENOSPC if it has more
+    /// than [`ENTRIES_MAX`] entries.
+    pub fn parse(value: &[u8]) -> Result<Option<Acl>, Errno> {
+        if value.is_empty() || value == VERSION {
+            return Ok(None);
+        }
+        let (entries, []) = value.strip_prefix(&VERSION).ok_or(Errno::EINVAL)?.as_chunks() else {
+            return Err(Errno::EINVAL);
+        };
+        if entries.len() > ENTRIES_MAX {
+            return Err(Errno::ENOSPC);
+        }
+        let acl =
+            Acl(entries.iter().map(Entry::parse).collect::<Option<_>>().ok_or(Errno::EINVAL)?);
+        let count = |tag| acl.0.iter().filter(|entry| entry.tag == tag).count();
+        let is_valid = acl.0.is_sorted_by_key(|entry| entry.tag)
+            && [Tag::Owner, Tag::OwningGroup, Tag::Others].map(count) == [1; 3]
+            && count(Tag::Mask) == usize::from(acl.is_extended());
+        if is_valid { Ok(Some(acl)) } else { Err(Errno::EINVAL) }
+    }
+
+    /// The value of the extended attribute.
+    pub fn value(&self) -> Bytes {
+        let mut value = VERSION.to_vec();
+        for entry in &self.0 {
+            value.extend((entry.tag as u32 | entry.permissions << 16).to_le_bytes());
+            value.extend(entry.id.to_le_bytes());
+        }
+        value.into()
+    }
+
+    /// Whether the ACL says more than a mode can.
+    pub fn is_extended(&self) -> bool {
+        self.0.len() > 3
+    }
+
+    /// The places of the entries that the mode holds, each with the shift of its bits there.
+    fn in_mode(&self) -> [(usize, u32); 3] {
+        // The last entry but one is the mask, or without a mask the owning group.
+        [(0, 6), (self.0.len() - 2, 3), (self.0.len() - 1, 0)]
+    }
+
+    /// The nine permission bits of an inode with this ACL.
+    pub fn mode(&self) -> u32 {
+        self.in_mode().into_iter().map(|(at, shift)| self.0[at].permissions << shift).sum()
+    }
+
+    /// The ACL after a chmod(2) to this mode.
+    pub fn with_mode(mut self, mode: u32) -> Acl {
+        for (at, shift) in self.in_mode() {
+            self.0[at].permissions = (mode >> shift) & 7;
+        }
+        self
+    }
+}
