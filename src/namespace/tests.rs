@@ -88,6 +88,14 @@ impl Rig {
         Rig::new(Limits::tiny())
     }
 
+    /// The cluster under these rules, with a session from after its upgrade in place of the first one.
+    pub fn upgraded(mut self, rules: u32) -> Rig {
+        self.rules = rules;
+        self.end_session(self.session);
+        let session = self.open_session(2);
+        Rig { session: session.session, next_inode: session.first_inode, seq: 0, ..self }
+    }
+
     pub fn check(&self) {
         if let Err(violation) = check(self.ns.db()) {
             panic!("after command {}: {violation}", self.index);

@@ -10,14 +10,6 @@ fn acl(tags: &[u8]) -> Vec<u8> {
 const EXTENDED: [u8; 5] = [1, 2, 4, 16, 32];
 
 impl Rig {
-    /// A cluster that was founded before there were ACLs, with a session from after its upgrade.
-    fn upgraded() -> Rig {
-        let mut rig = Rig { rules: RULES_ACLS, ..Rig::production() };
-        rig.end_session(rig.session);
-        let session = rig.open_session(2);
-        Rig { session: session.session, next_inode: session.first_inode, ..rig }
-    }
-
     fn set_acl(&mut self, inode: u64, default: bool, value: Vec<u8>) -> Result<(), Errno> {
         let op = pb::SetAclOp { inode, default, value: value.into(), kill_setgid: false };
         self.op(Op::SetAcl(op)).map(drop)
@@ -32,8 +24,8 @@ impl Rig {
     /// Opens the session of a mount that ignores ACLs, and sees this volume.
     fn old_mount(&mut self, volume: u64) -> Result<u64, Errno> {
         let grant = Some(pb::Grant { volume, ..Default::default() });
-        let row = pb::ExportRow { name: "old".into(), grant, ..Default::default() };
-        self.ns.db_mut().put::<Exports>(&b"old".to_vec(), &row).unwrap();
+        let row = pb::ExportRow { name: volume.to_string(), grant, ..Default::default() };
+        self.ns.db_mut().put::<Exports>(&row.name.clone().into_bytes(), &row).unwrap();
         let (client_nonce, export) = (100 + self.index, row.name);
         let cmd =
             pb::OpenSessionCmd { client_nonce, export, ignores_acls: true, ..Default::default() };
@@ -46,7 +38,7 @@ impl Rig {
 
 #[test]
 fn acls_and_mounts_that_ignore_them_never_meet() {
-    let mut rig = Rig::upgraded();
+    let mut rig = Rig::production().upgraded(RULES_ACLS);
     let [outer, other] = ["a", "b"].map(|name| rig.volume(ROOT, name));
     let inner = rig.volume(outer, "c");
     assert_eq!(rig.set_acl(inner, true, acl(&EXTENDED)), Err(Errno::EOPNOTSUPP));
@@ -64,7 +56,7 @@ fn acls_and_mounts_that_ignore_them_never_meet() {
 
 #[test]
 fn a_malformed_acl_changes_nothing() {
-    let mut rig = Rig::upgraded();
+    let mut rig = Rig::production().upgraded(RULES_ACLS);
     rig.ask(Kind::AllowAcls(0));
     let file = rig.file(ROOT, "f");
     let before = rig.attr(file);
