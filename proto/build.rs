@@ -4,7 +4,8 @@
 use prost::Message;
 use std::path::PathBuf;
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
+    "proto/history.proto",
     "proto/upkeep.proto",
     "proto/monitor.proto",
     "proto/trust.proto",

@@ -90,6 +90,16 @@ pub struct ReplicaKey {
 /// The root directory.
 pub const ROOT: InodeId = InodeId(1);
 
+impl InodeId {
+    /// The bit of the numbers that a mount gives to `.snapshots` and all below it. No id of the masters has it.
+    pub const PAST_BIT: u64 = 1 << 63;
+
+    /// Whether a mount has given this number to `.snapshots`, or to an inode below it.
+    pub fn is_past(self) -> bool {
+        self.0 & InodeId::PAST_BIT != 0
+    }
+}
+
 /// 16 random bytes that name a cluster, a chunkserver or a disk; they never change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Uuid(pub [u8; 16]);

@@ -1,6 +1,7 @@
 //! Runs the model's operations on the state machine, with the commands that clients and masters would send.
 
 mod chunks;
+pub mod history;
 mod leases;
 mod times;
 mod touches;
@@ -20,7 +21,7 @@ use mooseng::pb::query::Query;
 use mooseng::pb::query_result::Result as Found;
 use mooseng::pb::{self, Extent, FileKind};
 use mooseng::tables::{Db, Read};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Number of chunkservers.
@@ -66,6 +67,8 @@ pub struct Machine {
     committed: Vec<u64>,
     /// Lingering inodes that were purged here, but not yet in the model.
     purged: Vec<u64>,
+    /// The snapshot that queries name.
+    snapshot: Option<u64>,
     limits: Limits,
     clients: Vec<Client>,
     /// The last nonce of a session.
@@ -89,6 +92,7 @@ impl Machine {
             at_ns: 0,
             committed: Vec::new(),
             purged: Vec::new(),
+            snapshot: None,
             limits,
             clients: Vec::new(),
             last_nonce: 0,
@@ -188,8 +192,8 @@ impl Machine {
     }
 
     fn query(&self, query: Query) -> Result<pb::QueryResult, Errno> {
-        let query = pb::Query { query: Some(query), by_root: false };
-        let result = namespace::query(self.ns.db(), &query).expect("tables");
+        let query = pb::Query { query: Some(query), by_root: false, snapshot: self.snapshot };
+        let result = self.answer(&query).expect("tables");
         Errno::check(result.errno).map(|()| result)
     }
 
@@ -659,7 +663,10 @@ impl Machine {
 
     /// Compares all inodes, entries, bytes and extended attributes with the model.
     pub fn compare(&self, model: &ModelFs) {
-        for (ino, node) in model.nodes() {
+        // A snapshot shows only inodes that have a name.
+        let mut shown = model.nodes().clone();
+        shown.retain(|_, node| node.nlink > 0 || self.snapshot.is_none());
+        for (ino, node) in &shown {
             let inode = self.real(*ino);
             let attr =
                 self.getattr(inode).unwrap_or_else(|e| panic!("inode {ino} of the model: {e}"));
@@ -689,8 +696,9 @@ impl Machine {
         }
         // Inodes whose purge has begun do not answer.
         let inodes = self.keys::<tables::Inodes, _>(|id| id.get());
-        let live = inodes.into_iter().filter(|id| self.getattr(*id).is_ok()).count();
-        assert_eq!(live, model.nodes().len(), "the number of inodes differs from the model");
+        let all: BTreeSet<u64> = inodes.into_iter().chain(self.inos.values().copied()).collect();
+        let live = all.into_iter().filter(|id| self.getattr(*id).is_ok()).count();
+        assert_eq!(live, shown.len(), "the number of inodes differs from the model");
     }
 
     /// Applies the log to another state machine, which must come to the same outcomes and hashes. Calls `between` after

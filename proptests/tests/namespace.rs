@@ -39,6 +39,14 @@ fn long_programs_agree_with_the_model() {
 }
 
 #[test]
+fn snapshots_agree_with_copies_of_the_model() {
+    for seed in 0..8 {
+        let kept = mooseng_proptests::machine::history::run_seed(seed, 300, Limits::tiny());
+        assert!(kept > 20, "seed {seed} has kept only {kept} rows");
+    }
+}
+
+#[test]
 fn production_limits_agree_with_the_model() {
     for seed in 100..108 {
         run_seed(seed, 300, Limits::production());

@@ -222,8 +222,20 @@ impl Client {
     fn start(self: &Arc<Client>) {
         let me = self.me.clone();
         let report = move || me.upgrade().map(|client| client.report());
-        let watching =
-            seam::spawn(session::watch::run(self.masters.clone(), self.session.clone(), report));
+        let me = self.me.clone();
+        let flush = move || -> futures_util::future::BoxFuture<'static, bool> {
+            let me = me.upgrade();
+            Box::pin(async move {
+                let Some(client) = me else { return false };
+                client.write_back_all().await.is_ok()
+            })
+        };
+        let watching = seam::spawn(session::watch::run(
+            self.masters.clone(),
+            self.session.clone(),
+            report,
+            flush,
+        ));
         let giving_back = seam::spawn(ops::return_leases::run(self.me.clone()));
         let housekeeping = seam::spawn(housekeeping(self.me.clone(), self.tick_interval()));
         let locating = seam::spawn(masters::nearest::run(self.masters.clone()));

@@ -137,6 +137,7 @@ pub(crate) struct Shared {
     outage: Mutex<node::survey::Outage>,
     latencies: Latencies,
     backups: admin::Backups,
+    taking: jobs::snapshots::Taking,
 }
 
 /// How long this master has taken to answer mounts.
@@ -266,6 +267,7 @@ impl Shared {
             outage: Default::default(),
             latencies: Latencies::default(),
             backups: Default::default(),
+            taking: Default::default(),
         }))
     }
 

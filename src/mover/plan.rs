@@ -160,7 +160,8 @@ impl Search<'_> {
             let to = Destination { volume, class, layout: Layout::new(data, parity).ok()?, region };
             Some(Group { to, is_optional })
         };
-        let mut last = (InodeId(0), None);
+        // The references of snapshots name no inode, and count as those of a file that asks for nothing.
+        let mut last = (InodeId(u64::MAX), None);
         for reference in references {
             if reference.2 != last.0 {
                 let row = self.view.get::<Inodes>(&reference.2)?.unwrap_or_default();

@@ -3,6 +3,7 @@
 
 mod chunks;
 mod files;
+mod history;
 mod leases;
 mod locks;
 mod sessions;
@@ -67,6 +68,7 @@ pub fn check(read: &impl Read) -> Result<(), Violation> {
 /// - Leases: inodes are held only by sessions whose clients know leases.
 /// - Volumes: an inode is in the volume of its directories or is the root of one inside it, and its bytes are in chunks
 ///   of its volume. Each open session has the present grant of its export.
+/// - History: each past row is kept by one snapshot that shows it, and each past extent has its reference.
 /// - Totals agree with the rows.
 pub fn violations(read: &impl Read) -> Vec<Violation> {
     let mut tally = Tally::new();
@@ -78,7 +80,7 @@ pub fn violations(read: &impl Read) -> Vec<Violation> {
 }
 
 fn pass(read: &impl Read, tally: &mut Tally) {
-    for part in [tree::check, files::check, chunks::check, sessions::check] {
+    for part in [tree::check, files::check, history::check, chunks::check, sessions::check] {
         let verdict = part(read, tally);
         tally.note(verdict);
     }

@@ -5,20 +5,22 @@
 
 use super::extents::{live_extents, overlapping};
 use super::files::vet_regular;
+use super::history::{Then, inode_then};
 use super::state::{Inode, Outcome, State};
 use super::tables::Chunks;
 use crate::errno::Errno;
 use crate::guard;
-use crate::ids::ChunkId;
+use crate::ids::{ChunkId, InodeId};
 use crate::limits::FILE_BYTES_MAX;
 use crate::pb::{CloneOp, CommitOp, Extent, OpResult, extent::Source};
-use crate::posix::{RULES_CLONES, clip};
+use crate::posix::{RULES_CLONES, RULES_SNAPSHOTS, clip};
 use crate::tables::Read;
 
 impl State<'_> {
     /// Carries out as much of the operation as one command may (rule A9).
     pub fn clone_range(&mut self, op: &CloneOp) -> Outcome<OpResult> {
-        if self.rules < RULES_CLONES || (op.keep_size && op.source != 0) {
+        let rules = if op.snapshot == 0 { RULES_CLONES } else { RULES_SNAPSHOTS };
+        if self.rules < rules || (op.keep_size && op.source != 0) {
             return Err(Errno::EINVAL.into());
         }
         let mut file = self.unheld(op.inode)?;
@@ -57,20 +59,31 @@ impl State<'_> {
         Ok(OpResult { covered, ..self.save_content(file, &commit)? })
     }
 
+    /// The source of a clone, which may lie in a snapshot.
+    pub fn source(&self, op: &CloneOp) -> Outcome<Inode> {
+        match op.snapshot {
+            0 => self.unheld(op.source),
+            id => Ok(inode_then(&Then::new(self.db, id), InodeId(op.source))?.0),
+        }
+    }
+
     /// How many bytes of the source's range `file` may get at once, and at most `most` extents that overlap these bytes.
     fn shared(&self, file: &Inode, op: &CloneOp, most: usize) -> Outcome<(u64, Vec<Extent>)> {
-        let source = self.unheld(op.source)?;
+        let source = self.source(op)?;
         vet_regular(&source)?;
         let (from, len) =
             (op.source_off, op.len.min(source.attr.size.saturating_sub(op.source_off)));
-        if op.source == op.inode && op.off.abs_diff(from) < len {
+        if op.source == op.inode && op.snapshot == 0 && op.off.abs_diff(from) < len {
             return Err(Errno::EINVAL.into());
         }
         // A ticket opens a whole replica, so a chunk holds bytes of one volume only.
         if source.attr.volume != file.attr.volume {
             return Err(Errno::EXDEV.into());
         }
-        let mut found = live_extents(self.db, &source, (from, from + len), most + 1)?;
+        let mut found = match op.snapshot {
+            0 => live_extents(self.db, &source, (from, from + len), most + 1)?,
+            id => live_extents(&Then::new(self.db, id), &source, (from, from + len), most + 1)?,
+        };
         let mut taken = 0;
         while taken < found.len().min(most) && self.fits_class(file, &found[taken])? {
             taken += 1;

@@ -4,10 +4,10 @@
 use super::files::Content;
 use super::sessions::note_used;
 use super::state::{Inode, Outcome, State, vet_name};
-use super::tables::{Cookies, Dentries, Volumes};
+use super::tables::{Cookies, Dentries, Schedules, Volumes};
 use super::usage::Charge;
 use crate::errno::Errno;
-use crate::ids::{InodeId, SessionId};
+use crate::ids::SessionId;
 use crate::limits::LINKS_MAX;
 use crate::pb::{self, Attr, CreateOp, DentryRow, FileKind, OpResult, SessionRow};
 use crate::posix::{RULES_MOVES, effects};
@@ -21,21 +21,21 @@ impl State<'_> {
         dir.row.next_cookie += 1;
         dir.row.entries += 1;
         let name_row = pb::CookieRow { name: name.to_vec().into() };
-        self.db.insert::<Cookies>(&(dir.id(), cookie), &name_row)?;
+        self.insert_row::<Cookies>(&(dir.id(), cookie), name_row)?;
         let row = DentryRow { inode: to.inode, kind: to.kind, cookie };
-        Ok(self.db.insert::<Dentries>(&(dir.id(), name.to_vec()), &row)?)
+        Ok(self.insert_row::<Dentries>(&(dir.id(), name.to_vec()), row)?)
     }
 
     /// Points a name at an inode. A name that existed before keeps its cookie, so that a client that is reading the
     /// directory gets it exactly once.
-    pub fn put_entry(&mut self, dir: InodeId, name: &[u8], to: &Attr, cookie: u64) -> Outcome<()> {
+    pub fn put_entry(&mut self, dir: &Inode, name: &[u8], to: &Attr, cookie: u64) -> Outcome<()> {
         let row = DentryRow { inode: to.inode, kind: to.kind, cookie };
-        Ok(self.db.put::<Dentries>(&(dir, name.to_vec()), &row)?)
+        Ok(self.put_row::<Dentries>(self.scope(dir), &(dir.id(), name.to_vec()), row)?)
     }
 
     pub fn remove_entry(&mut self, dir: &mut Inode, name: &[u8], entry: &DentryRow) -> Outcome<()> {
-        self.db.delete::<Dentries>(&(dir.id(), name.to_vec()))?;
-        self.db.delete::<Cookies>(&(dir.id(), entry.cookie))?;
+        self.delete_row::<Dentries>(self.scope(dir), &(dir.id(), name.to_vec()))?;
+        self.delete_row::<Cookies>(self.scope(dir), &(dir.id(), entry.cookie))?;
         dir.row.entries -= 1;
         Ok(())
     }
@@ -145,8 +145,12 @@ impl State<'_> {
         effects::name_removed(&mut inode.attr, self.at);
         // Only directories have a parent, and only one name.
         inode.row.parent = 0;
+        if inode.attr.nlink == 0 {
+            inode.row.last_snapshot = self.counters.newest_snapshot;
+        }
         if inode.attr.volume == inode.attr.inode {
-            self.db.delete::<Volumes>(&inode.id())?;
+            self.delete_row::<Volumes>(self.scope(&inode), &inode.id())?;
+            self.db.delete::<Schedules>(&inode.attr.volume)?;
         }
         match pin {
             Some(session) => self.pin(session, &mut inode)?,
@@ -166,6 +170,7 @@ impl State<'_> {
         if victim.row.entries > 0 {
             return Err(Errno::ENOTEMPTY.into());
         }
+        self.vet_removal(&victim)?;
         self.remove_entry(&mut dir, &op.name, &entry)?;
         effects::names_changed(&mut dir.attr, -1, self.at);
         let victim = self.lose_name(None, victim)?;

@@ -4,6 +4,7 @@
 //! file whose extents no longer count. Reads skip cuts, a commit into a cut takes its range out of the cut, and purges
 //! free the extents under cuts step by step. A cut covers whole extents.
 
+use super::history::{Stamped, Version};
 use super::state::{Inode, Outcome, State};
 use super::tables::{Cuts, Deletable, Extents, Inodes, Orphans, Refs, Xattrs};
 use super::usage::Charge;
@@ -102,12 +103,21 @@ pub(super) fn cuts_over(
 impl State<'_> {
     /// Adds an extent that overlaps no other.
     pub fn put_extent(&mut self, inode: &mut Inode, extent: &Extent) -> Outcome<()> {
+        self.link_extent(inode, extent, self.counters.newest_snapshot)
+    }
+
+    /// [`State::put_extent`] for an extent that the snapshots after `since` show too.
+    pub fn link_extent(&mut self, inode: &mut Inode, extent: &Extent, since: u64) -> Outcome<()> {
         let id = inode.id();
-        self.db.insert::<Extents>(&(id, extent.file_off), extent)?;
+        self.db.insert::<Stamped<Extents>>(
+            &(id, extent.file_off),
+            &Version { since, row: extent.clone() },
+        )?;
         match &extent.source {
             Some(Source::Chunk(range)) => {
                 let key = (ChunkId(range.chunk), range.off, id, extent.file_off);
-                self.db.insert::<Refs>(&key, &pb::RefRow { len: extent.len })?;
+                self.db
+                    .insert::<Refs>(&key, &pb::RefRow { len: extent.len, ..Default::default() })?;
             }
             _ => inode.row.inline_bytes += extent.len,
         }
@@ -120,6 +130,12 @@ impl State<'_> {
     /// Removes an extent, which must be exactly as in the table. If parts of it stay in the file, the caller puts them
     /// back. After that it calls [`State::note_unreferenced`] for the part that is gone.
     pub fn drop_extent(&mut self, inode: &mut Inode, extent: &Extent) -> Outcome<()> {
+        self.retire::<Extents>(self.scope(inode), &(inode.id(), extent.file_off))?;
+        self.unlink_extent(inode, extent)
+    }
+
+    /// [`State::drop_extent`] that takes the extent from the snapshots too.
+    pub fn unlink_extent(&mut self, inode: &mut Inode, extent: &Extent) -> Outcome<()> {
         let id = inode.id();
         self.db.delete::<Extents>(&(id, extent.file_off))?;
         match &extent.source {
@@ -240,13 +256,13 @@ impl State<'_> {
     }
 
     fn put_cut(&mut self, inode: &mut Inode, (from, end): (u64, u64)) -> Outcome<()> {
-        self.db.put::<Cuts>(&(inode.id(), from), &pb::CutRow { end })?;
+        self.put_row::<Cuts>(self.scope(inode), &(inode.id(), from), pb::CutRow { end })?;
         inode.row.cuts += 1;
         Ok(())
     }
 
     fn drop_cut(&mut self, inode: &mut Inode, from: u64) -> Outcome<()> {
-        self.db.delete::<Cuts>(&(inode.id(), from))?;
+        self.delete_row::<Cuts>(self.scope(inode), &(inode.id(), from))?;
         inode.row.cuts -= 1;
         Ok(())
     }
@@ -375,7 +391,7 @@ impl State<'_> {
             }
         }
         for name in names {
-            self.db.delete::<Xattrs>(&(id, name))?;
+            self.delete_row::<Xattrs>(self.scope(inode), &(id, name))?;
             inode.row.xattrs -= 1;
             left -= 1;
         }
@@ -391,13 +407,13 @@ impl State<'_> {
         let id = inode.id();
         if inode.row.cuts > 0 {
             for (start, _) in cuts_over(self.db, id, (0, u64::MAX))? {
-                self.db.delete::<Cuts>(&(id, start))?;
+                self.delete_row::<Cuts>(self.scope(inode), &(id, start))?;
             }
         }
         if listed {
             self.db.delete::<Orphans>(&id)?;
         }
-        self.delete_inode(id)?;
+        self.delete_inode(inode)?;
         self.charge(Charge::InodeFreed);
         Ok(true)
     }

@@ -262,7 +262,7 @@ impl State<'_> {
     fn drop_capabilities(&mut self, inode: &mut Inode) -> Outcome<()> {
         let key = (inode.id(), CAPABILITY.to_vec());
         if inode.row.xattrs > 0 && self.db.get::<Xattrs>(&key)?.is_some() {
-            self.db.delete::<Xattrs>(&key)?;
+            self.delete_row::<Xattrs>(self.scope(inode), &key)?;
             inode.row.xattrs -= 1;
         }
         Ok(())

@@ -115,7 +115,7 @@ impl State<'_> {
                 && row.holder == self.session.get()
             {
                 row.holder = 0;
-                self.db.put::<Inodes>(&id, &row)?;
+                self.write(Inode::from_row(row))?;
             }
         }
         Ok(OpResult::default())

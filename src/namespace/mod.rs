@@ -19,6 +19,7 @@ mod clones;
 mod dirs;
 mod extents;
 mod files;
+mod history;
 mod holes;
 mod leases;
 mod locks;
@@ -39,6 +40,7 @@ mod volumes;
 mod xattrs;
 
 pub use check::{VIOLATIONS_MAX, Violation, check, violations};
+pub use history::{SNAPSHOTS_MAX, query_past, snapshots_of};
 pub use holes::{dead_ranges, hole_unit, next_holes};
 pub use leases::holder;
 pub use locks::{has_wanted_lock, sessions_in_the_way};
@@ -172,6 +174,7 @@ impl State<'_> {
             Kind::AllowAcls(volume) => {
                 return self.raise_acls(*volume, pb::Acls::Allowed).map(|()| None);
             }
+            Kind::Snapshot(cmd) => Reply::Id(self.snapshot(cmd)?),
             Kind::Upkeep(cmd) => return self.upkeep(cmd).map(|()| None),
             Kind::InheritReplicas(cmd) => Reply::Id(self.inherit_replicas(cmd)?),
             Kind::Monitor(cmd) => return self.monitor(cmd).map(|()| None),

@@ -189,7 +189,7 @@ fn readdir(
     let limit = (q.limit as usize).clamp(1, ROWS_MAX);
     let limit = if crate::fault!("namespace: page of a directory cut short") { 1 } else { limit };
     let next = q.cookie.saturating_add(1);
-    let (from, to) = ((dir.id(), next), (InodeId(q.inode + 1), 0));
+    let (from, to) = ((dir.id(), next), (dir.id(), dir.row.next_cookie.max(next)));
     let mut rows = read.range::<Cookies>(&from, Some(&to));
     let mut entries = Vec::new();
     for row in rows.by_ref().take(limit) {

@@ -63,6 +63,9 @@ impl State<'_> {
         }
         let across = op.parent != op.new_parent;
         vet_kinds(&source, target.as_ref(), exchange)?;
+        if let Some(replaced) = target.as_ref().filter(|_| !exchange) {
+            self.vet_removal(&replaced.inode)?;
+        }
         if across {
             vet_links(&source, target.as_ref(), (&old, &new), exchange)?;
         }
@@ -180,8 +183,8 @@ impl State<'_> {
     ) -> Outcome<(Attr, Option<Attr>)> {
         let new_dir = dirs.new_dir().id();
         let old_dir = dirs.old.id();
-        self.put_entry(new_dir, &target.name, &source.inode.attr, target.entry.cookie)?;
-        self.put_entry(old_dir, &source.name, &target.inode.attr, source.entry.cookie)?;
+        self.put_entry(dirs.new_dir(), &target.name, &source.inode.attr, target.entry.cookie)?;
+        self.put_entry(&dirs.old, &source.name, &target.inode.attr, source.entry.cookie)?;
         source.inode.moved(new_dir);
         target.inode.moved(old_dir);
         self.at.touch(&mut source.inode.attr);
@@ -200,7 +203,7 @@ impl State<'_> {
     ) -> Outcome<(Attr, Option<Attr>)> {
         self.remove_entry(&mut dirs.old, &source.name, &source.entry)?;
         let new_dir = dirs.new_dir().id();
-        self.put_entry(new_dir, &target.name, &source.inode.attr, target.entry.cookie)?;
+        self.put_entry(dirs.new_dir(), &target.name, &source.inode.attr, target.entry.cookie)?;
         source.inode.moved(new_dir);
         self.at.touch(&mut source.inode.attr);
         let victim = self.lose_name(pin, target.inode)?;

@@ -93,7 +93,7 @@ impl State<'_> {
             (Op::Commit(op), _) => user.may_use(&attr(op.inode)?, WRITE),
             (Op::Clone(op), _) => {
                 if op.source != 0 {
-                    user.may_use(&attr(op.source)?, READ)?;
+                    user.may_use(&self.source(op)?.guarded(), READ)?;
                 }
                 user.may_use(&attr(op.inode)?, WRITE)
             }

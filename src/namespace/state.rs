@@ -1,5 +1,6 @@
 //! The state in which one command is applied: the tables, the counters, and the command's time and log position.
 
+use super::history::{Scope, Stamped};
 use super::leases::open_sessions;
 use super::tables::{Classes, Cluster, Counters, Dentries, Inodes};
 use crate::errno::Errno;
@@ -168,6 +169,8 @@ pub(super) struct State<'a> {
     pub granted: Vec<pb::LockGrant>,
     /// Open chunks of a session that the present proposal has ended.
     pub sealed: Vec<u64>,
+    /// The last result of [`State::keeper`]. Successive rows mostly have the same scope.
+    pub last_keeper: Option<(Scope, u64)>,
     /// The directory that was saved last, until its row is written. Successive operations often change the same
     /// directory, and then its row is written only once.
     unwritten: Option<Inode>,
@@ -216,6 +219,7 @@ impl<'a> State<'a> {
             session_ttl_ms,
             granted: Vec::new(),
             sealed: Vec::new(),
+            last_keeper: None,
             unwritten: None,
         })
     }
@@ -266,9 +270,19 @@ impl<'a> State<'a> {
         Ok(attr)
     }
 
-    fn write(&mut self, inode: Inode) -> Result<(), TableError> {
-        let (attr, row) = inode.into_row();
-        self.db.put::<Inodes>(&InodeId(attr.inode), &row)
+    /// Writes the inode's row at once.
+    pub fn write(&mut self, inode: Inode) -> Result<(), TableError> {
+        let (scope, id, (_, row)) = (self.scope(&inode), inode.id(), inode.into_row());
+        // No snapshot shows leases and pins, so reading a file makes no version.
+        if self.keeper(scope)? > 0
+            && let Some(mut old) = self.db.get::<Stamped<Inodes>>(&id)?
+        {
+            (old.row.holder, old.row.pins) = (row.holder, row.pins);
+            if old.row == row {
+                return self.db.put::<Stamped<Inodes>>(&id, &old);
+            }
+        }
+        self.put_row::<Inodes>(scope, &id, row)
     }
 
     /// Writes the row of the directory that was saved last. Must be called before the rows of inodes are read or
@@ -278,15 +292,15 @@ impl<'a> State<'a> {
     }
 
     /// Deletes the inode's row.
-    pub fn delete_inode(&mut self, id: InodeId) -> Result<(), TableError> {
-        _ = self.unwritten.take_if(|dir| dir.id() == id);
-        self.db.delete::<Inodes>(&id)
+    pub fn delete_inode(&mut self, inode: &Inode) -> Result<(), TableError> {
+        _ = self.unwritten.take_if(|dir| dir.id() == inode.id());
+        self.delete_row::<Inodes>(self.scope(inode), &inode.id())
     }
 
     /// Writes the row of an inode that has none yet; returns its attributes.
     pub fn save_new(&mut self, inode: Inode) -> Outcome<Attr> {
         let (attr, row) = inode.into_row();
-        self.db.insert::<Inodes>(&InodeId(attr.inode), &row)?;
+        self.insert_row::<Inodes>(&InodeId(attr.inode), row)?;
         Ok(attr)
     }
 

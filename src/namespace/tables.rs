@@ -59,7 +59,7 @@ tables! {
     ChunkRequests = 16: (SessionId, u64) => pb::IdRow;
     /// Chunks.
     Chunks = 17: ChunkId => pb::Chunk;
-    /// (chunk, offset in it, inode, offset in the file) -> length: the reverse of `Extents`.
+    /// (chunk, offset in it, inode, offset in the file) -> length: the reverse of `Extents`, and of those in `Past`.
     Refs = 18: (ChunkId, u64, InodeId, u64) => pb::RefRow;
     /// (session, chunk): open chunks by their writer.
     OpenChunks = 19: (SessionId, ChunkId) => pb::EmptyRow;
@@ -118,4 +118,14 @@ tables! {
     Samples = 45: u64 => pb::SampleRow;
     /// One row, key 0, once anything in it is set: backups, the delay of freeing, and the speed of moves.
     Upkeep = 46: u64 => pb::UpkeepRow;
+    /// (volume, id) -> a snapshot that is not deleted.
+    Snapshots = 47: (u64, u64) => pb::SnapshotRow;
+    /// Volume -> how many snapshots the leader takes of it.
+    Schedules = 48: u64 => pb::ScheduleRow;
+    /// Deleted snapshots that may still have rows in `Kept`.
+    Purging = 49: u64 => pb::EmptyRow;
+    /// (table, key, 0, the newest snapshot when the row went) -> a row that a snapshot shows.
+    Past = 50: Vec<u8> => pb::PastRow;
+    /// (snapshot, serial) -> a row of `Past` that this snapshot keeps. No newer one shows the row.
+    Kept = 51: (u64, u64) => pb::KeptRow;
 }

@@ -11,6 +11,7 @@ mod locks;
 mod monitor;
 mod rules;
 mod sessions;
+mod snapshots;
 mod times;
 mod upkeep;
 
@@ -214,7 +215,7 @@ impl Rig {
     }
 
     pub fn query(&self, query: Query) -> QueryResult {
-        let query = pb::Query { query: Some(query), by_root: false };
+        let query = pb::Query { query: Some(query), by_root: false, snapshot: None };
         super::query(self.ns.db(), &query).unwrap()
     }
 

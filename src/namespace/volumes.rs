@@ -1,13 +1,14 @@
 //! Volumes. The number of a volume is the inode number of its root directory; inodes and chunks carry it. No rename and
 //! no link crosses the border of a volume, so the number of an inode never changes once it has content.
 
+use super::history::past_key;
 use super::state::{Outcome, State};
-use super::tables::Volumes;
+use super::tables::{Past, Volumes};
 use crate::errno::Errno;
 use crate::ids::{InodeId, ROOT};
 use crate::pb::{self, OpResult};
 use crate::posix::RULES_ACCESS;
-use crate::tables::{Read, TableError};
+use crate::tables::{Read, TableError, decode_row};
 
 /// Most volumes inside each other.
 const DEPTH_MAX: usize = 16;
@@ -17,9 +18,19 @@ pub(super) fn outwards(read: &impl Read, mut volume: u64) -> Result<Vec<u64>, Ta
     let mut all = Vec::new();
     while volume != 0 && all.len() < DEPTH_MAX {
         all.push(volume);
-        volume = read.get::<Volumes>(&InodeId(volume))?.map_or(0, |row| row.parent);
+        volume = parent_of(read, InodeId(volume))?;
     }
     Ok(all)
+}
+
+/// The row of a removed volume is in `Past` for as long as a snapshot shows the volume.
+fn parent_of(read: &impl Read, volume: InodeId) -> Result<u64, TableError> {
+    if let Some(row) = read.get::<Volumes>(&volume)? {
+        return Ok(row.parent);
+    }
+    let [from, to] = [0, u64::MAX].map(|until| past_key::<Volumes>(&volume, until));
+    let removed = read.range::<Past>(&from, Some(&to)).next().transpose()?;
+    removed.map_or(Ok(0), |(key, past)| Ok(decode_row::<Volumes>(&key, &past.row)?.parent))
 }
 
 impl pb::Grant {

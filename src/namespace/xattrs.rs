@@ -35,7 +35,7 @@ impl State<'_> {
             (_, false) if inode.row.xattrs >= XATTRS_MAX => return Err(Errno::ENOSPC.into()),
             _ => {}
         }
-        self.db.put::<Xattrs>(&key, &XattrRow { value: op.value.clone() })?;
+        self.put_row::<Xattrs>(self.scope(&inode), &key, XattrRow { value: op.value.clone() })?;
         inode.row.xattrs += u32::from(!exists);
         self.at.touch(&mut inode.attr);
         let attr = Some(self.save(inode)?);
@@ -47,7 +47,7 @@ impl State<'_> {
         let mut inode = self.unheld(op.inode)?;
         let key = (inode.id(), op.name.to_vec());
         self.db.get::<Xattrs>(&key)?.ok_or(Errno::ENODATA)?;
-        self.db.delete::<Xattrs>(&key)?;
+        self.delete_row::<Xattrs>(self.scope(&inode), &key)?;
         inode.row.xattrs -= 1;
         self.at.touch(&mut inode.attr);
         let attr = Some(self.save(inode)?);

@@ -3,7 +3,7 @@
 
 use super::{
     RULES_ACLS, RULES_CLONES, RULES_LEASES, RULES_LOCAL_LOCKS, RULES_LOCKS, RULES_MOVES,
-    RULES_WHITEOUTS,
+    RULES_SNAPSHOTS, RULES_WHITEOUTS,
 };
 use crate::ids::InodeId;
 use crate::pb::op::Op;
@@ -87,6 +87,7 @@ pub fn describe(op: &Op) -> Description<'_> {
     const ALWAYS: Option<u32> = Some(0);
     let (free, none) = (Privilege::None, [None; 4]);
     let root_if = |needed| if needed { Privilege::Root } else { free };
+    let grows_if = |grows| if grows { Grows } else { Keeps };
     let one = |id, touch| [inode(id, touch), None, None, None];
     let named = |dir, other| [inode(dir, Touch::Names), other, None, None];
     let (touches, space, privilege, rules) = match op {
@@ -118,13 +119,12 @@ pub fn describe(op: &Op) -> Description<'_> {
             (one(op.inode, touch), Keeps, to_set(op), rules)
         }
         Op::Commit(op) => {
-            let space = if op.extents.is_empty() { Keeps } else { Grows };
-            (one(op.inode, Touch::Content), space, free, ALWAYS)
+            (one(op.inode, Touch::Content), grows_if(!op.extents.is_empty()), free, ALWAYS)
         }
-        Op::Clone(op) if op.source == 0 => {
-            (one(op.inode, Touch::Content), Keeps, free, Some(RULES_CLONES))
+        Op::Clone(op) => {
+            let rules = if op.snapshot == 0 { RULES_CLONES } else { RULES_SNAPSHOTS };
+            (one(op.inode, Touch::Content), grows_if(op.source != 0), free, Some(rules))
         }
-        Op::Clone(op) => (one(op.inode, Touch::Content), Grows, free, Some(RULES_CLONES)),
         Op::Setxattr(op) => {
             (one(op.inode, Touch::Attributes), Grows, root_if(is_reserved(&op.name)), ALWAYS)
         }
@@ -133,10 +133,12 @@ pub fn describe(op: &Op) -> Description<'_> {
             let privilege = root_if(is_reserved(&op.name) && op.name != "security.capability");
             (one(op.inode, Touch::Attributes), Keeps, privilege, ALWAYS)
         }
-        Op::SetAcl(op) => {
-            let space = if op.value.is_empty() { Keeps } else { Grows };
-            (one(op.inode, Touch::Attributes), space, free, Some(RULES_ACLS))
-        }
+        Op::SetAcl(op) => (
+            one(op.inode, Touch::Attributes),
+            grows_if(!op.value.is_empty()),
+            free,
+            Some(RULES_ACLS),
+        ),
         // The administration makes volumes after it has checked that the cluster is ready for them.
         Op::MakeVolume(op) => (one(op.inode, Touch::Attributes), Keeps, free, None),
         Op::Pin(op) => (one(op.inode, Touch::Uses), Keeps, free, ALWAYS),
@@ -160,7 +162,9 @@ fn further(op: &Op) -> (&[u64], Touch) {
         Op::Rename(RenameOp { whiteout: Some(new), .. }) => {
             (std::slice::from_ref(&new.inode), Touch::Creates)
         }
-        Op::Clone(op) if op.source != 0 => (std::slice::from_ref(&op.source), Touch::Uses),
+        Op::Clone(op) if op.source != 0 && op.snapshot == 0 => {
+            (std::slice::from_ref(&op.source), Touch::Uses)
+        }
         _ => (&[], Touch::Uses),
     }
 }

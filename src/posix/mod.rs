@@ -20,6 +20,8 @@ pub const OPEN_CHUNKS_MAX: usize = 32;
 /// How far the time of an operation may be ahead of its command's time, nanoseconds. The mount takes the operation's
 /// time from the leader's time, which it advances by its own clock. The next leader's clock may be behind.
 pub const TIME_AHEAD_NS_MAX: i64 = 5_000_000_000;
+/// The name under which a directory shows its snapshots.
+pub const SNAPSHOTS_DIR: &str = ".snapshots";
 /// The first cookie of a directory entry; 1 and 2 are "." and "..".
 pub const FIRST_COOKIE: u64 = 3;
 

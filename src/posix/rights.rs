@@ -210,6 +210,18 @@ impl User {
     }
 }
 
+/// Whether every user may look names up in the directory.
+pub fn is_searchable(dir: &Attr) -> bool {
+    dir.mode & 0o111 == 0o111 && !dir.has_acl()
+}
+
+/// Whether a user with these groups may look names up in the directory. Unlike in Linux, one group that is denied what others
+/// may do outweighs the rest.
+pub fn may_search(dir: &Guarded, uid: u32, groups: &[u32]) -> bool {
+    let may = |gid: &u32| User::Mapped(Owner { uid, gid: *gid }).may(dir, SEARCH).is_ok();
+    if may(&u32::MAX) { groups.iter().all(may) } else { groups.iter().any(may) }
+}
+
 /// The inode that a query is about.
 pub fn subject(query: &Query) -> Option<InodeId> {
     let id = match query {

@@ -54,3 +54,6 @@ pub(crate) const RULES_CLONES: u32 = 10;
 
 /// From these rules on, inodes can have ACLs, and a new cluster allows them.
 pub const RULES_ACLS: u32 = 11;
+
+/// From these rules on, there are snapshots.
+pub const RULES_SNAPSHOTS: u32 = 12;

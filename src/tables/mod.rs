@@ -41,15 +41,14 @@ pub use piece::rows_of;
 pub use view::View;
 
 use std::io;
-use std::marker::PhantomData;
 
 /// A table: the type of its keys and of its rows.
-pub trait Table {
+pub trait Table: 'static {
     /// First byte of every key. 255 is reserved, and the id of a former table is never used again.
     const ID: u8;
     /// The table's name in error messages.
     const NAME: &'static str;
-    type Key: Key;
+    type Key: Key + Send;
     type Row: prost::Message + Default + Clone;
 }
 
@@ -121,13 +120,13 @@ pub trait Read {
     /// Rows from `from` (inclusive) to `to` (exclusive; `None` is the end of the table), in order of keys.
     fn range<T: Table>(&self, from: &T::Key, to: Option<&T::Key>) -> Scan<'_, T> {
         let end = to.map_or_else(|| vec![T::ID + 1], raw_key::<T>);
-        Scan(self.levels().raw_range(&raw_key::<T>(from), &end), PhantomData)
+        Scan(Source::Rows(self.levels().raw_range(&raw_key::<T>(from), &end)))
     }
 
     /// The last row before `key` (exclusive).
     fn last_before<T: Table>(&self, key: &T::Key) -> Result<Option<KeyRow<T>>, TableError> {
         let rows = self.levels().raw_range_back(&[T::ID], &raw_key::<T>(key));
-        Scan::<T>(rows, PhantomData).next().transpose()
+        Scan::<T>(Source::Rows(rows)).next().transpose()
     }
 }
 
@@ -135,13 +134,32 @@ pub trait Read {
 pub type KeyRow<T> = (<T as Table>::Key, <T as Table>::Row);
 
 /// Rows of one table, read lazily.
-pub struct Scan<'a, T: Table>(Rows<'a>, PhantomData<T>);
+pub struct Scan<'a, T: Table>(Source<'a, T>);
+
+#[expect(clippy::large_enum_variant, reason = "a scan of stored rows must not allocate")]
+enum Source<'a, T: Table> {
+    Rows(Rows<'a>),
+    Computed(Box<dyn Iterator<Item = Result<KeyRow<T>, TableError>> + Send + 'a>),
+}
+
+impl<'a, T: Table> Scan<'a, T> {
+    /// Rows that are not stored as such.
+    pub fn of(
+        rows: impl Iterator<Item = Result<KeyRow<T>, TableError>> + Send + 'a,
+    ) -> Scan<'a, T> {
+        Scan(Source::Computed(Box::new(rows)))
+    }
+}
 
 impl<T: Table> Iterator for Scan<'_, T> {
     type Item = Result<KeyRow<T>, TableError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let row = self.0.next_with(|raw, row| {
+        let rows = match &mut self.0 {
+            Source::Rows(rows) => rows,
+            Source::Computed(rows) => return rows.next(),
+        };
+        let row = rows.next_with(|raw, row| {
             let key = T::Key::decode(&raw[1..])
                 .ok_or_else(|| malformed::<T>(raw, "the key is malformed".to_owned()))?;
             Ok((key, decode_row::<T>(raw, row)?))
@@ -158,11 +176,12 @@ fn raw_key<T: Table>(key: &T::Key) -> Vec<u8> {
     raw
 }
 
-fn decode_row<T: Table>(raw: &[u8], row: &[u8]) -> Result<T::Row, TableError> {
+/// The row of `T` in these bytes, which are stored under this raw key.
+pub(crate) fn decode_row<T: Table>(raw: &[u8], row: &[u8]) -> Result<T::Row, TableError> {
     <T::Row as prost::Message>::decode(row).map_err(|error| malformed::<T>(raw, error.to_string()))
 }
 
-fn malformed<T: Table>(raw: &[u8], detail: String) -> TableError {
+pub(crate) fn malformed<T: Table>(raw: &[u8], detail: String) -> TableError {
     let key = raw.iter().map(|byte| format!("{byte:02x}")).collect();
     TableError::Malformed { table: T::NAME, key, detail }
 }

@@ -33,7 +33,7 @@ pub(super) fn dentry(inode: u64) -> pb::DentryRow {
 fn rows_can_be_read_listed_and_deleted_and_the_hash_tells_which_rows_there_are() {
     let mut db = Db::memory();
     let long = name(&"n".repeat(200));
-    db.put::<Inodes>(&InodeId(9), &pb::RefRow { len: 9 }).unwrap();
+    db.put::<Inodes>(&InodeId(9), &pb::RefRow { len: 9, ..Default::default() }).unwrap();
     let one_row = db.hash();
     for (parent, entry, inode) in [(1, name("b"), 2), (1, name("a"), 3), (2, name(""), 4)] {
         db.put::<Names>(&(InodeId(parent), entry), &dentry(inode)).unwrap();
@@ -69,13 +69,16 @@ fn rows_can_be_read_listed_and_deleted_and_the_hash_tells_which_rows_there_are()
 #[test]
 fn an_inserted_row_is_the_same_as_one_that_was_put() {
     let (mut one, mut two) = (Db::memory(), Db::memory());
-    one.put::<Inodes>(&InodeId(3), &pb::RefRow { len: 7 }).unwrap();
-    two.insert::<Inodes>(&InodeId(3), &pb::RefRow { len: 7 }).unwrap();
+    one.put::<Inodes>(&InodeId(3), &pb::RefRow { len: 7, ..Default::default() }).unwrap();
+    two.insert::<Inodes>(&InodeId(3), &pb::RefRow { len: 7, ..Default::default() }).unwrap();
     assert_eq!((one.hash(), one.overlay_bytes()), (two.hash(), two.overlay_bytes()));
-    two.put::<Inodes>(&InodeId(3), &pb::RefRow { len: 8 }).unwrap();
-    assert_eq!(two.get::<Inodes>(&InodeId(3)).unwrap(), Some(pb::RefRow { len: 8 }));
+    two.put::<Inodes>(&InodeId(3), &pb::RefRow { len: 8, ..Default::default() }).unwrap();
+    assert_eq!(
+        two.get::<Inodes>(&InodeId(3)).unwrap(),
+        Some(pb::RefRow { len: 8, ..Default::default() })
+    );
     two.delete::<Inodes>(&InodeId(3)).unwrap();
-    two.insert::<Inodes>(&InodeId(3), &pb::RefRow { len: 7 }).unwrap();
+    two.insert::<Inodes>(&InodeId(3), &pb::RefRow { len: 7, ..Default::default() }).unwrap();
     assert_eq!(one.hash(), two.hash());
 }
 

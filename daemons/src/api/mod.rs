@@ -15,6 +15,7 @@ pub(crate) mod identity;
 mod members;
 pub(crate) mod monitor;
 pub(crate) mod regions;
+pub(crate) mod snapshots;
 pub(crate) mod status;
 mod target;
 

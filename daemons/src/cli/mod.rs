@@ -16,6 +16,7 @@ mod mounts;
 pub(crate) mod out;
 mod region;
 mod restore;
+mod snapshot;
 mod status;
 mod umount;
 
@@ -119,6 +120,9 @@ enum Command {
     /// Show where files are stored, and which are at risk
     #[command(subcommand)]
     File(FileCommand),
+    /// Take, show, delete and schedule snapshots
+    #[command(subcommand)]
+    Snapshot(snapshot::SnapshotCommand),
     /// Copy a file or a tree within one mount, with all attributes; the copies share the stored bytes
     Clone {
         /// A file or directory; a symbolic link is not followed
@@ -205,6 +209,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::File(FileCommand::AtRisk { without }) => wait(file::at_risk(&common, &without)),
         Command::Master(command) => wait(admin::master(&common, command)),
         Command::Chunkserver(command) => wait(admin::chunkserver(&common, command)),
+        Command::Snapshot(command) => wait(snapshot::run(&common, command)),
         Command::Backup(args) => wait(backup::run(&common, args)),
         Command::Restore(args) => wait(restore::run(&common, args)),
         Command::Check { file } => wait(check::run(&common, file.as_deref())),

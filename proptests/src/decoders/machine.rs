@@ -92,8 +92,10 @@ pub(super) fn queries() -> pb::QueryRequest {
             request: 0,
         }),
     ];
-    let queries =
-        all.into_iter().map(|query| pb::Query { query: Some(query), by_root: false }).collect();
+    let queries = all
+        .into_iter()
+        .map(|query| pb::Query { query: Some(query), by_root: false, snapshot: None })
+        .collect();
     pb::QueryRequest { queries, ..Default::default() }
 }
 

@@ -69,6 +69,11 @@ tables!(
     Events,
     Samples,
     Upkeep,
+    Snapshots,
+    Schedules,
+    Purging,
+    Past,
+    Kept,
 );
 
 /// The input has a byte that chooses the table, a byte with the length of the key, the key, and the row.

@@ -217,6 +217,10 @@ impl Cache {
     /// notice either shows here or ends the validity afterwards.
     pub fn valid(&self, basis: Basis, inode: InodeId) -> Valid {
         let horizon = self.until(basis.asked);
+        if inode.is_past() {
+            // Only the deletion of its snapshot changes such an inode.
+            return Valid { horizon, timed: horizon, share: None };
+        }
         if !self.is_shared_by(basis) {
             if self.shares.are_granted() {
                 self.aged.add_unshared(inode);

@@ -191,7 +191,8 @@ impl Early {
         let inode = self.cache.table.get(target.inode)?;
         let mut state = inode.lock();
         let (_, mut attr) = state.may_change_names(when.now)?;
-        if !state.dir().is_empty() {
+        // A volume may have snapshots.
+        if !state.dir().is_empty() || attr.volume == attr.inode {
             return None;
         }
         let op = pb::RmdirOp { parent: parent.get(), name: Bytes::copy_from_slice(name) };

@@ -17,6 +17,10 @@ impl Frontend {
         waits: bool,
         signal: impl Future<Output = ()> + Send,
     ) -> Result<(), Errno> {
+        // No program can change a file of a snapshot, so its locks need exclude nothing.
+        if request.inode.is_past() {
+            return self.settle(call, Ok(()));
+        }
         let outcome = self.client.set_lock(request, waits, signal).await;
         if outcome.is_ok() && request.kind.is_some() {
             self.note_lock(request.inode);
@@ -51,6 +55,9 @@ impl Frontend {
         call: Call,
         request: LockRequest,
     ) -> Result<Option<LockFound>, Errno> {
+        if request.inode.is_past() {
+            return self.settle(call, Ok(None));
+        }
         // Masters that know no families need the pid, and the kernel sends none here. In a single-threaded program
         // it equals the thread id.
         let pid = if request.pid == 0 { call.caller.thread } else { request.pid };

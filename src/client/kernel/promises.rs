@@ -3,9 +3,9 @@
 
 use super::{Call, Frontend};
 use crate::client::cache::truncated_tail::APPLIED_AFTER;
-use crate::client::ops::rights::is_searchable;
 use crate::ids::InodeId;
 use crate::pb::Attr;
+use crate::posix::rights::is_searchable;
 use crate::seam::{Mono, now};
 use bytes::Bytes;
 use std::collections::BTreeMap;

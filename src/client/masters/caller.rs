@@ -2,7 +2,7 @@
 
 use super::Masters;
 use crate::pb::op::Op;
-use crate::posix::rights::User;
+use crate::posix::rights::{Guarded, User, may_search};
 
 /// The thread that makes a system call.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +55,18 @@ impl Masters {
             User::Ordinary { .. } => User::Ordinary { uid, is_in },
             User::Mapped(_) => user,
         })
+    }
+
+    /// Whether the present task may look names up in these directories, which the kernel does not know.
+    pub fn may_search(&self, dirs: &[Guarded]) -> bool {
+        let Ok((caller, groups_of)) = CALLER.try_with(|found| *found) else { return true };
+        let (uid, groups) = match self.grant().user(caller.user == 0) {
+            _ if dirs.is_empty() => return true,
+            Some(user) => (user.uid, vec![user.gid]),
+            None if caller.user == 0 => return true,
+            None => (caller.user, groups_of(caller).unwrap_or_default()),
+        };
+        dirs.iter().all(|dir| may_search(dir, uid, &groups))
     }
 
     /// Whether the export certainly allows the operation, so that the client may answer it early.

@@ -6,6 +6,7 @@ pub mod clock;
 pub mod nearest;
 pub mod query;
 pub mod recall;
+pub mod views;
 
 use crate::errno::Errno;
 use crate::ids::SessionId;

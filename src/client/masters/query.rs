@@ -2,11 +2,13 @@
 //! at once; queries that come meanwhile wait, and share the next call. Those for the nearest master have a
 //! queue of their own, so that they do not wait for a far leader.
 
+use super::views::Views;
 use super::{MasterError, Masters};
 use crate::errno::Errno;
 use crate::ids::LogIndex;
 use crate::pb;
 use crate::pb::query::Query as Kind;
+use crate::posix::rights::subject;
 use crate::seam::{self, Mono, Mutex, MutexGuard};
 use crate::wire::{Way, calls};
 use std::collections::VecDeque;
@@ -94,6 +96,8 @@ struct State {
 
 /// The queue of queries to the masters.
 pub struct Queries {
+    /// The numbers that this mount gives to the inodes of snapshots.
+    pub views: Views,
     masters: Arc<Masters>,
     states: [Mutex<State>; 2],
     places: Arc<Semaphore>,
@@ -104,6 +108,7 @@ impl Queries {
     /// An empty queue.
     pub fn new(masters: Arc<Masters>) -> Arc<Queries> {
         Arc::new(Queries {
+            views: Views::default(),
             masters,
             states: Default::default(),
             places: Arc::new(Semaphore::new(WAITING_MAX)),
@@ -128,6 +133,10 @@ impl Queries {
     /// The answer of the nearest master, from a state that is at most `age` old. `None` if only the leader can answer.
     pub async fn ask_near(self: &Arc<Queries>, query: &Kind, age: Duration) -> Option<Answer> {
         self.masters.near().filter(|_| !age.is_zero())?;
+        // A snapshot that was just taken must show.
+        if subject(query).is_some_and(|id| self.views.lists_snapshots(id)) {
+            return None;
+        }
         let asked = self.queue(To::Nearest, query.clone(), age);
         tokio::time::timeout(self.masters.limits.connect_deadline, asked).await.ok()?.ok()
     }
@@ -164,13 +173,15 @@ impl Queries {
     async fn queue(
         self: &Arc<Queries>,
         to: To,
-        query: Kind,
+        mut query: Kind,
         age: Duration,
     ) -> Result<Answer, Errno> {
+        let past = self.views.translate(&mut query)?;
         crate::maybe!(self.places.available_permits() == 0, "query waited for a place");
         let place = self.places.clone().acquire_owned().await.map_err(|_| Errno::EIO)?;
         let (done, answer) = oneshot::channel();
-        let query = pb::Query { query: Some(query), by_root: self.masters.is_squashed_root() };
+        let (by_root, snapshot) = (self.masters.is_squashed_root(), past.map(|past| past.snapshot));
+        let query = pb::Query { query: Some(query), by_root, snapshot };
         let begin = {
             let mut state = self.state(to);
             state.waiting.push_back(Waiting { query, age, done, _place: place });
@@ -181,7 +192,12 @@ impl Queries {
         if begin {
             seam::spawn_eager(self.clone().work(to));
         }
-        answer.await.unwrap_or(Err(Errno::EIO))
+        let mut answer = answer.await.unwrap_or(Err(Errno::EIO))?;
+        if let Some(past) = past {
+            self.views.renumber(past, &mut answer.result)?;
+            answer.basis.shares = 0;
+        }
+        Ok(answer)
     }
 
     /// Sends queued queries until none is left.

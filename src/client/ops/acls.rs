@@ -5,7 +5,7 @@ use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::{self, Attr, op::Op};
 use crate::posix::acl::{ACCESS, Acl, DEFAULT};
-use crate::posix::rights::Guarded;
+use crate::posix::rights::{Guarded, refuse_if};
 use bytes::Bytes;
 
 /// The names of the inode's ACLs among its extended attributes.
@@ -74,6 +74,7 @@ impl Client {
         let value = acl.as_ref().map(Acl::value).unwrap_or_default();
         let op = Op::SetAcl(pb::SetAclOp { inode: ino.get(), default, value, kill_setgid });
         self.grant().vet(&op, true)?;
+        refuse_if(ino.is_past(), Errno::EROFS)?;
         self.vet(ino, |user, attr| user.may_set_acl(attr)).await?;
         let attr = self.getattr(ino).await?;
         // `cp -p` sets each mode by such calls. A chmod needs no ACLs in the volume, and can be answered early.

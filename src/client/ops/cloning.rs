@@ -7,7 +7,7 @@ use crate::client::handles::reported_errors::Reporter;
 use crate::client::session::Operation;
 use crate::client::types::Handle;
 use crate::errno::Errno;
-use crate::ids::NthSession;
+use crate::ids::{InodeId, NthSession};
 use crate::pb::{CloneOp, op::Op};
 use crate::posix::RULES_CLONES;
 
@@ -41,7 +41,14 @@ impl Client {
             len = len.min(source.inode.lock().size().saturating_sub(source_off));
         }
         let (inode, source) = (target.inode.id.get(), source.inode.id.get());
-        let op = CloneOp { inode, off, len, source, source_off, keep_size: false, kill_priv };
+        let (snapshot, source) = match InodeId(source) {
+            id if id.is_past() => {
+                self.queries.views.past(id).map(|past| (past.snapshot, past.inode))?
+            }
+            _ => (0, source),
+        };
+        let op =
+            CloneOp { inode, off, len, source, source_off, keep_size: false, kill_priv, snapshot };
         match self.cover(session, op).await {
             (0, Err(errno)) => Err(errno),
             (done, _) => Ok(done),

@@ -1,5 +1,7 @@
 //! Operations on names: lookup, create, link, remove, rename.
 
+mod snapshots;
+
 use super::opening::is_open;
 use crate::client::Client;
 use crate::client::handles::removals::Removal;
@@ -47,6 +49,13 @@ impl Client {
         name: &[u8],
         age: Duration,
     ) -> Result<Attr, Errno> {
+        if self.enters_snapshots(parent, name) {
+            return Box::pin(self.enter_snapshots(parent, name)).await;
+        }
+        self.ask_name(parent, name, age).await
+    }
+
+    async fn ask_name(&self, parent: InodeId, name: &[u8], age: Duration) -> Result<Attr, Errno> {
         let query = Query::Lookup(pb::LookupQuery {
             parent: parent.get(),
             name: Bytes::copy_from_slice(name),
@@ -81,7 +90,8 @@ impl Client {
 
     /// Finds a name in the caches. `None` means that only the masters can tell.
     pub fn lookup_cached(&self, parent: InodeId, name: &[u8]) -> Option<Result<Attr, Errno>> {
-        let found = self.cache.find(parent, name)?;
+        let found =
+            self.cache.find(parent, name).filter(|_| !self.enters_snapshots(parent, name))?;
         if found.as_ref().is_err_and(|errno| self.is_gone(parent, *errno)) {
             // The path may lead to another directory by now.
             return None;

@@ -57,7 +57,7 @@ impl Client {
         let handle = self.handles.open(inode.clone(), flags, seam::now());
         // Without a name the file exists only while a client pins it, and that client may be closing it now. So this
         // client needs a pin of its own.
-        let removed = opening.may_be_removed(ino) || attr.nlink == 0;
+        let removed = (opening.may_be_removed(ino) && !ino.is_past()) || attr.nlink == 0;
         drop(opening);
         if removed && let Err(errno) = self.pin(&inode).await {
             crate::mark!("file removed while it was opened");
@@ -112,7 +112,9 @@ impl Client {
         let now = seam::now();
         let dirs = self.handles.dirs.recount(now - PIN_AFTER);
         dirs.iter().for_each(|dir| self.unpin(dir, false));
-        for inode in self.handles.inodes().into_iter().chain(dirs) {
+        for inode in
+            self.handles.inodes().into_iter().chain(dirs).filter(|inode| !inode.id.is_past())
+        {
             let (request, session) = {
                 let mut state = inode.lock();
                 let file = state.file();

@@ -7,15 +7,10 @@ use crate::errno::Errno;
 use crate::ids::{InodeId, ROOT};
 use crate::pb::op::Op;
 use crate::pb::{self, Attr, FileKind, Owner};
-use crate::posix::rights::{Guarded, READ, SEARCH, User, WRITE};
+use crate::posix::rights::{Guarded, READ, SEARCH, User, WRITE, is_searchable, refuse_if};
 
 /// The flag by which the kernel opens a file to execute it (`FMODE_EXEC`).
 const TO_EXECUTE: i32 = 0x20;
-
-/// Whether every user may look names up in the directory.
-pub(in crate::client) fn is_searchable(dir: &Attr) -> bool {
-    dir.mode & 0o111 == 0o111 && !dir.has_acl()
-}
 
 impl Client {
     /// What the mount's export allows.
@@ -50,7 +45,9 @@ impl Client {
 
     /// Refuses the permissions `wanted`, as access(2) names them, if the export does not give them to the present task.
     pub async fn permit(&self, ino: InodeId, wanted: u32) -> Result<(), Errno> {
-        if wanted & WRITE != 0 && (self.grant().read_only || *self.masters.restoring.lock()) {
+        if wanted & WRITE != 0
+            && (self.grant().read_only || ino.is_past() || *self.masters.restoring.lock())
+        {
             return Err(Errno::EROFS);
         }
         self.vet(ino, |user, attr| user.may(attr, wanted)).await
@@ -90,11 +87,12 @@ impl Client {
     }
 
     /// Whether the kernel must not cache the names of this directory, because it would let a thread with a capability
-    /// pass where only another ordinary user may.
+    /// pass where only another ordinary user may, or because it knows no directories above a snapshot's top.
     pub(in crate::client) fn judges_each_lookup(&self, dir: InodeId) -> bool {
         let is_closed = |attr: Attr| User::UNNAMED.is_bound_by(&attr) && !is_searchable(&attr);
-        matches!(self.grant().caller(false), Some(User::Ordinary { .. }))
-            && self.known_attr(dir).is_none_or(is_closed)
+        let is_squashed = matches!(self.grant().caller(false), Some(User::Ordinary { .. }));
+        (is_squashed && self.known_attr(dir).is_none_or(is_closed))
+            || self.queries.views.lists_snapshots(dir)
     }
 
     /// Refuses an ordinary user a new name in the directory, or the removal of `name`. `moves`: the change is a rename
@@ -105,6 +103,7 @@ impl Client {
         name: Option<&[u8]>,
         moves: bool,
     ) -> Result<(), Errno> {
+        refuse_if(dir.is_past(), Errno::EROFS)?;
         if !matches!(self.masters.user(), Some(User::Ordinary { .. })) {
             return Ok(());
         }
@@ -122,6 +121,7 @@ impl Client {
     /// Refuses a further name for the inode in this directory.
     pub(super) async fn permit_link(&self, ino: InodeId, dir: InodeId) -> Result<(), Errno> {
         self.permit_name(dir, None, false).await?;
+        refuse_if(ino.is_past(), Errno::EXDEV)?;
         self.vet(ino, User::may_link).await
     }
 
@@ -140,6 +140,7 @@ impl Client {
     pub(super) async fn permit_setattr(&self, op: Op) -> Result<(), Errno> {
         self.grant().vet(&op, true)?;
         let Op::Setattr(op) = op else { return Ok(()) };
+        refuse_if(InodeId(op.inode).is_past(), Errno::EROFS)?;
         self.vet(InodeId(op.inode), |user, attr| user.may_set(attr, &op)).await
     }
 

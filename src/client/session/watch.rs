@@ -15,6 +15,7 @@ use crate::limits::{Limits, WATCH_ANSWER_TIME};
 use crate::pb;
 use crate::seam::{self, Mutex};
 use crate::wire::calls;
+use futures_util::future::{BoxFuture, OptionFuture};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -193,6 +194,12 @@ struct Watcher {
     /// Makes a report about this mount for the leader, and when the last one was sent.
     report: Box<dyn Fn() -> Option<pb::MountReport> + Send + Sync>,
     reported: Option<seam::Mono>,
+    /// Commits all changes of this mount, and tells whether it has succeeded.
+    flush: Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>,
+    /// The numbers of the leader's latest request for that, and of the latest one that is done.
+    flush_heard: u64,
+    flushed: u64,
+    flushing: Option<tokio::task::JoinHandle<bool>>,
 }
 
 /// Keeps the client's sessions alive and receives grants and recalls from the leader, until the client is closed.
@@ -200,6 +207,7 @@ pub async fn run(
     masters: Arc<Masters>,
     session: Arc<Session>,
     report: impl Fn() -> Option<pb::MountReport> + Send + Sync + 'static,
+    flush: impl Fn() -> BoxFuture<'static, bool> + Send + Sync + 'static,
 ) {
     let (limits, report) = (masters.limits.clone(), Box::new(report));
     let mut watcher = Watcher {
@@ -210,6 +218,10 @@ pub async fn run(
         notices: Notices::default(),
         report,
         reported: None,
+        flush: Box::new(flush),
+        flush_heard: 0,
+        flushed: 0,
+        flushing: None,
     };
     let mut backoff = limits.backoff();
     loop {
@@ -247,39 +259,32 @@ impl Watcher {
         if self.session.is_over(session.nth) {
             return Ended::Early;
         }
-        let pool = &self.masters.pool;
+        let pool = self.masters.pool.clone();
         match pool.identify(master, limits.connect_deadline).await {
             Ok(peer) if peer.rules < WATCH_RULES => return Ended::Unknown,
             Ok(_) => {}
             Err(_) => return Ended::Failed,
         }
-        let leases = &self.session.leases;
-        let (lease, holding) = (leases.current(), leases.any());
+        let (lease, holding) = (self.session.leases.current(), self.session.leases.any());
         let shares = Some(self.notices.heard()).filter(|_| self.session.cache.wants_shares());
         let wait = match shares {
             _ if holding => WAIT_HOLDING.min(limits.keepalive),
             Some(heard) if heard.generation != 0 => WAIT_SHARING.min(limits.keepalive),
             _ => limits.keepalive,
         };
-        let is_due = self.reported.is_none_or(|at| seam::now().since(at) >= REPORTED_EVERY);
-        if is_due {
-            self.reported = Some(seam::now());
-        }
-        let request = pb::WatchRequest {
-            report: is_due.then(&self.report).flatten(),
-            session: session.id.get(),
-            wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
-            heard: self.heard.clone(),
-            since: self.since,
-            shares,
-        };
+        let request = self.request(session.id.get(), wait, shares);
         let (began, deadline) = (seam::now(), wait + WATCH_ANSWER_TIME);
         let answer = tokio::select! {
             biased;
             answer = pool.call::<calls::Watch>(master, &request, Vec::new(), deadline) => answer,
             () = left(&self.masters, master) => return Ended::Early,
             () = self.notices.dropped() => return Ended::InOrder,
-            () = leases.began(), if !holding => return Ended::InOrder,
+            Some(done) = OptionFuture::from(self.flushing.as_mut()) => {
+                self.flushed = if done.unwrap_or(false) { self.flush_heard } else { self.flushed };
+                self.flushing = None;
+                return Ended::InOrder;
+            }
+            () = self.session.leases.began(), if !holding => return Ended::InOrder,
         };
         match answer {
             Ok((reply, _)) if reply.errno != 0 => {
@@ -308,6 +313,29 @@ impl Watcher {
         }
     }
 
+    /// The next call's request, which has a report about the mount now and then.
+    fn request(
+        &mut self,
+        session: u64,
+        wait: Duration,
+        shares: Option<pb::SharesHeard>,
+    ) -> pb::WatchRequest {
+        let is_due = self.reported.is_none_or(|at| seam::now().since(at) >= REPORTED_EVERY);
+        if is_due {
+            self.reported = Some(seam::now());
+        }
+        pb::WatchRequest {
+            report: is_due.then(&self.report).flatten(),
+            session,
+            wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
+            heard: self.heard.clone(),
+            since: self.since,
+            shares,
+            flush_heard: self.flush_heard,
+            flushed: self.flushed,
+        }
+    }
+
     /// Passes on the recalls, grants and notices of an answer. Returns whether there were any.
     fn take(&mut self, reply: pb::WatchReply, asked: seam::Mono) -> bool {
         // A follower must not answer from the state before a change that the client knows of.
@@ -320,7 +348,11 @@ impl Watcher {
             self.session.grants.begin_anew();
         }
         self.heard = reply.granted;
-        noticed || !(self.heard.is_empty() && reply.recalled.is_empty())
+        let must_flush = reply.flush != 0 && reply.flush != self.flush_heard;
+        if must_flush {
+            (self.flush_heard, self.flushing) = (reply.flush, Some(seam::spawn((self.flush)())));
+        }
+        noticed || must_flush || !(self.heard.is_empty() && reply.recalled.is_empty())
     }
 }
 

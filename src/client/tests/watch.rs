@@ -112,7 +112,8 @@ async fn a_client_tells_the_leader_what_it_has_heard() {
     let (_, second) = session.grants.draw();
     assert_eq!((first, second), (1, 2));
     let expected = session.grants.expect(first);
-    let watching = tokio::spawn(watch::run(masters, session.clone(), || None));
+    let watching =
+        tokio::spawn(watch::run(masters, session.clone(), || None, || Box::pin(async { true })));
     assert_eq!(tokio::time::timeout(LONG, expected).await, Ok(Ok(())));
     let expected_late = session.grants.expect(second);
     assert_eq!(tokio::time::timeout(LONG, expected_late).await, Ok(Ok(())));
@@ -140,7 +141,8 @@ async fn a_client_asks_about_requests_that_the_next_leader_does_not_name() {
         tokio::spawn(async move { locks::granted(&session, &queries, op).await })
     };
     let waits = [wait(one), wait(two)];
-    let watching = tokio::spawn(watch::run(masters, session.clone(), || None));
+    let watching =
+        tokio::spawn(watch::run(masters, session.clone(), || None, || Box::pin(async { true })));
     let pause = || tokio::time::sleep(Duration::from_millis(1_000));
     pause().await;
     assert!(master.asked.lock().is_empty(), "the leader names all grants");
@@ -161,7 +163,7 @@ async fn a_client_asks_about_requests_that_the_next_leader_does_not_name() {
 #[tokio::test]
 async fn an_old_master_gets_keepalives() {
     let (master, _server, masters, session) = session(0).await;
-    let watching = tokio::spawn(watch::run(masters, session, || None));
+    let watching = tokio::spawn(watch::run(masters, session, || None, || Box::pin(async { true })));
     tokio::time::sleep(Duration::from_millis(1_100)).await;
     watching.abort();
     assert!(master.watches.lock().is_empty());

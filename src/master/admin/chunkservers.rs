@@ -87,11 +87,15 @@ async fn needed(shared: &Shared, view: &View, server: ServerId) -> Result<String
         ));
     };
     let file = view.range::<Refs>(&(*first, 0, InodeId(0), 0), None).next().transpose()?;
-    let inode = file.map_or(0, |((_, _, inode, _), _)| inode.get());
+    let lost_one = match file.map_or(0, |((_, _, inode, _), _)| inode.get()) {
+        0 => "snapshots that keep their bytes".to_owned(),
+        inode => {
+            format!("files that are lost with it, such as the one that `find -inum {inode}` names")
+        }
+    };
     Ok(format!(
         "{} chunks can not be read without chunkserver {server}: bring it back, or move its \
-         disks to other chunkservers with --adopt-disk; only if the disks are lost too, remove the \
-         files that are lost with it, such as the one that `find -inum {inode}` names",
+         disks to other chunkservers with --adopt-disk; only if the disks are lost too, remove the {lost_one}",
         lost.len()
     ))
 }

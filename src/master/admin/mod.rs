@@ -19,6 +19,7 @@ mod mounts;
 mod ops;
 mod regions;
 mod service;
+mod snapshots;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
 mod unreadable;

@@ -3,7 +3,7 @@
 use super::failure::Failure;
 use super::{
     access, admission, chunkservers, classes, files, linearizable_view, masters, monitor, mounts,
-    regions, status, unreadable, upkeep,
+    regions, snapshots, status, unreadable, upkeep,
 };
 use crate::ids::{NodeId, ServerId, SessionId, Uuid};
 use crate::master::Shared;
@@ -85,6 +85,7 @@ fn describe(call: &Call) -> Option<String> {
             _ => return None,
         },
         Call::FinishRestore(it) => it.confirmed.then(|| "finished the restore".to_owned())?,
+        Call::Snapshot(it) => snapshots::describe(it)?,
         Call::SetClass(_) | Call::Enrol(_) | Call::Backup(_) => return None,
         Call::Status(_) | Call::ListClasses(_) | Call::FileInfo(_) | Call::ListLocks(_) => {
             return None;
@@ -136,6 +137,9 @@ async fn dispatch(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
         Call::SetUpkeep(request) => done(upkeep::set(shared, request).await?),
         Call::FinishRestore(request) => {
             Answer::Finished(Box::pin(upkeep::finish_restore(shared, request)).await?)
+        }
+        Call::Snapshot(request) => {
+            Answer::Snapshots(Box::pin(snapshots::carry_out(shared, request)).await?)
         }
         Call::OrderRegions(request) => done(regions::order(shared, request).await?),
         Call::LimitRegion(request) => done(regions::limit(shared, request).await?),

@@ -81,6 +81,7 @@ service! {
     backup: Backup(BackupRequest) -> Piece(BackupPiece);
     set_upkeep: SetUpkeep(UpkeepCmd) -> Done(AdminReply);
     finish_restore: FinishRestore(FinishRestoreRequest) -> Finished(FinishRestoreReply);
+    snapshot: Snapshot(SnapshotRequest) -> Snapshots(SnapshotReply);
 }
 
 /// The methods that do more than forward their call.

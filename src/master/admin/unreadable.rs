@@ -199,8 +199,13 @@ async fn paths(view: &View, files: &BTreeSet<InodeId>) -> Result<pb::LoseRegionR
         bytes <= PATHS_BYTES_MAX
     };
     let mut unreadable: Vec<Bytes> = named.values().map(path).take_while(fits).collect();
+    let complete = unreadable.len() == named.len();
+    // The references of snapshots name inode 0.
+    unreadable.extend(
+        files.contains(&InodeId(0)).then(|| format!("/{}", crate::posix::SNAPSHOTS_DIR).into()),
+    );
     unreadable.sort();
-    Ok(pb::LoseRegionReply { complete: unreadable.len() == named.len(), unreadable })
+    Ok(pb::LoseRegionReply { complete, unreadable })
 }
 
 /// A directory and a name of each of these inodes. No table leads from an inode to its names, so this reads all names.

@@ -11,6 +11,7 @@ pub(super) mod pace;
 pub(super) mod punch;
 pub(super) mod repair;
 pub(super) mod scan;
+pub(super) mod snapshots;
 pub(super) mod transfer;
 
 use crate::errno::Errno;
@@ -41,7 +42,7 @@ struct Job {
 }
 
 /// The jobs, in the order in which a round takes their steps.
-const JOBS: [Job; 7] = [
+const JOBS: [Job; 8] = [
     Job { name: "dead servers", step: |shared| Box::pin(chunkservers::declare_dead(shared)) },
     Job { name: "silent sessions", step: |shared| Box::pin(sessions::expire(shared)) },
     Job {
@@ -51,6 +52,7 @@ const JOBS: [Job; 7] = [
         },
     },
     Job { name: "repair", step: |shared| Box::pin(repair::step(shared)) },
+    Job { name: "snapshots", step: |shared| Box::pin(snapshots::step(shared)) },
     Job { name: "garbage", step: |shared| Box::pin(garbage::step(shared)) },
     Job { name: "holes", step: |shared| Box::pin(punch::step(shared)) },
     Job {

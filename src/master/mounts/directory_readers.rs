@@ -155,7 +155,7 @@ pub(crate) fn tell(shared: &Shared, session: SessionId, results: &[pb::QueryResu
     shared.readers.with(shared.raft.term(), |state, _| {
         let mut holds = true;
         let mut tell = |dir| holds &= state.tell(session, dir);
-        for result in results {
+        for result in results.iter().filter(|result| result.snapshot.is_none()) {
             result.dir.iter().filter_map(directory).for_each(&mut tell);
             match &result.result {
                 Some(Found::Attr(attr)) => directory(attr).into_iter().for_each(&mut tell),

@@ -90,8 +90,11 @@ fn answer(
             crate::mark!("not all queries of a call answered");
             break;
         }
-        let mut result = namespace::rights::query_within(&pass.grant, session, &view, query)
-            .map_err(|error| shared.broken(&error))?;
+        let mut result = match query.snapshot {
+            Some(_) => namespace::query_past(&pass.grant, &view, query),
+            None => namespace::rights::query_within(&pass.grant, session, &view, query),
+        }
+        .map_err(|error| shared.broken(&error))?;
         if result.held != 0 {
             held.push(result.held);
             held.extend(&result.also_held);

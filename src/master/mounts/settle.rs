@@ -118,7 +118,7 @@ pub(super) fn grant(
     session: SessionId,
     reply: &mut pb::QueryReply,
 ) -> Result<(), Refusal> {
-    let inodes = reply.results.iter().flat_map(attrs_in);
+    let inodes = reply.results.iter().filter(|result| result.snapshot.is_none()).flat_map(attrs_in);
     let generation = with(shared, |shares, now| {
         let generation = shares.grant(session, (LogIndex(reply.index), now), inodes);
         shares.bound(shared.limits.share_blocks_max);

@@ -15,10 +15,12 @@ use crate::ids::ServerId;
 use crate::master::Shared;
 use crate::master::chunkservers::beats::Beat;
 use crate::master::leadership::clock;
+use crate::namespace::tables::Counters;
 use crate::pb::{self, op};
 use crate::placement;
 use crate::posix;
 use crate::seam::Mono;
+use crate::tables::Read;
 use crate::wire::Refusal;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -96,7 +98,13 @@ pub(crate) fn vet_growth(shared: &Shared) -> Result<(), Errno> {
 /// `RefusedOp`. That one keeps the sequence number, so that the session's stream goes on (rule B1). If the operation
 /// was applied earlier, the client still gets the remembered reply.
 pub(super) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) {
-    let grows = |op: &pb::Op| op.op.as_ref().is_some_and(|op| posix::describe(op).grows);
+    // While a snapshot keeps the old rows, a removal needs space too.
+    let counters = || shared.raft.view().get::<Counters>(&0).ok().flatten().unwrap_or_default();
+    let all_grow = shared.raft.space_is_low() && counters().snapshots > 0;
+    let changes = |op: &op::Op| posix::touched(op).any(|(_, touch)| touch != posix::Touch::Uses);
+    let grows = |op: &pb::Op| {
+        op.op.as_ref().is_some_and(|op| posix::describe(op).grows || (all_grow && changes(op)))
+    };
     if batch.ops.iter().any(grows) && vet_growth(shared).is_err() {
         let refused = pb::RefusedOp { errno: Errno::ENOSPC.get() };
         for op in batch.ops.iter_mut().filter(|op| grows(op)) {

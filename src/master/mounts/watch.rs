@@ -55,6 +55,8 @@ struct News {
     since: LogIndex,
     /// Inodes that the session holds and others want.
     recalled: Recalled,
+    /// The number of a flush that the client has not carried out yet; 0 if there is none.
+    flush: u64,
     /// The session's latest call.
     call: u64,
     /// Dropping this sender wakes the session's latest call.
@@ -149,6 +151,31 @@ impl Watches {
         let mut state = self.0.lock();
         state.sessions.remove(&session);
         state.askers.clear();
+    }
+
+    // ---- flushes ----
+
+    /// Asks the session's client to commit all its changes, under this number; 0 takes the request back (rule X4).
+    pub(crate) fn ask_flush(&self, session: SessionId, number: u64) {
+        let mut state = self.0.lock();
+        let entry = state.sessions.entry(session).or_default();
+        entry.flush = number;
+        entry.waiting.take_if(|_| number != 0);
+    }
+
+    /// The number of the flush that the session's client has not carried out yet; 0 if there is none.
+    pub(crate) fn flush(&self, session: SessionId) -> u64 {
+        self.0.lock().sessions.get(&session).map_or(0, |entry| entry.flush)
+    }
+
+    /// Records the flush that a client has carried out. Returns whether the client has yet to hear of one.
+    fn flushed(&self, request: &pb::WatchRequest) -> bool {
+        let mut state = self.0.lock();
+        let Some(entry) = state.sessions.get_mut(&SessionId(request.session)) else { return false };
+        if entry.flush == request.flushed {
+            entry.flush = 0;
+        }
+        entry.flush != 0 && entry.flush != request.flush_heard
     }
 
     // ---- recalls ----
@@ -288,6 +315,7 @@ pub(crate) async fn watch(
         recalled: recall::to_tell(shared, session)?,
         roomy: space::has_space(shared)?,
         restoring: is_restoring(shared),
+        flush: shared.watches.flush(session),
         roster_version: shared.pool.trust().credential().roster().version,
         shares: if errno == 0 { settle::news(shared, &request, arrived)? } else { None },
     };
@@ -305,7 +333,7 @@ async fn wait_for_news(
     let begun = shared.watches.begin(session);
     let waits = shared.watches.update(&begun, &request.heard);
     let notices = settle::watch(shared, request)?;
-    if waits && begun.since.get() == request.since {
+    if !shared.watches.flushed(request) && waits && begun.since.get() == request.since {
         let longest = shared.watches.longest_wait(session).min(seam::now().until(until));
         let news = futures_util::future::select_all([begun.news].into_iter().chain(notices));
         let _ = tokio::time::timeout(longest, news).await;
@@ -549,7 +577,7 @@ mod lock_tests {
             let (session, inode) = (self.session, ROOT.get());
             let lock = Some(pb::Lock { inode, owner: 1, ..Default::default() });
             let query = pb::query::Query::Lock(pb::LockQuery { lock, session, request });
-            let queries = vec![pb::Query { query: Some(query), by_root: false }];
+            let queries = vec![pb::Query { query: Some(query), by_root: false, snapshot: None }];
             let request = pb::QueryRequest { session, queries, ..Default::default() };
             self.call::<calls::Query>(&request).await.results[0].errno
         }

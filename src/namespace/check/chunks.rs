@@ -16,6 +16,7 @@ use std::hash::Hash;
 
 pub(super) const REFERENCE: &str =
     "references ((chunk, offset, inode, file offset), length, volume)";
+pub(super) const PAST_EXTENT: &str = "references that name the past extent";
 
 type AllServers = BTreeMap<ServerId, ServerRow>;
 
@@ -109,6 +110,9 @@ fn references(read: &impl Read, tally: &mut Tally) -> Verdict {
         }
         let ((_, chunk, holes), end) = (&known, off.saturating_add(row.len));
         tally.stored(REFERENCE, (key, row.len, chunk.volume));
+        if inode == crate::namespace::history::PAST {
+            tally.stored(PAST_EXTENT, (at, row.inode, row.file_off, row.until));
+        }
         let fits = || {
             let (state, len) = (chunk.state(), chunk.committed_len);
             hold!(is_in_use(state), "{inode} at {at} refers to {id}, which is {state:?}");

@@ -6,12 +6,13 @@
 
 use crate::errno::Errno;
 use crate::ids::{ChunkId, InodeId};
-use crate::namespace::extents::{end_of, overlapping};
+use crate::namespace::extents::overlapping;
+use crate::namespace::history::{PAST, Scope, Stamped, Version, extent_of, past_key};
 use crate::namespace::state::{Inode, Outcome, State};
-use crate::namespace::tables::{Chunks, Extents, Inodes, Refs};
+use crate::namespace::tables::{Chunks, Extents, Inodes, Past, Refs};
 use crate::pb::{self, Extent, extent::Source};
 use crate::posix::{RULES_CLONES, clip};
-use crate::tables::Read;
+use crate::tables::{KeyRow, Read};
 
 impl State<'_> {
     /// Redirects a bounded number of the references that lie wholly in the runs. Returns how many, so 0 if none is left.
@@ -28,11 +29,15 @@ impl State<'_> {
             let end =
                 run.off.checked_add(run.len).filter(|_| donor.row.donor).ok_or(Errno::EINVAL)?;
             let class = cmd.class.filter(|_| self.rules >= RULES_CLONES);
-            for (off, inode, at) in
+            for ((_, off, inode, at), row) in
                 self.to_move(ChunkId(run.chunk), (run.off, end), class, most - moved)?
             {
                 let skip = if crate::guard!(MOVE_FORGETS_OFFSET, true) { off - run.off } else { 0 };
-                self.redirect((inode, at), &donor, run.donor_off.saturating_add(skip))?;
+                let from = run.donor_off.saturating_add(skip);
+                match inode {
+                    PAST => self.redirect_past(row, &donor, from)?,
+                    _ => self.redirect((inode, at), &donor, from)?,
+                }
                 moved += 1;
             }
             if moved == most {
@@ -42,25 +47,25 @@ impl State<'_> {
         Ok(moved as u64)
     }
 
-    /// At most `most` references that lie wholly in `[from, end)` of the chunk: the offset in the chunk, the file, and the
-    /// offset in that. With a class, only references whose bytes belong into it (rule Y3).
+    /// At most `most` references that lie wholly in `[from, end)` of the chunk. With a class, only
+    /// those whose bytes belong into it (rule Y3).
     fn to_move(
         &self,
         chunk: ChunkId,
         (from, end): (u64, u64),
         class: Option<u32>,
         most: usize,
-    ) -> Outcome<Vec<(u64, InodeId, u64)>> {
+    ) -> Outcome<Vec<KeyRow<Refs>>> {
         let (key, mut found) = (|off| (chunk, off, InodeId(0), 0), Vec::new());
         let present = self.db.get::<Chunks>(&chunk)?.unwrap_or_default().class;
         for row in self.db.range::<Refs>(&key(from), Some(&key(end))) {
-            let ((_, off, inode, at), row) = row?;
-            let file = self.db.get::<Inodes>(&inode)?.ok_or(Errno::EIO)?;
+            let (key @ (_, off, inode, _), row) = row?;
+            let file = self.db.get::<Inodes>(&inode)?.unwrap_or_default();
             let wanted = if file.converts { file.attr.unwrap_or_default().class } else { present };
             let stays = crate::guard!(MOVE_CONVERTS_CLONES, class.is_some_and(|it| it != wanted));
             // The writer of the chunk may have extended an extent since the mover has read the references.
             if off + row.len <= end && !stays {
-                found.push((off, inode, at));
+                found.push((key, row));
             }
             if found.len() == most {
                 break;
@@ -69,23 +74,23 @@ impl State<'_> {
         Ok(found)
     }
 
-    /// Points an extent at the donor's bytes from `from` on. It is split only where these go on in another chunk.
+    /// Points an extent at the donor's bytes from `from` on, also for the snapshots that show it.
     fn redirect(&mut self, key: (InodeId, u64), donor: &Inode, from: u64) -> Outcome<()> {
-        let old = self.db.get::<Extents>(&key)?.ok_or(Errno::EIO)?;
+        let Version { since, row: old } =
+            self.db.get::<Stamped<Extents>>(&key)?.ok_or(Errno::EIO)?;
         let mut inode = Inode::from_row(self.db.get::<Inodes>(&key.0)?.ok_or(Errno::EIO)?);
-        let to = from.saturating_add(old.len);
-        let found = overlapping(self.db, donor.id(), (from, to), usize::MAX)?;
-        let parts: Vec<Extent> = found.iter().map(|extent| clip(extent, from, to)).collect();
-        let is_stored = |part: &&Extent| matches!(part.source, Some(Source::Chunk(_)));
-        let is_whole = parts.iter().filter(is_stored).map(|part| part.len).sum::<u64>() == old.len;
-        if !is_whole || inode.attr.volume != donor.attr.volume || inode.id() == donor.id() {
+        let parts = self.in_donor(&old, inode.attr.volume, donor, from)?;
+        if inode.id() == donor.id() {
             return Err(Errno::EINVAL.into());
         }
-        self.drop_extent(&mut inode, &old)?;
+        let since = if crate::guard!(MOVE_HIDES_EXTENT_FROM_SNAPSHOTS, true) {
+            since
+        } else {
+            self.counters.newest_snapshot
+        };
+        self.unlink_extent(&mut inode, &old)?;
         for part in &parts {
-            let new = Extent { file_off: old.file_off + (part.file_off - from), ..part.clone() };
-            debug_assert!(end_of(&new) <= end_of(&old));
-            self.put_extent(&mut inode, &new)?;
+            self.link_extent(&mut inode, part, since)?;
         }
         self.note_unreferenced(&old)?;
         if parts.len() > 1 {
@@ -93,5 +98,40 @@ impl State<'_> {
             self.save(inode)?;
         }
         Ok(())
+    }
+
+    /// [`State::redirect`] for the extent in `Past` that has this reference.
+    fn redirect_past(&mut self, of: pb::RefRow, donor: &Inode, from: u64) -> Outcome<()> {
+        crate::mark!("extent of a snapshot moved");
+        let inode = InodeId(of.inode);
+        let key = past_key::<Extents>(&(inode, of.file_off), of.until);
+        let past = self.db.get::<Past>(&key)?.ok_or(Errno::EIO)?;
+        let (_, old) = extent_of(&key, &past)?.ok_or(Errno::EIO)?;
+        let parts = self.in_donor(&old, past.volume, donor, from)?;
+        self.forget(&key, &past)?;
+        let scope = Scope { volume: past.volume, until: of.until };
+        for part in &parts {
+            self.keep::<Extents>(scope, &(inode, part.file_off), (past.since, part))?;
+        }
+        self.note_unreferenced(&old)
+    }
+
+    /// An extent of this volume with the donor's bytes from `from` on. It is split only where these go on in another chunk.
+    fn in_donor(
+        &self,
+        old: &Extent,
+        volume: u64,
+        donor: &Inode,
+        from: u64,
+    ) -> Outcome<Vec<Extent>> {
+        let to = from.saturating_add(old.len);
+        let placed =
+            |part: Extent| Extent { file_off: old.file_off + (part.file_off - from), ..part };
+        let found = overlapping(self.db, donor.id(), (from, to), usize::MAX)?;
+        let parts: Vec<Extent> =
+            found.iter().map(|extent| placed(clip(extent, from, to))).collect();
+        let is_stored = |part: &&Extent| matches!(part.source, Some(Source::Chunk(_)));
+        let is_whole = parts.iter().filter(is_stored).map(|part| part.len).sum::<u64>() == old.len;
+        if is_whole && volume == donor.attr.volume { Ok(parts) } else { Err(Errno::EINVAL.into()) }
     }
 }

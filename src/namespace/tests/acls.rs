@@ -15,7 +15,7 @@ impl Rig {
         self.op(Op::SetAcl(op)).map(drop)
     }
 
-    fn volume(&mut self, parent: u64, name: &str) -> u64 {
+    pub(super) fn volume(&mut self, parent: u64, name: &str) -> u64 {
         let inode = self.mkdir(parent, name);
         self.op(Op::MakeVolume(pb::MakeVolumeOp { inode, path: "/".into() })).unwrap();
         inode

@@ -5,6 +5,7 @@ mod commands;
 mod faults;
 mod moves;
 mod serving;
+mod snapshots;
 
 use crate::common::cluster::Cluster;
 use crate::common::{Daemon, text, until};

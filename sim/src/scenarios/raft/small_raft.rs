@@ -213,7 +213,11 @@ fn check(world: &World, masters: &Masters, done: &Done) {
         }
         for name in &answered {
             let lookup = pb::LookupQuery { parent: ROOT.0, name: name.clone().into() };
-            let query = pb::Query { query: Some(query::Query::Lookup(lookup)), by_root: false };
+            let query = pb::Query {
+                query: Some(query::Query::Lookup(lookup)),
+                by_root: false,
+                snapshot: None,
+            };
             let found = namespace::query(&view, &query).expect("tables");
             if found.errno != 0 {
                 violation("O3", format!("{master}: {name} was created, but does not exist"));

@@ -10,6 +10,7 @@ mod mutants;
 mod rebalanced;
 mod restored;
 mod scale;
+mod snapshots;
 
 use super::Subject;
 use super::support::calm_day::Day;
@@ -28,6 +29,7 @@ pub(super) static SUBJECT: Subject = Subject {
         converted::SCENARIO,
         mover_chaos::SCENARIO,
         cloned::SCENARIO,
+        snapshots::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

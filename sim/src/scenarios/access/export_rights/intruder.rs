@@ -180,7 +180,8 @@ impl Intruder {
         let subject = mooseng::posix::rights::subject(&query).map_or(0, |inode| inode.get());
         let needs_root = [volume.secret, volume.closed].contains(&subject)
             || (by_root && subject == volume.private);
-        let (since, queries) = (trace::now_ns(), vec![pb::Query { query: Some(query), by_root }]);
+        let (since, queries) =
+            (trace::now_ns(), vec![pb::Query { query: Some(query), by_root, snapshot: None }]);
         let Some(mut reply) = self
             .call::<calls::Query>(&pb::QueryRequest { session: 0, queries, ..Default::default() })
             .await

@@ -1,0 +1,63 @@
+//! Snapshots of the volume that has a path.
+
+use super::Target;
+use crate::fail::Fail;
+use mooseng::pb::{self, snapshot_cmd::Kind};
+use serde::Serialize;
+
+#[derive(Serialize)]
+pub(crate) struct Snapshot {
+    pub name: String,
+    /// Nanoseconds since 1970.
+    pub time_ns: i64,
+    /// A schedule has taken it, and will delete it.
+    pub scheduled: bool,
+}
+
+/// How many snapshots of each period a volume keeps.
+#[derive(Serialize)]
+pub(crate) struct Schedule {
+    pub hourly: u32,
+    pub daily: u32,
+    pub weekly: u32,
+    pub monthly: u32,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Snapshots {
+    /// The volume's path in the cluster's filesystem.
+    pub volume: String,
+    /// Oldest first. After a change only the snapshot that it has taken.
+    pub snapshots: Vec<Snapshot>,
+    pub schedule: Schedule,
+    /// Hosts of the mounts whose latest changes a new snapshot may lack.
+    pub silent: Vec<String>,
+    /// Bytes that files of the whole cluster have lost, and snapshots keep.
+    pub past_bytes: u64,
+}
+
+impl Target {
+    /// Carries out a command on the snapshots of this path's volume, or without one lists them.
+    pub(crate) async fn snapshots(&self, kind: Option<Kind>) -> Result<Snapshots, Fail> {
+        let command = Some(pb::SnapshotCmd { volume: 0, kind });
+        let request = pb::SnapshotRequest { base: self.base, path: self.path.clone(), command };
+        let reply = self
+            .masters
+            .call(request, |mut to, request| async move { to.snapshot(request).await })
+            .await?;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let shown = |one: &pb::SnapshotRow| Snapshot {
+            name: text(&one.name),
+            time_ns: one.time_ns,
+            scheduled: one.period != 0,
+        };
+        let pb::ScheduleRow { hourly, daily, weekly, monthly } = reply.schedule.unwrap_or_default();
+        Ok(Snapshots {
+            volume: text(&reply.volume),
+            snapshots: reply.snapshots.iter().map(shown).collect(),
+            schedule: Schedule { hourly, daily, weekly, monthly },
+            silent: reply.silent,
+            past_bytes: reply.past_bytes,
+        })
+    }
+}

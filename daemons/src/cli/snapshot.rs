@@ -1,0 +1,130 @@
+//! `mooseng snapshot`.
+
+use super::Common;
+use super::out::{self, say};
+use crate::api::snapshots::{Schedule, Snapshots};
+use crate::fail::Fail;
+use clap::Subcommand;
+use mooseng::pb::{self, snapshot_cmd::Kind};
+use std::path::PathBuf;
+use time::UtcDateTime;
+
+#[derive(Subcommand)]
+pub(super) enum SnapshotCommand {
+    /// Take a snapshot of a volume and those inside it; each directory shows it in `.snapshots`
+    Create {
+        /// Any path in the volume, on a mount or from the root of the cluster's filesystem
+        dir: PathBuf,
+        /// Its name [default: the present time]
+        name: Option<String>,
+    },
+    /// Show the snapshots of a volume, and its schedule
+    List {
+        /// Any path in the volume
+        dir: PathBuf,
+    },
+    /// Delete a snapshot; its space is freed in the background
+    Delete {
+        /// Any path in the volume
+        dir: PathBuf,
+        /// Name of the snapshot
+        name: String,
+    },
+    /// Have snapshots taken regularly, and keep the newest of them; this replaces the volume's schedule
+    Schedule {
+        /// Any path in the volume
+        dir: PathBuf,
+        /// Keep so many hourly snapshots; with 0 none is taken or deleted
+        #[arg(long, default_value_t = 0, value_name = "COUNT", value_parser = count())]
+        hourly: u32,
+        /// The same for days, which begin at midnight in UTC
+        #[arg(long, default_value_t = 0, value_name = "COUNT", value_parser = count())]
+        daily: u32,
+        /// The same for weeks, which begin on Monday
+        #[arg(long, default_value_t = 0, value_name = "COUNT", value_parser = count())]
+        weekly: u32,
+        /// The same for months
+        #[arg(long, default_value_t = 0, value_name = "COUNT", value_parser = count())]
+        monthly: u32,
+    },
+}
+
+/// All four periods together stay below a volume's limit of snapshots.
+fn count() -> clap::builder::RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(0..=2000)
+}
+
+pub(super) async fn run(common: &Common, command: SnapshotCommand) -> Result<(), Fail> {
+    let (dir, kind) = match command {
+        SnapshotCommand::Create { dir, name } => {
+            let now = || {
+                shown(at(mooseng::seam::wall_ns().into())).replace(' ', "T").replace(':', ".") + "Z"
+            };
+            let (name, nonce) =
+                (name.unwrap_or_else(now).into(), mooseng::seam::rng::random_u64() | 1);
+            (dir, Some(Kind::Take(pb::SnapshotRow { name, nonce, ..Default::default() })))
+        }
+        SnapshotCommand::List { dir } => (dir, None),
+        SnapshotCommand::Delete { dir, name } => (dir, Some(Kind::Delete(name.into()))),
+        SnapshotCommand::Schedule { dir, hourly, daily, weekly, monthly } => {
+            (dir, Some(Kind::Schedule(pb::ScheduleRow { hourly, daily, weekly, monthly })))
+        }
+    };
+    let found = common.locator().resolve_directory(&dir)?.snapshots(kind.clone()).await?;
+    let (volume, text) = (&found.volume, String::from_utf8_lossy);
+    match &kind {
+        _ if common.json => out::json(&found),
+        Some(Kind::Take(new)) => {
+            say!("volume {volume} has the snapshot {}", out::plain(&text(&new.name)))
+        }
+        Some(Kind::Delete(name)) => {
+            say!("snapshot {} of volume {volume} is deleted", out::plain(&text(name)))
+        }
+        Some(_) => say!("volume {volume} {}", keeps(&found.schedule)),
+        None => list(&found),
+    }
+    if !found.silent.is_empty() {
+        let hosts = out::plain(&found.silent.join(", "));
+        eprintln!(
+            "mooseng: the snapshot may lack the last seconds of these mounts, which are old, busy or gone: {hosts}"
+        );
+    }
+    Ok(())
+}
+
+fn at(ns: i128) -> UtcDateTime {
+    UtcDateTime::from_unix_timestamp_nanos(ns).unwrap_or(UtcDateTime::UNIX_EPOCH)
+}
+
+fn shown(at: UtcDateTime) -> String {
+    format!("{} {:02}:{:02}:{:02}", at.date(), at.hour(), at.minute(), at.second())
+}
+
+fn keeps(Schedule { hourly, daily, weekly, monthly }: &Schedule) -> String {
+    let all = [(hourly, "hourly"), (daily, "daily"), (weekly, "weekly"), (monthly, "monthly")];
+    let kept = all
+        .iter()
+        .filter(|(count, _)| **count > 0)
+        .map(|(count, period)| format!("{count} {period}"));
+    match kept.collect::<Vec<_>>().join(", ") {
+        none if none.is_empty() => "has no schedule".to_owned(),
+        kept => format!("keeps {kept} snapshots"),
+    }
+}
+
+fn list(found: &Snapshots) {
+    let rows = found.snapshots.iter().map(|one| {
+        let at = at(one.time_ns.into());
+        vec![
+            one.name.clone(),
+            shown(at),
+            if one.scheduled { "schedule" } else { "administrator" }.to_owned(),
+        ]
+    });
+    out::table(&["NAME", "TIME (UTC)", "TAKEN BY"], rows);
+    say!("volume {} {}", found.volume, keeps(&found.schedule));
+    say!(
+        "all snapshots of the cluster keep at most {} that files no longer have",
+        out::size(found.past_bytes)
+    );
+}

@@ -1,0 +1,99 @@
+//! Snapshots on real mounts.
+
+use crate::common::cluster::{Cluster, Mount, Options};
+use crate::common::{need_fuse, noise, ok, text, tree, turn, until};
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+/// What a line of shell prints in a mount for this user, with its errors.
+fn said(mount: &Mount, uid: u32, line: &str) -> String {
+    let mut sh = Command::new("sh");
+    sh.args(["-c", &format!("exec 2>&1; cd \"$0\"; {line}")]).arg(&mount.dir).env("LC_ALL", "C");
+    text(&sh.uid(uid).gid(uid).current_dir("/").output().unwrap().stdout)
+}
+
+#[test]
+fn a_removed_tree_is_read_and_cloned_from_its_snapshot() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("snapshots", Options::new(1, 2));
+    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    assert!(!here.path(".snapshots").exists());
+    fs::create_dir(here.path("tree")).unwrap();
+    tree::make(&here.path("tree"), 30);
+    let mut open = File::create(here.path("tree/unsynced")).unwrap();
+    open.write_all(&noise(1, 700_000)).unwrap();
+    let before = tree::hash(&here.path("tree"));
+    let taken = ok("mooseng", &["snapshot", "create", here.dir.to_str().unwrap(), "first"]);
+    assert_eq!(taken, "volume / has the snapshot first\n");
+    open.write_all(b"later").and(open.sync_all()).unwrap();
+    tree::assert_same("the snapshot", &before, &tree::hash(&there.path("tree/.snapshots/first")));
+    fs::remove_dir_all(here.path("tree")).unwrap();
+    assert_eq!(said(&there, 0, "ls -A . .snapshots"), ".:\n\n.snapshots:\nfirst\n");
+    cluster.admin("snapshot create / second");
+    assert_eq!(
+        said(&there, 0, "ls .snapshots .snapshots/second"),
+        ".snapshots:\nfirst\nsecond\n\n.snapshots/second:\n"
+    );
+
+    let changes = "cd .snapshots/first/tree; touch new; rm unsynced; echo >> unsynced; chmod 0 .; mkdir ../../new; mv unsynced a";
+    assert_eq!(said(&here, 0, changes).matches("Read-only file system").count(), 6);
+    assert_eq!(
+        said(&here, 0, "cd .snapshots/first/tree; flock -s unsynced ls ../.."),
+        "first\nsecond\n"
+    );
+    let paths =
+        [".snapshots/first/tree", "tree"].map(|name| here.path(name).to_str().unwrap().to_owned());
+    ok("mooseng", &["clone", &paths[0], &paths[1]]);
+    assert_eq!(cluster.admin("check")["violations"].as_array().map(Vec::len), Some(0));
+    for (words, why) in [
+        ("create / first", "choose another name"),
+        ("create / a/b", "cannot name a snapshot"),
+        (&format!("create / {}", "n".repeat(256)), "cannot name a snapshot"),
+        ("delete / third", "has no snapshot third"),
+    ] {
+        assert!(cluster.refusal(&format!("snapshot {words}")).contains(why), "{words}");
+    }
+    cluster.admin("snapshot delete / first");
+    until("the snapshot has gone", 10, || {
+        (cluster.admin("snapshot list /")["past_bytes"] == 0
+            && !here.path(".snapshots/first").exists())
+        .then_some(())
+    });
+    tree::assert_same("the clone", &before, &tree::hash(&there.path("tree")));
+    cluster.admin("snapshot schedule / --daily 2");
+    until("the schedule is followed", 20, || {
+        said(&there, 0, "ls .snapshots").starts_with("daily-2").then_some(())
+    });
+}
+
+#[test]
+fn a_snapshot_shows_nothing_that_a_user_could_not_read_at_its_time() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("past-rights", Options::new(1, 2));
+    let all = cluster.mount("all");
+    cluster.admin("volume create /home");
+    let make = "mkdir -p closed/dir; chown 1001 closed; chmod 700 closed; for f in closed/dir/f own home/f; do echo old > $f; done; chmod 600 own";
+    assert_eq!(said(&all, 0, make), "");
+    cluster.admin("snapshot create / s");
+    assert_eq!(said(&all, 0, "mv closed/dir dir; chmod 644 own; echo new > home/f"), "");
+    for (uid, path, wanted) in [
+        (0, "dir/.snapshots/s/f", "old"),
+        (1001, "dir/.snapshots/s/f", "old"),
+        (1000, "dir/.snapshots/s/f", "Permission denied"),
+        (1000, ".snapshots/s/closed/dir/f", "Permission denied"),
+        (1000, ".snapshots/s/own", "Permission denied"),
+        (1000, ".snapshots/s/home/f", "old"),
+    ] {
+        let found = said(&all, uid, &format!("ls -l dir/.snapshots > /dev/null 2>&1; cat {path}"));
+        assert!(found.trim().ends_with(wanted), "user {uid}, {path}: {found}");
+    }
+    let home = cluster.mount_with("home", &[&cluster.export("home", "--volume /home")]);
+    assert_eq!(
+        said(&home, 0, "cat .snapshots/s/f .snapshots/s/../../f; ls .snapshots/s"),
+        "old\nnew\nf\n"
+    );
+}

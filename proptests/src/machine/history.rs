@@ -1,0 +1,76 @@
+//! Random operations with snapshots between them. The model is copied at each snapshot, and the snapshot must equal that copy
+//! for as long as it exists.
+
+use super::{Answer, Machine, Proposal, leases, step};
+use crate::{Draw, ModelFs, OpGen, SplitMix};
+use mooseng::limits::Limits;
+use mooseng::namespace::{self, tables};
+use mooseng::pb::{self, snapshot_cmd::Kind};
+use mooseng::tables::TableError;
+
+impl Machine {
+    pub(super) fn answer(&self, query: &pb::Query) -> Result<pb::QueryResult, TableError> {
+        match query.snapshot {
+            None => namespace::query(self.ns.db(), query),
+            Some(_) => namespace::query_past(&pb::Grant::default(), self.ns.db(), query),
+        }
+    }
+
+    fn history(&mut self, kind: Kind) -> u64 {
+        let outcome =
+            self.propose(Proposal::Snapshot(pb::SnapshotCmd { volume: 0, kind: Some(kind) }));
+        self.check();
+        let Some(Answer::Id(id)) = outcome.kind else { panic!("errno {}", outcome.errno) };
+        id
+    }
+
+    /// Takes one step of the purge of any deleted snapshot. Returns whether there was one.
+    fn purge_snapshot(&mut self, draw: &mut impl Draw) -> bool {
+        let deleted = self.keys::<tables::Purging, _>(|id| *id);
+        draw.pick(&deleted).map(|id| self.history(Kind::Purge(*id))).is_some()
+    }
+}
+
+/// Runs `steps` random operations, and takes and deletes snapshots. No past row may be left when all are deleted. Returns how
+/// many rows the snapshots have kept at most.
+pub fn run_seed(seed: u64, steps: u32, limits: Limits) -> usize {
+    let (mut draw, mut generator) = (SplitMix(seed), OpGen::default());
+    let (mut machine, mut model) = (Machine::new(limits), ModelFs::new(1000));
+    leases::raise_rules(&mut machine, &mut model);
+    let (mut taken, mut kept) = (Vec::new(), 0);
+    for nth in 0..steps {
+        step(&mut machine, &mut model, &mut generator, &mut draw);
+        match draw.below(24) {
+            0 | 1 => {
+                let name = bytes::Bytes::from(nth.to_string());
+                let new = pb::SnapshotRow { name: name.clone(), ..Default::default() };
+                taken.push((machine.history(Kind::Take(new)), name, model.clone()));
+            }
+            2 | 3 if taken.len() > 3 => {
+                let (id, name, _) = taken.remove(draw.below(taken.len() as u64) as usize);
+                machine.history(Kind::Delete(name));
+                machine.snapshot = Some(id);
+                assert_eq!(machine.getattr(1), Err(mooseng::errno::Errno::ESTALE));
+            }
+            4..=12 => _ = machine.purge_snapshot(&mut draw),
+            13..=16 if let Some((id, _, then)) = draw.pick(&taken) => {
+                machine.snapshot = Some(*id);
+                machine.compare(then);
+            }
+            _ => {}
+        }
+        machine.snapshot = None;
+        kept = kept.max(machine.keys::<tables::Kept, _>(|key| key.1).len());
+    }
+    for (id, name, then) in taken {
+        while machine.purge_snapshot(&mut draw) {}
+        machine.snapshot = Some(id);
+        machine.compare(&then);
+        machine.history(Kind::Delete(name));
+    }
+    while machine.purge_snapshot(&mut draw) {}
+    machine.snapshot = None;
+    machine.compare(&model);
+    assert!(machine.keys::<tables::Kept, _>(|key| key.1).is_empty(), "past rows are left");
+    kept
+}

@@ -1,0 +1,151 @@
+//! Gives the inodes of snapshots numbers of their own, so that caches and kernel take them for other inodes than the present
+//! ones (rule X5).
+//!
+//! A *view* is a snapshot, entered by one directory's `.snapshots`. Each has its own numbers, so no directory has two paths in
+//! the kernel. A number has [`InodeId::PAST_BIT`], that of its view, and the low bits of the masters' id.
+
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::pb::{self, Attr, query::Query, query_result::Result as Found};
+use crate::posix::rights::Guarded;
+use crate::seam::Mutex;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+/// So many bits of an id are part of the number. The others are part of the view.
+const LOW_BITS: u32 = 40;
+const LOW: u64 = (1 << LOW_BITS) - 1;
+/// Most views. The kernel does not tell when it needs one no more, so they stay until the unmount.
+const VIEWS_MAX: usize = 1 << 20;
+
+/// An inode as the masters know it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Past {
+    /// 0 stands for the directory `.snapshots` itself.
+    pub snapshot: u64,
+    /// The directory whose `.snapshots` was entered; 0 for that itself.
+    top: u64,
+    /// The masters' id.
+    pub inode: u64,
+}
+
+#[derive(Default)]
+struct State {
+    /// By their numbers, with only the high bits of `inode`.
+    views: Vec<Past>,
+    numbers: BTreeMap<Past, u64>,
+    /// For the top directory of a view: those above it at that time that not all users could search.
+    above: BTreeMap<InodeId, Arc<[Guarded]>>,
+}
+
+/// The views of one mount.
+#[derive(Default)]
+pub struct Views(Mutex<State>);
+
+impl Views {
+    /// What a number stands for. ESTALE if this mount has not given it.
+    pub fn past(&self, id: InodeId) -> Result<Past, Errno> {
+        let number = (id.get() & !InodeId::PAST_BIT) >> LOW_BITS;
+        let view = self.0.lock().views.get(number as usize).copied().ok_or(Errno::ESTALE)?;
+        Ok(Past { inode: view.inode | (id.get() & LOW), ..view })
+    }
+
+    /// The number of the directory's `.snapshots`.
+    pub fn snapshots_in(&self, dir: u64) -> Result<u64, Errno> {
+        self.number(Past { snapshot: 0, top: 0, inode: dir })
+    }
+
+    /// Whether this is a directory `.snapshots`.
+    pub fn lists_snapshots(&self, id: InodeId) -> bool {
+        id.is_past() && self.past(id).is_ok_and(|past| past.snapshot == 0)
+    }
+
+    /// The closed directories above the top of a view; `None` until the masters have answered a lookup of it.
+    pub fn above(&self, top: InodeId) -> Option<Arc<[Guarded]>> {
+        self.0.lock().above.get(&top).cloned()
+    }
+
+    fn number(&self, past: Past) -> Result<u64, Errno> {
+        let (view, State { views, numbers, .. }) =
+            (Past { inode: past.inode & !LOW, ..past }, &mut *self.0.lock());
+        let number = match numbers.entry(view) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(_) if views.len() >= VIEWS_MAX => {
+                tracing::warn!(
+                    "this mount has shown {VIEWS_MAX} snapshots of directories: mount it again to see more"
+                );
+                return Err(Errno::EOVERFLOW);
+            }
+            Entry::Vacant(new) => {
+                views.push(view);
+                *new.insert(views.len() as u64 - 1)
+            }
+        };
+        Ok(InodeId::PAST_BIT | number << LOW_BITS | (past.inode & LOW))
+    }
+
+    /// Gives a query about an inode of a snapshot the masters' id, and returns what its number has stood for.
+    pub fn translate(&self, query: &mut Query) -> Result<Option<Past>, Errno> {
+        let id = match query {
+            Query::Lookup(query) => &mut query.parent,
+            Query::Getattr(query) => &mut query.inode,
+            Query::Readdir(query) => &mut query.inode,
+            Query::Readlink(query) => &mut query.inode,
+            Query::Extents(query) => &mut query.inode,
+            Query::Getxattr(query) => &mut query.inode,
+            Query::Listxattr(query) => &mut query.inode,
+            Query::Lock(_) | Query::Statfs(_) | Query::Chunks(_) | Query::Classes(_) => {
+                return Ok(None);
+            }
+        };
+        let past = InodeId(*id).is_past().then(|| self.past(InodeId(*id))).transpose()?;
+        *id = past.map_or(*id, |past| past.inode);
+        Ok(past)
+    }
+
+    /// Gives the inodes in the answer to a query about `asked` their numbers.
+    pub fn renumber(&self, asked: Past, result: &mut pb::QueryResult) -> Result<(), Errno> {
+        // Older masters answer about the present.
+        let found = result.snapshot.ok_or(Errno::ESTALE)?;
+        // An inode that the answer has found in a snapshot. In `.snapshots` that is the top of another view.
+        let below = |snapshot, inode| match asked.snapshot {
+            0 if snapshot != 0 => self.number(Past { snapshot, top: inode, inode }),
+            _ => self.number(Past { inode, ..asked }),
+        };
+        let renumbered =
+            |snapshot, attr: &mut Attr| below(snapshot, attr.inode).map(|id| attr.inode = id);
+        result.dir.iter_mut().try_for_each(|dir| renumbered(0, dir))?;
+        match &mut result.result {
+            Some(Found::Attr(attr)) => {
+                renumbered(found, attr)?;
+                if found != asked.snapshot {
+                    let guarded = |row: pb::InodeRow| Guarded {
+                        attr: row.attr.unwrap_or_default(),
+                        acl: row.acl,
+                    };
+                    self.0
+                        .lock()
+                        .above
+                        .insert(InodeId(attr.inode), result.above.drain(..).map(guarded).collect());
+                }
+            }
+            Some(Found::Extents(extents)) => {
+                extents.attr.iter_mut().try_for_each(|attr| renumbered(0, attr))?
+            }
+            Some(Found::Readdir(page)) => {
+                for entry in &mut page.entries {
+                    entry.inode = below(entry.cookie.saturating_sub(2), entry.inode)?;
+                    entry.attr.iter_mut().for_each(|attr| attr.inode = entry.inode);
+                }
+                page.parent = match asked.snapshot {
+                    0 => asked.inode,
+                    _ if asked.inode == asked.top => self.snapshots_in(asked.top)?,
+                    _ => below(0, page.parent)?,
+                };
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,100 @@
+//! The administrator's call about snapshots.
+
+use super::failure::Failure;
+use super::{files, vet_rules};
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::master::Shared;
+use crate::master::jobs::snapshots;
+use crate::master::leadership::is_restoring;
+use crate::master::mounts::space;
+use crate::namespace::tables::{Counters, Schedules, Volumes};
+use crate::namespace::{SNAPSHOTS_MAX, snapshots_of};
+use crate::pb::{self, snapshot_cmd::Kind};
+use crate::posix::RULES_SNAPSHOTS;
+use crate::tables::{Read, TableError, View};
+use tonic::Code;
+
+/// What the call does, for the list of events.
+pub(super) fn describe(request: &pb::SnapshotRequest) -> Option<String> {
+    let text = String::from_utf8_lossy;
+    let path = text(&request.path);
+    Some(match request.command.as_ref()?.kind.as_ref()? {
+        Kind::Take(new) => format!("taken the snapshot {} of /{path}", text(&new.name)),
+        Kind::Delete(name) => format!("deleted the snapshot {} of /{path}", text(name)),
+        Kind::Schedule(_) => format!("changed the schedule of snapshots of /{path}"),
+        Kind::Purge(_) => return None,
+    })
+}
+
+pub(super) async fn carry_out(
+    shared: &Shared,
+    request: pb::SnapshotRequest,
+) -> Result<pb::SnapshotReply, Failure> {
+    vet_rules(shared, RULES_SNAPSHOTS)?;
+    let volume = files::resolve(shared, request.base, &request.path).await?.1.volume;
+    let list =
+        || listed(&shared.raft.view(), volume).map_err(|error| Failure::broken(shared, &error));
+    let Some(kind) = request.command.and_then(|command| command.kind) else { return list() };
+    let refused = |text: &str| Err(Failure::new(Code::FailedPrecondition, text));
+    if is_restoring(shared) {
+        return refused("the cluster is being restored: run `mooseng restore finish` first");
+    }
+    let (name, (outcome, silent)) = match kind {
+        Kind::Take(_) if space::vet_growth(shared).is_err() => {
+            return refused(
+                "the leader's disk is nearly full: delete snapshots, or make room there",
+            );
+        }
+        Kind::Take(new) => {
+            let new = pb::SnapshotRow { name: new.name, nonce: new.nonce, ..Default::default() };
+            (new.name.clone(), snapshots::take(shared, volume, new).await?)
+        }
+        Kind::Delete(ref name) => {
+            (name.clone(), (snapshots::commit(shared, volume, kind).await?, Vec::new()))
+        }
+        other => {
+            (Default::default(), (snapshots::commit(shared, volume, other).await?, Vec::new()))
+        }
+    };
+    let mut reply = pb::SnapshotReply { silent, ..list()? };
+    let id = outcome.map_err(|errno| failure(errno, &reply.volume, &name))?;
+    reply.snapshots.retain(|one| one.id == id);
+    Ok(reply)
+}
+
+fn listed(view: &View, volume: u64) -> Result<pb::SnapshotReply, TableError> {
+    Ok(pb::SnapshotReply {
+        volume: view.get::<Volumes>(&InodeId(volume))?.map_or("/".into(), |row| row.path),
+        snapshots: snapshots_of(view, volume)?,
+        schedule: view.get::<Schedules>(&volume)?,
+        silent: Vec::new(),
+        past_bytes: view.get::<Counters>(&0)?.unwrap_or_default().past_bytes,
+    })
+}
+
+fn failure(errno: Errno, volume: &[u8], name: &[u8]) -> Failure {
+    let [volume, name] = [volume, name].map(String::from_utf8_lossy);
+    let (code, text) = match errno {
+        Errno::EEXIST => (
+            Code::AlreadyExists,
+            format!("volume {volume} has a snapshot {name}: choose another name"),
+        ),
+        Errno::ENOENT => (
+            Code::NotFound,
+            format!("volume {volume} has no snapshot {name}: see `mooseng snapshot list`"),
+        ),
+        Errno::ENOSPC => (
+            Code::FailedPrecondition,
+            format!("volume {volume} has {SNAPSHOTS_MAX} snapshots: delete some"),
+        ),
+        Errno::ESTALE => (Code::NotFound, "the volume was removed meanwhile".to_owned()),
+        _ => (
+            Code::InvalidArgument,
+            format!(
+                "`{name}` cannot name a snapshot: give a file name of 1 to 255 bytes without /"
+            ),
+        ),
+    };
+    Failure::new(code, text)
+}

@@ -1,0 +1,184 @@
+//! Takes snapshots after the mounts have committed their changes (rule X4), follows the schedules, and purges deleted
+//! snapshots.
+
+use crate::errno::Errno;
+use crate::ids::SessionId;
+use crate::master::Shared;
+use crate::master::leadership::{is_restoring, refusal};
+use crate::master::mounts::space;
+use crate::namespace::snapshots_of;
+use crate::namespace::tables::{Purging, Schedules, Sessions};
+use crate::pb::{self, Period, snapshot_cmd::Kind};
+use crate::seam::{self, Mono, Mutex};
+use crate::tables::{Read, TableError};
+use crate::wire::{Refusal, RefusalCode};
+use std::sync::Arc;
+use std::time::Duration;
+use time::UtcDateTime;
+
+/// How long a snapshot waits for the mounts, and how often it looks meanwhile.
+const FLUSH_DEADLINE: Duration = Duration::from_secs(5);
+const FLUSH_CHECKED_EVERY: Duration = Duration::from_millis(2);
+/// How often the leader compares the snapshots with their schedules.
+const SCHEDULED_EVERY: Duration = Duration::from_secs(10);
+/// For how long one round purges.
+const PURGE_TIME: Duration = Duration::from_millis(200);
+
+/// What the leader's work on snapshots shares.
+#[derive(Default)]
+pub(crate) struct Taking {
+    /// Held while a snapshot waits for the mounts, because a session knows one flush at a time.
+    flushing: tokio::sync::Mutex<()>,
+    /// When the schedules are due again; never while a task follows them.
+    due: Mutex<Mono>,
+}
+
+/// Commits a command. Returns its errno, or the id in its outcome.
+pub(crate) async fn commit(
+    shared: &Shared,
+    volume: u64,
+    kind: Kind,
+) -> Result<Result<u64, Errno>, Refusal> {
+    let command = pb::proposal::Kind::Snapshot(pb::SnapshotCmd { volume, kind: Some(kind) });
+    let (_, _, outcome) = shared.propose(command).await.map_err(refusal)?;
+    Ok(match outcome.kind {
+        Some(pb::outcome::Kind::Id(id)) => Ok(id),
+        _ => Err(Errno::new(outcome.errno)),
+    })
+}
+
+/// Takes a snapshot. Also returns the hosts of the mounts that have not committed their changes in time.
+pub(crate) async fn take(
+    shared: &Shared,
+    volume: u64,
+    new: pb::SnapshotRow,
+) -> Result<(Result<u64, Errno>, Vec<String>), Refusal> {
+    let _alone = shared.taking.flushing.lock().await;
+    let (term, number) = (shared.raft.term(), seam::rng::random_u64() | 1);
+    let mut waiting = writers(shared, volume).map_err(|error| shared.broken(&error))?;
+    waiting.iter().for_each(|(session, _)| shared.watches.ask_flush(*session, number));
+    let until = seam::now() + FLUSH_DEADLINE;
+    while !waiting.is_empty() && seam::now() < until {
+        tokio::time::sleep(FLUSH_CHECKED_EVERY).await;
+        waiting.retain(|(session, _)| shared.watches.flush(*session) != 0);
+    }
+    waiting.iter().for_each(|(session, _)| shared.watches.ask_flush(*session, 0));
+    // A new term drops the requests, which then look as if they were carried out.
+    if shared.raft.term() != term {
+        return Err(Refusal::new(RefusalCode::Busy, "the leader has changed"));
+    }
+    let silent = waiting.into_iter().map(|(_, host)| host).collect();
+    Ok((commit(shared, volume, Kind::Take(new)).await?, silent))
+}
+
+/// The sessions that may change the volume or one inside it, with their hosts.
+fn writers(shared: &Shared, volume: u64) -> Result<Vec<(SessionId, String)>, TableError> {
+    let (view, whole) = (shared.raft.view(), pb::Grant { volume, ..Default::default() });
+    let mut found = Vec::new();
+    for row in view.range::<Sessions>(&SessionId(0), None) {
+        let (id, session) = row?;
+        let grant = session.grant.unwrap_or_default();
+        let writes = crate::guard!(SNAPSHOT_WAITS_FOR_NO_MOUNT, !session.ended && !grant.read_only);
+        if writes && (grant.covers(&view, volume)? || whole.covers(&view, grant.volume)?) {
+            found.push((id, session.host));
+        }
+    }
+    Ok(found)
+}
+
+pub(super) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
+    if is_restoring(shared) {
+        return Ok(());
+    }
+    let (view, now) = (shared.raft.view(), seam::now());
+    let schedules =
+        (*shared.taking.due.lock() <= now).then(|| view.range::<Schedules>(&0, None).collect());
+    let schedules: Vec<_> =
+        schedules.unwrap_or(Ok(Vec::new())).map_err(|error| shared.broken(&error))?;
+    if !schedules.is_empty() {
+        *shared.taking.due.lock() = Mono(u64::MAX);
+        seam::spawn(follow_all(shared.clone(), schedules));
+    }
+    drop(view);
+    while seam::now() < now + PURGE_TIME {
+        let first = shared.raft.view().range::<Purging>(&0, None).next().transpose();
+        let Some((id, _)) = first.map_err(|error| shared.broken(&error))? else { break };
+        let _ = commit(shared, 0, Kind::Purge(id)).await?;
+    }
+    Ok(())
+}
+
+async fn follow_all(shared: Arc<Shared>, schedules: Vec<(u64, pb::ScheduleRow)>) {
+    for (volume, pb::ScheduleRow { hourly, daily, weekly, monthly }) in schedules {
+        let all = [
+            (Period::Hourly, hourly),
+            (Period::Daily, daily),
+            (Period::Weekly, weekly),
+            (Period::Monthly, monthly),
+        ];
+        for (period, kept) in all.into_iter().filter(|(_, kept)| *kept > 0) {
+            if let Err(refusal) = follow(&shared, volume, period, kept as usize).await {
+                tracing::debug!(%refusal, "a schedule was not followed, and is tried again");
+            }
+        }
+    }
+    *shared.taking.due.lock() = seam::now() + SCHEDULED_EVERY;
+}
+
+/// Takes the snapshot of the present period, and deletes all but the newest `kept`. Counting compares no dates, so a clock that
+/// jumps costs one snapshot of each period.
+async fn follow(shared: &Shared, volume: u64, period: Period, kept: usize) -> Result<(), Refusal> {
+    let all = || snapshots_of(&shared.raft.view(), volume).map_err(|error| shared.broken(&error));
+    let name = name_at(period, shared.raft.clock_ns());
+    if !all()?.iter().any(|one| one.name == name) && space::vet_growth(shared).is_ok() {
+        let new = pb::SnapshotRow {
+            name: name.clone().into(),
+            period: period.into(),
+            ..Default::default()
+        };
+        match take(shared, volume, new).await? {
+            (Err(errno), _) => {
+                tracing::warn!(volume, name, %errno, "a scheduled snapshot was not taken")
+            }
+            (_, silent) if silent.is_empty() => {}
+            (_, silent) => tracing::warn!(
+                volume,
+                name,
+                ?silent,
+                "a snapshot may lack the latest changes of mounts"
+            ),
+        }
+    }
+    for old in all()?.into_iter().rev().filter(|one| one.period() == period).skip(kept) {
+        let _ = commit(shared, volume, Kind::Delete(old.name)).await?;
+    }
+    Ok(())
+}
+
+/// The name of the period that has this time, in UTC. A week is named by its Monday.
+fn name_at(period: Period, time_ns: u64) -> String {
+    let at =
+        UtcDateTime::from_unix_timestamp_nanos(time_ns.into()).unwrap_or(UtcDateTime::UNIX_EPOCH);
+    let monday = at.date() - time::Duration::days(at.weekday().number_days_from_monday().into());
+    match period {
+        Period::Hourly | Period::Unspecified => format!("hourly-{}T{:02}Z", at.date(), at.hour()),
+        Period::Daily => format!("daily-{}", at.date()),
+        Period::Weekly => format!("weekly-{monday}"),
+        Period::Monthly => format!("monthly-{}-{:02}", at.year(), at.month() as u8),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periods_are_named_by_their_beginning() {
+        let periods = [Period::Hourly, Period::Daily, Period::Weekly, Period::Monthly];
+        let names = periods.map(|period| name_at(period, 1_798_776_000_000_000_000));
+        assert_eq!(
+            names,
+            ["hourly-2027-01-01T04Z", "daily-2027-01-01", "weekly-2026-12-28", "monthly-2027-01"]
+        );
+    }
+}

@@ -1,0 +1,53 @@
+//! Checks the rows that snapshots keep.
+
+use super::{Tally, Verdict, all, chunks, each, hold};
+use crate::ids::{ChunkId, InodeId};
+use crate::namespace::history::{PAST, extent_of, split_key};
+use crate::namespace::tables::{Counters, Kept, Past, Purging, Snapshots, Volumes};
+use crate::pb::extent::Source;
+use crate::tables::{Read, Table};
+use std::collections::BTreeSet;
+
+pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
+    let (snapshots, counters) =
+        (all::<Snapshots>(read)?, read.get::<Counters>(&0)?.unwrap_or_default());
+    let mut keepers: BTreeSet<u64> = all::<Purging>(read)?.into_keys().collect();
+    for (volume, id) in snapshots.keys() {
+        let exists = *volume == 0 || read.contains::<Volumes>(&InodeId(*volume))?;
+        hold!(
+            exists && *id <= counters.newest_snapshot,
+            "snapshot {id} is too new, or has no volume"
+        );
+        hold!(keepers.insert(*id), "snapshot {id} is deleted, and still there");
+    }
+    let mut bytes = 0_u64;
+    for row in each::<Past>(read)? {
+        let (key, past) = row?;
+        let (keeper, until) = (past.keeper, split_key(&key).1);
+        let is_shown = keepers.contains(&keeper) && past.since < keeper && keeper <= until;
+        hold!(is_shown, "snapshot {keeper} keeps the row {key:?}, but does not show it");
+        if let Some((inode, extent)) = extent_of(&key, &past)? {
+            bytes = bytes.saturating_add(extent.len);
+            if let Some(Source::Chunk(at)) = extent.source {
+                let key = (ChunkId(at.chunk), at.off, PAST, past.serial);
+                tally.due(chunks::REFERENCE, (key, extent.len, past.volume), 1);
+                tally.due(
+                    chunks::PAST_EXTENT,
+                    (past.serial, inode.get(), extent.file_off, until),
+                    1,
+                );
+            }
+        }
+        tally.due(Kept::NAME, ((keeper, past.serial), &key[..]), 1);
+    }
+    each::<Kept>(read)?
+        .try_for_each(|row| row.map(|(at, kept)| tally.stored(Kept::NAME, (at, &kept.key[..]))))?;
+    let (count, counted) = (snapshots.len() as u64, counters.snapshots);
+    hold!(counted == count, "{counted} snapshots counted, there are {count}");
+    hold!(
+        counters.past_bytes == bytes,
+        "{} past bytes counted, there are {bytes}",
+        counters.past_bytes
+    );
+    Ok(())
+}

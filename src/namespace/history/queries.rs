@@ -1,0 +1,164 @@
+//! Answers queries about snapshots, with the permissions of their time (rule X5). No lease concerns them.
+
+use super::snapshots::snapshots_of;
+use super::then::{Then, inode_then};
+use crate::errno::Errno;
+use crate::ids::{InodeId, ROOT, SessionId};
+use crate::namespace::rights::query_within;
+use crate::namespace::state::{Inode, Outcome, settle};
+use crate::namespace::tables::{Counters, Snapshots};
+use crate::namespace::volumes::outwards;
+use crate::pb::{
+    self, Attr, Grant, QueryResult, SnapshotRow, query::Query, query_result::Result as Found,
+};
+use crate::posix::rights::{is_searchable, subject};
+use crate::tables::{Read, TableError};
+use std::collections::BTreeSet;
+
+/// Most entries of `.snapshots` in one answer.
+const ENTRIES_MAX: usize = 1024;
+/// No path that Linux accepts has more directories.
+const DEPTH_MAX: usize = 2048;
+
+/// Answers a query that names a snapshot, for a mount with this grant.
+pub fn query_past(
+    grant: &Grant,
+    read: &impl Read,
+    query: &pb::Query,
+) -> Result<QueryResult, TableError> {
+    let answer = match query.snapshot() {
+        0 => of_snapshots(grant, read, query),
+        id => in_snapshot(grant, &Then::new(read, id), query),
+    };
+    let result = settle(answer)?
+        .unwrap_or_else(|errno| QueryResult { errno: errno.get(), ..Default::default() });
+    Ok(QueryResult { snapshot: result.snapshot.or(query.snapshot), ..result })
+}
+
+fn in_snapshot(grant: &Grant, then: &Then<'_>, query: &pb::Query) -> Outcome<QueryResult> {
+    let id = match query.query.as_ref().ok_or(Errno::EINVAL)? {
+        // The directory above may lie outside of the snapshot.
+        Query::Lookup(lookup) if lookup.name == ".." => return Err(Errno::ESTALE.into()),
+        Query::Lock(_) => None,
+        other => subject(other),
+    };
+    inode_then(then, id.ok_or(Errno::EINVAL)?)?;
+    Ok(query_within(grant, SessionId(0), then, query)?)
+}
+
+/// Answers a query about the directory `.snapshots`, which exists while its volume or one around it has a snapshot.
+fn of_snapshots(grant: &Grant, read: &impl Read, query: &pb::Query) -> Outcome<QueryResult> {
+    let kind = query.query.as_ref().ok_or(Errno::EINVAL)?;
+    let id = subject(kind).ok_or(Errno::EINVAL)?;
+    let itself = Query::Lookup(pb::LookupQuery { parent: id.get(), name: ".".into() });
+    let found = query_within(
+        grant,
+        SessionId(0),
+        read,
+        &pb::Query { by_root: query.by_root, ..itself.into() },
+    )?;
+    Errno::check(found.errno)?;
+    let volumes = [outwards(read, found.dir.unwrap_or_default().volume)?, vec![0]].concat();
+    let attr = attributes(read, id, &volumes)?;
+    let (mut result, dir) = (QueryResult::default(), Some(attr));
+    result.result = Some(match kind {
+        Query::Getattr(_) => Found::Attr(attr),
+        Query::Lookup(lookup) => {
+            let named = visible(read, &volumes)?.into_iter().find(|one| one.name == lookup.name);
+            let snapshot = named.ok_or(Errno::ENOENT)?.id;
+            let then = Then::new(read, snapshot);
+            let (inode, top) = settle(inode_then(&then, id))?.map_err(|_| Errno::ENOENT)?;
+            (result.dir, result.snapshot) = (dir, Some(snapshot));
+            result.above = closed_above(&then, &inode, [top, grant.volume, ROOT.get()])?;
+            Found::Attr(inode.attr)
+        }
+        Query::Readdir(page) => {
+            result.dir = dir;
+            Found::Readdir(list(read, visible(read, &volumes)?, page)?)
+        }
+        Query::Listxattr(_) => Found::Names(Default::default()),
+        Query::Getxattr(_) => return Err(Errno::ENODATA.into()),
+        _ => return Err(Errno::EINVAL.into()),
+    });
+    Ok(result)
+}
+
+fn attributes(read: &impl Read, dir: InodeId, volumes: &[u64]) -> Outcome<Attr> {
+    let mut newest = None;
+    for volume in volumes {
+        let last = read.last_before::<Snapshots>(&(*volume, u64::MAX))?;
+        newest = newest.max(last.filter(|(key, _)| key.0 == *volume).map(|(_, row)| row.time_ns));
+    }
+    let at = newest.ok_or(Errno::ESTALE)?;
+    Ok(Attr {
+        inode: dir.get(),
+        kind: pb::FileKind::Directory.into(),
+        mode: 0o555,
+        // Programs then know that the link count does not count subdirectories.
+        nlink: 1,
+        atime_ns: at,
+        mtime_ns: at,
+        ctime_ns: at,
+        change: read.get::<Counters>(&0)?.unwrap_or_default().snapshot_changes,
+        ..Attr::default()
+    })
+}
+
+/// The snapshots of these volumes, oldest first. That of an inner volume hides an outer one of the same name.
+fn visible(read: &impl Read, volumes: &[u64]) -> Result<Vec<SnapshotRow>, TableError> {
+    let (mut all, mut names) = (Vec::new(), BTreeSet::new());
+    for volume in volumes {
+        all.extend(
+            snapshots_of(read, *volume)?.into_iter().filter(|one| names.insert(one.name.clone())),
+        );
+    }
+    all.sort_by_key(|one| one.id);
+    Ok(all)
+}
+
+fn list(
+    read: &impl Read,
+    all: Vec<SnapshotRow>,
+    page: &pb::ReaddirQuery,
+) -> Outcome<pb::ReaddirResult> {
+    let (inode, cookie) = (page.inode, |one: &SnapshotRow| one.id + 2);
+    let next_cookie = all.last().map_or(0, cookie) + 1;
+    let mut listing =
+        pb::ReaddirResult { entries: Vec::new(), end: true, parent: inode, next_cookie };
+    for one in all.into_iter().filter(|one| cookie(one) > page.cookie) {
+        if listing.entries.len() >= (page.limit as usize).clamp(1, ENTRIES_MAX) {
+            listing.end = false;
+            break;
+        }
+        if let Ok((Inode { attr, .. }, _)) =
+            settle(inode_then(&Then::new(read, one.id), InodeId(inode)))?
+        {
+            let (cookie, kind, attr) = (cookie(&one), attr.kind, Some(attr));
+            listing.entries.push(pb::DirEntry {
+                name: one.name,
+                inode,
+                kind,
+                cookie,
+                attr,
+                no_xattrs: false,
+            });
+        }
+    }
+    Ok(listing)
+}
+
+/// The directories above this one, up to the first of `tops`, that not all users could search.
+fn closed_above(then: &Then<'_>, dir: &Inode, tops: [u64; 3]) -> Outcome<Vec<pb::InodeRow>> {
+    let (mut at, mut parent, mut closed) = (dir.attr.inode, dir.row.parent, Vec::new());
+    for _ in 0..DEPTH_MAX {
+        if tops.contains(&at) {
+            return Ok(closed);
+        }
+        let (Inode { attr, row }, _) = inode_then(then, InodeId(parent))?;
+        (at, parent) = (parent, row.parent);
+        if !is_searchable(&attr) {
+            closed.push(pb::InodeRow { attr: Some(attr), acl: row.acl, ..Default::default() });
+        }
+    }
+    Err(Errno::ELOOP.into())
+}

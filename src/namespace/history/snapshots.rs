@@ -1,0 +1,110 @@
+//! Takes, deletes and purges snapshots (rule X3).
+
+use super::versions::{Scope, split_key};
+use crate::errno::Errno;
+use crate::guard;
+use crate::ids::InodeId;
+use crate::namespace::state::{Inode, Outcome, State, vet_name};
+use crate::namespace::tables::{Kept, Past, Purging, Schedules, Snapshots, Volumes};
+use crate::pb::{self, SnapshotRow, snapshot_cmd::Kind};
+use crate::posix::RULES_SNAPSHOTS;
+use crate::tables::{Read, TableError};
+
+/// Most snapshots of one volume.
+pub const SNAPSHOTS_MAX: usize = 10_000;
+
+/// The volume's own snapshots, oldest first.
+pub fn snapshots_of(read: &impl Read, volume: u64) -> Result<Vec<SnapshotRow>, TableError> {
+    let rows = read.range::<Snapshots>(&(volume, 0), Some(&(volume, u64::MAX)));
+    rows.map(|row| Ok(row?.1)).collect()
+}
+
+impl State<'_> {
+    /// Returns the id of the snapshot that the command is about, or 0.
+    pub(in crate::namespace) fn snapshot(&mut self, cmd: &pb::SnapshotCmd) -> Outcome<u64> {
+        let kind =
+            cmd.kind.as_ref().filter(|_| self.rules >= RULES_SNAPSHOTS).ok_or(Errno::EINVAL)?;
+        if cmd.volume != 0 && !self.db.contains::<Volumes>(&InodeId(cmd.volume))? {
+            return Err(Errno::ESTALE.into());
+        }
+        match kind {
+            Kind::Take(new) => self.take(cmd.volume, new),
+            Kind::Delete(name) => self.delete(cmd.volume, name),
+            Kind::Purge(id) => self.purge(*id),
+            Kind::Schedule(kept) if *kept == pb::ScheduleRow::default() => {
+                Ok(self.db.delete::<Schedules>(&cmd.volume).map(|()| 0)?)
+            }
+            Kind::Schedule(kept) => Ok(self.db.put::<Schedules>(&cmd.volume, kept).map(|()| 0)?),
+        }
+    }
+
+    fn take(&mut self, volume: u64, new: &SnapshotRow) -> Outcome<u64> {
+        vet_name(&new.name)?;
+        let others = snapshots_of(self.db, volume)?;
+        if let Some(old) = others.iter().find(|old| old.name == new.name) {
+            return if old.nonce == new.nonce { Ok(old.id) } else { Err(Errno::EEXIST.into()) };
+        }
+        if others.len() >= SNAPSHOTS_MAX {
+            return Err(Errno::ENOSPC.into());
+        }
+        // An earlier proposal of this command may have changed a directory.
+        self.write_dir()?;
+        let id = self.next_id();
+        self.db.insert::<Snapshots>(
+            &(volume, id),
+            &SnapshotRow { id, volume, time_ns: self.now, ..new.clone() },
+        )?;
+        self.counters.newest_snapshot = id;
+        self.counted(1);
+        Ok(id)
+    }
+
+    fn delete(&mut self, volume: u64, name: &[u8]) -> Outcome<u64> {
+        let found = snapshots_of(self.db, volume)?.into_iter().find(|old| old.name == name);
+        let id = found.ok_or(Errno::ENOENT)?.id;
+        self.db.delete::<Snapshots>(&(volume, id))?;
+        self.db.insert::<Purging>(&id, &pb::EmptyRow {})?;
+        self.counted(-1);
+        Ok(id)
+    }
+
+    fn counted(&mut self, more: i64) {
+        self.counters.snapshots = self.counters.snapshots.saturating_add_signed(more);
+        self.counters.snapshot_changes += 1;
+        self.last_keeper = None;
+    }
+
+    /// Hands some rows that a deleted snapshot keeps to the next older one that shows them, or drops them.
+    fn purge(&mut self, id: u64) -> Outcome<u64> {
+        self.db.get::<Purging>(&id)?.ok_or(Errno::ENOENT)?;
+        let most = self.limits.purge_extents.max(1) as usize;
+        let rows = self.db.range::<Kept>(&(id, 0), Some(&(id, u64::MAX))).take(most);
+        let rows = rows.collect::<Result<Vec<_>, _>>()?;
+        if rows.len() < most {
+            self.db.delete::<Purging>(&id)?;
+        }
+        for (old, kept) in rows {
+            let key = kept.key.to_vec();
+            let past = self.db.get::<Past>(&key)?.ok_or(Errno::EIO)?;
+            let keeper = self.keeper(Scope { volume: past.volume, until: split_key(&key).1 })?;
+            if guard!(PURGE_NEVER_HANDS_ON, past.since < keeper) {
+                crate::mark!("past row handed to an older snapshot");
+                self.db.delete::<Kept>(&old)?;
+                self.db.insert::<Kept>(&(keeper, past.serial), &kept)?;
+                self.db.put::<Past>(&key, &pb::PastRow { keeper, ..past })?;
+            } else if let Some(extent) = self.forget(&key, &past)? {
+                self.note_unreferenced(&extent)?;
+            }
+        }
+        Ok(id)
+    }
+
+    /// Refuses the removal of a volume that has snapshots (EBUSY), because no path would lead to them any more.
+    pub(in crate::namespace) fn vet_removal(&self, inode: &Inode) -> Outcome<()> {
+        let volume = inode.attr.volume;
+        if volume == inode.attr.inode && !snapshots_of(self.db, volume)?.is_empty() {
+            return Err(Errno::EBUSY.into());
+        }
+        Ok(())
+    }
+}
