@@ -1,6 +1,7 @@
 //! Copies a tree through a mount, with the caller's rights. copy_file_range(2) lets the files share their bytes.
 
 use crate::fail::Fail;
+use rustix::buffer::spare_capacity;
 use rustix::fs::{
     AtFlags, CWD, FileType, Mode, OFlags, SeekFrom, Timespec, Timestamps, XattrFlags,
 };
@@ -14,6 +15,21 @@ use std::path::{Path, PathBuf};
 /// Linux's bound on the value of an extended attribute and on the list of their names, bytes.
 const XATTR_BYTES_MAX: usize = 64 << 10;
 
+/// Where a file is made before it replaces another one. A later undo removes what an interrupted one has left there.
+const UNFINISHED: &str = ".mooseng-undo";
+
+/// What becomes of the names that the target has already.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) enum Existing {
+    /// The target must not exist.
+    #[default]
+    Refused,
+    /// The source is the target's past. Files that have changed since are replaced, and newer names stay.
+    Replaced,
+    /// The same, but newer names are removed.
+    Deleted,
+}
+
 /// What a clone has made.
 #[derive(Default, serde::Serialize)]
 pub(crate) struct Cloned {
@@ -24,6 +40,8 @@ pub(crate) struct Cloned {
     /// The first new name of each inode that has several.
     #[serde(skip)]
     linked: BTreeMap<u64, PathBuf>,
+    #[serde(skip)]
+    existing: Existing,
 }
 
 /// A directory whose entries are being cloned.
@@ -32,45 +50,117 @@ struct Open {
     target: PathBuf,
     found: Metadata,
     entries: fs::ReadDir,
+    /// The target was there before.
+    is_old: bool,
 }
 
 /// Makes `target` a copy of `source`. Follows no link, and leaves the directories of other mounts empty. Stops at the first
 /// error, and leaves what it has made.
 pub(crate) fn tree(source: &Path, target: &Path) -> Result<Cloned, Fail> {
-    let device = vet(source, target)?;
-    let failed = |path: &Path, error: io::Error| {
+    vet(source, target)?;
+    copy(source, target, Existing::Refused).map_err(|(path, error)| {
         let (path, target) = (path.display(), target.display());
         Fail::new(format!("cannot clone {path}: {error}; remove {target} before you try again"))
+    })
+}
+
+/// [`tree`] without its checks. An error comes with the source at which it has happened.
+pub(super) fn copy(
+    source: &Path,
+    target: &Path,
+    existing: Existing,
+) -> Result<Cloned, (PathBuf, io::Error)> {
+    let at = |path: &Path| {
+        let path = path.to_owned();
+        move |error| (path, error)
     };
-    let (mut cloned, mut open) = (Cloned::default(), Vec::new());
-    open.extend(cloned.one(source, target).map_err(|error| failed(source, error))?);
+    let device = source.symlink_metadata().map_err(at(source))?.dev();
+    let mut cloned = Cloned { existing, ..Cloned::default() };
+    let mut open = Vec::from_iter(cloned.one(source, target).map_err(at(source))?);
+    // The mount's root has no parent on the mount.
+    let on_mount = if open.is_empty() { directory_of(target) } else { target };
     while let Some(dir) = open.last_mut() {
         let next = if dir.found.dev() == device { dir.entries.next() } else { None };
-        let Some(entry) = next.transpose().map_err(|error| failed(&dir.source, error))? else {
-            // New entries change a directory's mtime, and need a mode that allows them.
-            attributes(&dir.source, &dir.target, &dir.found)
-                .map_err(|error| failed(&dir.source, error))?;
+        let Some(entry) = next.transpose().map_err(at(&dir.source))? else {
+            dir.finish(existing).map_err(at(&dir.source))?;
             open.pop();
             continue;
         };
         let (source, target) = (entry.path(), dir.target.join(entry.file_name()));
-        open.extend(cloned.one(&source, &target).map_err(|error| failed(&source, error))?);
+        open.extend(cloned.one(&source, &target).map_err(at(&source))?);
     }
     // The mount has answered many of these calls before the masters had them.
     let mut report = vec![0; XATTR_BYTES_MAX];
-    match rustix::fs::getxattr(directory_of(target), mooseng_fuse::SYNC, &mut report[..]) {
+    match rustix::fs::getxattr(on_mount, mooseng_fuse::SYNC, &mut report[..]) {
         Ok(0) => Ok(cloned),
-        Ok(len) => Err(failed(source, io::Error::other(String::from_utf8_lossy(&report[..len])))),
-        Err(error) => Err(failed(source, error.into())),
+        Ok(len) => Err(io::Error::other(String::from_utf8_lossy(&report[..len]))),
+        Err(error) => Err(error.into()),
+    }
+    .map_err(at(source))
+}
+
+/// The attributes of a path; `None` if it does not exist.
+pub(super) fn look(path: &Path) -> io::Result<Option<Metadata>> {
+    match path.symlink_metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        found => found.map(Some),
     }
 }
 
-fn directory_of(path: &Path) -> &Path {
+/// Whether these are the attributes of one inode, in snapshots or now, which has not changed between them. A snapshot keeps the
+/// low bits of an inode's number.
+pub(super) fn is_unchanged(one: &Metadata, other: &Metadata) -> bool {
+    let version =
+        |it: &Metadata| (it.dev(), it.ino() as u32, it.ctime(), it.ctime_nsec(), it.size());
+    version(one) == version(other)
+}
+
+/// Removes a name with all below it, but nothing of another mount.
+fn remove(path: &Path, device: u64) -> io::Result<()> {
+    match look(path)? {
+        Some(found) if found.dev() != device => {
+            Err(io::Error::other(format!("{} is a mount point", path.display())))
+        }
+        Some(found) if found.is_dir() => {
+            path.read_dir()?.try_for_each(|entry| remove(&entry?.path(), device))?;
+            fs::remove_dir(path)
+        }
+        Some(_) => fs::remove_file(path),
+        None => Ok(()),
+    }
+}
+
+impl Open {
+    /// New entries change a directory's mtime, and need a mode that allows them. So its attributes come last.
+    fn finish(&self, existing: Existing) -> io::Result<()> {
+        if !self.is_old {
+            return attributes(&self.source, &self.target, &self.found);
+        }
+        if existing == Existing::Deleted {
+            for entry in self.target.read_dir()? {
+                let name = entry?.file_name();
+                if look(&self.source.join(&name))?.is_none() {
+                    remove(&self.target.join(name), self.found.dev())?;
+                }
+            }
+        }
+        if is_unchanged(&self.found, &self.target.symlink_metadata()?) {
+            return Ok(());
+        }
+        match attributes(&self.source, &self.target, &self.found) {
+            // A user may get files back in a directory that belongs to another one.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+            set => set,
+        }
+    }
+}
+
+pub(super) fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."))
 }
 
-/// Refuses paths between which no clone is possible. Returns the device of their mount.
-fn vet(source: &Path, target: &Path) -> Result<u64, Fail> {
+/// Refuses paths between which no clone is possible.
+fn vet(source: &Path, target: &Path) -> Result<(), Fail> {
     let named = |path: &Path, error: io::Error| Fail::new(format!("{}: {error}", path.display()));
     let found = source.symlink_metadata().map_err(|error| named(source, error))?;
     let (from, to, dir) = (source.display(), target.display(), directory_of(target));
@@ -91,32 +181,83 @@ fn vet(source: &Path, target: &Path) -> Result<u64, Fail> {
     {
         return Err(Fail::new(format!("{to} lies inside {from}; name a path outside of it")));
     }
-    Ok(device)
+    Ok(())
 }
 
 impl Cloned {
     /// Clones one name. A directory is returned, and still lacks its entries and attributes.
     fn one(&mut self, source: &Path, target: &Path) -> io::Result<Option<Open>> {
         let found = source.symlink_metadata()?;
-        self.names += 1;
-        if found.is_dir() {
-            let entries = source.read_dir()?;
-            fs::DirBuilder::new().mode(0o700).create(target)?;
-            return Ok(Some(Open { source: source.into(), target: target.into(), found, entries }));
+        let mut old = if self.existing == Existing::Refused { None } else { look(target)? };
+        if old.as_ref().is_some_and(|old| old.dev() != found.dev()) {
+            return Ok(None);
         }
+        if old.take_if(|old| old.is_dir() != found.is_dir()).is_some() {
+            if self.existing != Existing::Deleted {
+                return Err(io::Error::other(format!(
+                    "{} is of another kind now, and only --delete replaces it",
+                    target.display()
+                )));
+            }
+            remove(target, found.dev())?;
+        }
+        if found.is_dir() {
+            let (entries, is_old) = (source.read_dir()?, old.is_some());
+            if !is_old {
+                fs::DirBuilder::new().mode(0o700).create(target)?;
+                self.names += 1;
+            }
+            return Ok(Some(Open {
+                source: source.into(),
+                target: target.into(),
+                found,
+                entries,
+                is_old,
+            }));
+        }
+        match old {
+            None => self.make(source, target, &found)?,
+            Some(old) if is_unchanged(&found, &old) => {}
+            Some(_) => {
+                let new = target.with_file_name(UNFINISHED);
+                remove(&new, found.dev())?;
+                let replaced =
+                    self.make(source, &new, &found).and_then(|()| fs::rename(&new, target));
+                // A rename between two names of one inode leaves both.
+                replaced.and(remove(&new, found.dev()))?;
+            }
+        }
+        if found.nlink() > 1 {
+            self.linked.entry(found.ino()).or_insert_with(|| target.into());
+        }
+        Ok(None)
+    }
+
+    /// Makes anything but a directory.
+    fn make(&mut self, source: &Path, target: &Path, found: &Metadata) -> io::Result<()> {
+        self.names += 1;
         if let Some(first) = self.linked.get(&found.ino()) {
-            return fs::hard_link(first, target).map(|()| None);
+            return fs::hard_link(first, target);
         }
         match FileType::from_raw_mode(found.mode()) {
             FileType::RegularFile => self.bytes += content(source, target)?,
             FileType::Symlink => std::os::unix::fs::symlink(source.read_link()?, target)?,
             kind => rustix::fs::mknodat(CWD, target, kind, Mode::RUSR | Mode::WUSR, found.rdev())?,
         }
-        if found.nlink() > 1 {
-            self.linked.insert(found.ino(), target.into());
-        }
-        attributes(source, target, &found).map(|()| None)
+        attributes(source, target, found)
     }
+}
+
+/// The extended attributes of a path, by their names.
+pub(super) fn xattrs(path: &Path) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    let (mut list, mut all) = (Vec::with_capacity(XATTR_BYTES_MAX), BTreeMap::new());
+    rustix::fs::llistxattr(path, spare_capacity(&mut list))?;
+    for name in list.split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+        let mut value = Vec::with_capacity(XATTR_BYTES_MAX);
+        rustix::fs::lgetxattr(path, name, spare_capacity(&mut value))?;
+        all.insert(name.to_vec(), value);
+    }
+    Ok(all)
 }
 
 /// Creates a file with the bytes and holes of another one. Returns the number of these bytes.
@@ -160,14 +301,17 @@ fn attributes(source: &Path, target: &Path, found: &Metadata) -> io::Result<()> 
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => mode &= 0o1777,
         owned => owned?,
     }
-    let mut list = vec![0; XATTR_BYTES_MAX];
-    let len = rustix::fs::llistxattr(source, &mut list[..])?;
-    for name in list[..len].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
-        let mut value = vec![0; XATTR_BYTES_MAX];
-        let len = rustix::fs::lgetxattr(source, name, &mut value[..])?;
-        match rustix::fs::lsetxattr(target, name, &value[..len], XattrFlags::empty()) {
+    // A new inode may have inherited ACLs that the source lacks.
+    let (wanted, present) = (xattrs(source)?, xattrs(target)?);
+    for name in wanted.keys().chain(present.keys().filter(|name| !wanted.contains_key(*name))) {
+        let done = match wanted.get(name) {
+            same if same == present.get(name) => Ok(()),
+            Some(value) => rustix::fs::lsetxattr(target, &name[..], value, XattrFlags::empty()),
+            None => rustix::fs::lremovexattr(target, &name[..]),
+        };
+        match done {
             Err(Errno::PERM) if name.starts_with(b"security.") => {}
-            set => set?,
+            done => done?,
         }
     }
     if !found.is_symlink() {

@@ -18,6 +18,7 @@ pub(crate) mod regions;
 pub(crate) mod snapshots;
 pub(crate) mod status;
 mod target;
+pub(crate) mod undo;
 
 pub(crate) use connect::{Locator, Masters};
 pub(crate) use target::{Target, stats_of_mount};

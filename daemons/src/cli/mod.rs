@@ -6,7 +6,6 @@ mod backup;
 mod ca;
 mod check;
 mod class;
-mod clone;
 mod events;
 mod export;
 mod file;
@@ -18,6 +17,7 @@ mod region;
 mod restore;
 mod snapshot;
 mod status;
+mod trees;
 mod umount;
 
 use crate::api::{Locator, Masters};
@@ -123,6 +123,26 @@ enum Command {
     /// Take, show, delete and schedule snapshots
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Give a file or a tree on a mount the content that it had at a snapshot
+    Undo {
+        /// The path, which may have been removed
+        path: PathBuf,
+        /// Name of the snapshot
+        #[arg(long, value_name = "NAME")]
+        to: String,
+        /// Remove the files and directories that the snapshot lacks
+        #[arg(long)]
+        delete: bool,
+    },
+    /// List what was added (+), removed (-) or changed (M) since a snapshot
+    Diff {
+        /// A file or directory on a mount
+        path: PathBuf,
+        /// Name of the snapshot
+        from: String,
+        /// Name of a later snapshot [default: the present]
+        to: Option<String>,
+    },
     /// Copy a file or a tree within one mount, with all attributes; the copies share the stored bytes
     Clone {
         /// A file or directory; a symbolic link is not followed
@@ -204,7 +224,9 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Top => wait(mounts::top(&common)),
         Command::Locks { path } => wait(mounts::locks(&common, &path)),
         Command::Stats { dir } => mounts::stats(&common, &dir),
-        Command::Clone { source, target } => clone::run(&common, &source, &target),
+        Command::Clone { source, target } => trees::clone(&common, &source, &target),
+        Command::Undo { path, to, delete } => trees::undo(&common, &path, &to, delete),
+        Command::Diff { path, from, to } => trees::diff(&common, &path, &from, to.as_deref()),
         Command::Manual { dir } => manual::write(&dir),
         Command::File(FileCommand::AtRisk { without }) => wait(file::at_risk(&common, &without)),
         Command::Master(command) => wait(admin::master(&common, command)),

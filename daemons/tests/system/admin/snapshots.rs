@@ -97,3 +97,50 @@ fn a_snapshot_shows_nothing_that_a_user_could_not_read_at_its_time() {
         "old\nnew\nf\n"
     );
 }
+
+#[test]
+fn diff_names_each_change_and_undo_takes_it_back() {
+    if !crate::programs::is_installed("rsync and setfacl", "rsync --version && setfacl --version") {
+        return;
+    }
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("undo", Options::new(1, 2));
+    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    let run = |line: &str| {
+        said(
+            &here,
+            0,
+            &line.replace("mooseng", crate::common::program("mooseng").to_str().unwrap()),
+        )
+    };
+    let make = "mkdir -p t/gone t/kind; cd t; for f in same mode hidden gone/a; do head -c 50000 /dev/urandom > $f; done; \
+        ln gone/a hard; ln -s same soft; truncate -s 9M hard; setfacl -m u:7:r hard; setfacl -dm u:8:r .; cp -a . ../kept";
+    assert_eq!(run(make), "");
+    cluster.admin("snapshot create / s");
+    let change = "cd t; rm -r gone kind; touch kind new; chmod 600 mode; ln -sf mode soft; setfacl -k .; \
+        printf 'other bytes' | dd of=hidden conv=notrunc status=none; touch -r ../kept/hidden hidden";
+    assert_eq!(run(change), "");
+    assert_eq!(
+        run("mooseng diff t s"),
+        "M t\n- t/gone\nM t/hidden\nM t/kind\nM t/mode\n+ t/new\nM t/soft\n"
+    );
+    for (words, why) in [
+        ("t --to s", "only --delete replaces it"),
+        ("t --to ../t", "has no snapshot"),
+        ("t/new --to s", "did not exist at snapshot s"),
+        ("/proc/none --to s", "not on a MooseNG mount"),
+    ] {
+        let line = run(&format!("mooseng undo {words}"));
+        assert!(line.contains(why) && line.lines().count() == 1, "{line}");
+    }
+    let stored = || here.stats()["client"]["written_bytes"].clone();
+    let before = stored();
+    assert_eq!(run("rm t/kind; mooseng undo t --to s > /dev/null; mooseng diff t s"), "+ t/new\n");
+    let equal = "rsync -niaHAXc --delete kept/ t/";
+    for line in ["mooseng undo . --to s --delete", "rm -r t; mooseng undo t/ --to s"] {
+        assert!(run(line).ends_with("are back\n"), "{line}");
+        assert_eq!(said(&there, 0, equal), "", "{line}");
+    }
+    assert_eq!(stored(), before, "no byte was copied");
+}
