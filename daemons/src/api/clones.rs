@@ -6,16 +6,24 @@ use rustix::fs::{
     AtFlags, CWD, FileType, Mode, OFlags, SeekFrom, Timespec, Timestamps, XattrFlags,
 };
 use rustix::io::Errno;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
-use std::io;
+use std::io::{self, BufRead, BufReader};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// Linux's bound on the value of an extended attribute and on the list of their names, bytes.
 const XATTR_BYTES_MAX: usize = 64 << 10;
 
-/// Where a file is made before it replaces another one. A later undo removes what an interrupted one has left there.
+/// A larger file that may have changed is cloned again, which is quicker than reading it twice; bytes.
+const COMPARED_MAX: u64 = 16 << 20;
+
+/// Each clone waits for a commit, and those of several threads share one. So many threads work on so many names of a directory.
+const THREADS: usize = 16;
+const BATCH: usize = 256;
+
+/// With its inode's number: where a file is made before it replaces another one. A later undo removes what an interrupted one has left there.
 const UNFINISHED: &str = ".mooseng-undo";
 
 /// What becomes of the names that the target has already.
@@ -40,8 +48,20 @@ pub(crate) struct Cloned {
     /// The first new name of each inode that has several.
     #[serde(skip)]
     linked: BTreeMap<u64, PathBuf>,
+    /// The inodes with several names that the target has kept.
+    #[serde(skip)]
+    kept: BTreeSet<u64>,
     #[serde(skip)]
     existing: Existing,
+}
+
+/// Why a copy is incomplete.
+pub(super) struct Incomplete {
+    /// The source of the first name that was left out, or at which the copy has stopped.
+    pub at: PathBuf,
+    pub error: io::Error,
+    /// So many names were left out, and all others copied; 0 if the copy has stopped.
+    pub left_out: u64,
 }
 
 /// A directory whose entries are being cloned.
@@ -50,49 +70,80 @@ struct Open {
     target: PathBuf,
     found: Metadata,
     entries: fs::ReadDir,
+    /// Entries that are cloned one after the other: directories, and files with several names.
+    later: Vec<OsString>,
     /// The target was there before.
     is_old: bool,
 }
 
-/// Makes `target` a copy of `source`. Follows no link, and leaves the directories of other mounts empty. Stops at the first
-/// error, and leaves what it has made.
+/// Makes `target` a copy of `source`. Follows no link, and leaves the directories of other mounts empty. Leaves out what
+/// the caller may not read, stops at other errors, and leaves what it has made.
 pub(crate) fn tree(source: &Path, target: &Path) -> Result<Cloned, Fail> {
     vet(source, target)?;
-    copy(source, target, Existing::Refused).map_err(|(path, error)| {
-        let (path, target) = (path.display(), target.display());
-        Fail::new(format!("cannot clone {path}: {error}; remove {target} before you try again"))
+    copy(source, target, Existing::Refused).map_err(|Incomplete { at, error, left_out }| {
+        let (at, to) = (at.display(), target.display());
+        Fail::new(match left_out {
+            _ if target.symlink_metadata().is_err() => {
+                format!("cannot clone {at} to {to}: {error}")
+            }
+            0 => format!("cannot clone {at}: {error}; remove {to} before you try again"),
+            _ => format!("cannot clone {at}: {error}; {to} has all names but {left_out}"),
+        })
     })
 }
 
-/// [`tree`] without its checks. An error comes with the source at which it has happened.
-pub(super) fn copy(
-    source: &Path,
-    target: &Path,
-    existing: Existing,
-) -> Result<Cloned, (PathBuf, io::Error)> {
+/// [`tree`] without its checks.
+pub(super) fn copy(source: &Path, target: &Path, existing: Existing) -> Result<Cloned, Incomplete> {
     let at = |path: &Path| {
-        let path = path.to_owned();
-        move |error| (path, error)
+        let at = path.to_owned();
+        move |error| Incomplete { at, error, left_out: 0 }
     };
     let device = source.symlink_metadata().map_err(at(source))?.dev();
     let mut cloned = Cloned { existing, ..Cloned::default() };
     let mut open = Vec::from_iter(cloned.one(source, target).map_err(at(source))?);
     // The mount's root has no parent on the mount.
     let on_mount = if open.is_empty() { directory_of(target) } else { target };
+    let mut incomplete = None;
+    // One name that is in the way, or closed to the caller, must not keep all others from them.
+    let mut pass = |source: &Path, error: io::Error| match error.kind() {
+        io::ErrorKind::PermissionDenied | io::ErrorKind::AlreadyExists => {
+            incomplete.get_or_insert(at(source)(error)).left_out += 1;
+            Ok(())
+        }
+        _ => Err(at(source)(error)),
+    };
     while let Some(dir) = open.last_mut() {
-        let next = if dir.found.dev() == device { dir.entries.next() } else { None };
-        let Some(entry) = next.transpose().map_err(at(&dir.source))? else {
-            dir.finish(existing).map_err(at(&dir.source))?;
+        if let Some(name) = dir.later.pop() {
+            let (source, target) = (dir.source.join(&name), dir.target.join(name));
+            match cloned.one(&source, &target) {
+                Ok(below) => open.extend(below),
+                Err(error) => pass(&source, error)?,
+            }
+            continue;
+        }
+        let most = if dir.found.dev() == device { BATCH } else { 0 };
+        let names = dir.entries.by_ref().take(most).map(|entry| Ok(entry?.file_name()));
+        let names = names.collect::<io::Result<Vec<_>>>().map_err(at(&dir.source))?;
+        if names.is_empty() {
+            dir.finish(existing).or_else(|error| pass(&dir.source, error))?;
             open.pop();
             continue;
-        };
-        let (source, target) = (entry.path(), dir.target.join(entry.file_name()));
-        open.extend(cloned.one(&source, &target).map_err(at(&source))?);
+        }
+        for (name, done) in dir.single_names(&names, existing) {
+            match done {
+                Ok(Some(one)) => {
+                    (cloned.names, cloned.bytes) =
+                        (cloned.names + one.names, cloned.bytes + one.bytes)
+                }
+                Ok(None) => dir.later.push(name.clone()),
+                Err(error) => pass(&dir.source.join(name), error)?,
+            }
+        }
     }
     // The mount has answered many of these calls before the masters had them.
     let mut report = vec![0; XATTR_BYTES_MAX];
     match rustix::fs::getxattr(on_mount, mooseng_fuse::SYNC, &mut report[..]) {
-        Ok(0) => Ok(cloned),
+        Ok(0) => return incomplete.map_or(Ok(cloned), Err),
         Ok(len) => Err(io::Error::other(String::from_utf8_lossy(&report[..len]))),
         Err(error) => Err(error.into()),
     }
@@ -109,10 +160,41 @@ pub(super) fn look(path: &Path) -> io::Result<Option<Metadata>> {
 
 /// Whether these are the attributes of one inode, in snapshots or now, which has not changed between them. A snapshot keeps the
 /// low bits of an inode's number.
-pub(super) fn is_unchanged(one: &Metadata, other: &Metadata) -> bool {
+fn is_unchanged(one: &Metadata, other: &Metadata) -> bool {
     let version =
         |it: &Metadata| (it.dev(), it.ino() as u32, it.ctime(), it.ctime_nsec(), it.size());
     version(one) == version(other)
+}
+
+/// Whether two inodes have the same content and attributes, except for the entries of directories.
+pub(super) fn is_equal(
+    (one, was): (&Path, &Metadata),
+    (other, is): (&Path, &Metadata),
+) -> io::Result<bool> {
+    // The mtime of a directory tells only what its entries tell.
+    let shown = |it: &Metadata| {
+        let content = (!it.is_dir()).then(|| (it.size(), it.mtime(), it.mtime_nsec()));
+        (it.mode(), it.uid(), it.gid(), it.rdev(), content)
+    };
+    Ok(is_unchanged(was, is)
+        || (shown(was) == shown(is)
+            && xattrs(one)? == xattrs(other)?
+            && (!was.is_symlink() || one.read_link()? == other.read_link()?)
+            && (!was.is_file() || has_same_bytes(one, other)?)))
+}
+
+fn has_same_bytes(one: &Path, other: &Path) -> io::Result<bool> {
+    let open = |path| File::open(path).map(|file| BufReader::with_capacity(1 << 20, file));
+    let (mut one, mut other) = (open(one)?, open(other)?);
+    loop {
+        let (some, others) = (one.fill_buf()?, other.fill_buf()?);
+        let len = some.len().min(others.len());
+        if len == 0 || some[..len] != others[..len] {
+            return Ok(some.is_empty() && others.is_empty());
+        }
+        one.consume(len);
+        other.consume(len);
+    }
 }
 
 /// Removes a name with all below it, but nothing of another mount.
@@ -131,6 +213,36 @@ fn remove(path: &Path, device: u64) -> io::Result<()> {
 }
 
 impl Open {
+    /// Clones, at the same time, those of these entries that are the only name of a file. The others give `None`.
+    fn single_names<'a>(
+        &self,
+        names: &'a [OsString],
+        existing: Existing,
+    ) -> Vec<(&'a OsString, io::Result<Option<Cloned>>)> {
+        let (source, target) = (&self.source, &self.target);
+        let one = |name: &OsString| {
+            let (source, mut cloned) =
+                (source.join(name), Cloned { existing, ..Cloned::default() });
+            let found = source.symlink_metadata()?;
+            if found.is_dir() || found.nlink() > 1 {
+                return Ok(None);
+            }
+            cloned.one(&source, &target.join(name)).map(|_| Some(cloned))
+        };
+        std::thread::scope(|scope| {
+            let start = |part: &'a [OsString]| {
+                scope.spawn(move || part.iter().map(|name| (name, one(name))).collect::<Vec<_>>())
+            };
+            let threads: Vec<_> = names.chunks(names.len().div_ceil(THREADS)).map(start).collect();
+            threads
+                .into_iter()
+                .flat_map(|thread| {
+                    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+                })
+                .collect()
+        })
+    }
+
     /// New entries change a directory's mtime, and need a mode that allows them. So its attributes come last.
     fn finish(&self, existing: Existing) -> io::Result<()> {
         if !self.is_old {
@@ -153,6 +265,11 @@ impl Open {
             set => set,
         }
     }
+}
+
+/// Whether the caller owns the inode, and is bound by its mode.
+fn is_own(found: &Metadata) -> bool {
+    found.uid() != 0 && found.uid() == rustix::process::geteuid().as_raw()
 }
 
 pub(super) fn directory_of(path: &Path) -> &Path {
@@ -194,32 +311,38 @@ impl Cloned {
         }
         if old.take_if(|old| old.is_dir() != found.is_dir()).is_some() {
             if self.existing != Existing::Deleted {
-                return Err(io::Error::other(format!(
-                    "{} is of another kind now, and only --delete replaces it",
-                    target.display()
-                )));
+                let why = "it is of another kind now; move it away, or let --delete replace it";
+                return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
             }
             remove(target, found.dev())?;
         }
         if found.is_dir() {
             let (entries, is_old) = (source.read_dir()?, old.is_some());
-            if !is_old {
-                fs::DirBuilder::new().mode(0o700).create(target)?;
-                self.names += 1;
+            match old {
+                None => {
+                    fs::DirBuilder::new().mode(0o700).create(target)?;
+                    self.names += 1;
+                }
+                // The owner of a read-only directory may open it. Its mode comes back with its other attributes.
+                Some(old) if old.mode() & 0o300 != 0o300 && is_own(&old) => {
+                    fs::set_permissions(target, fs::Permissions::from_mode(old.mode() | 0o300))?;
+                }
+                Some(_) => {}
             }
             return Ok(Some(Open {
                 source: source.into(),
                 target: target.into(),
                 found,
                 entries,
+                later: Vec::new(),
                 is_old,
             }));
         }
         match old {
             None => self.make(source, target, &found)?,
-            Some(old) if is_unchanged(&found, &old) => {}
+            Some(old) if self.keeps((source, &found), (target, &old))? => {}
             Some(_) => {
-                let new = target.with_file_name(UNFINISHED);
+                let new = target.with_file_name(format!("{UNFINISHED}-{}", found.ino() as u32));
                 remove(&new, found.dev())?;
                 let replaced =
                     self.make(source, &new, &found).and_then(|()| fs::rename(&new, target));
@@ -231,6 +354,23 @@ impl Cloned {
             self.linked.entry(found.ino()).or_insert_with(|| target.into());
         }
         Ok(None)
+    }
+
+    /// Whether the target's file can stay: it equals the source, and is a hard link of the same names so far.
+    fn keeps(
+        &mut self,
+        source: (&Path, &Metadata),
+        target: (&Path, &Metadata),
+    ) -> io::Result<bool> {
+        let (found, old) = (source.1, target.1);
+        if let Some(first) = self.linked.get(&found.ino()) {
+            return Ok(first.symlink_metadata()?.ino() == old.ino());
+        }
+        let is_same = is_unchanged(found, old)
+            || (found.size() <= COMPARED_MAX
+                && old.nlink() <= found.nlink()
+                && is_equal(source, target)?);
+        Ok(is_same && (old.nlink() == 1 || self.kept.insert(old.ino())))
     }
 
     /// Makes anything but a directory.
@@ -249,7 +389,7 @@ impl Cloned {
 }
 
 /// The extended attributes of a path, by their names.
-pub(super) fn xattrs(path: &Path) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+fn xattrs(path: &Path) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
     let (mut list, mut all) = (Vec::with_capacity(XATTR_BYTES_MAX), BTreeMap::new());
     rustix::fs::llistxattr(path, spare_capacity(&mut list))?;
     for name in list.split(|byte| *byte == 0).filter(|name| !name.is_empty()) {

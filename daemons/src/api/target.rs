@@ -51,6 +51,17 @@ impl Locator {
         }
     }
 
+    /// [`Locator::resolve_directory`] for a command on the path's whole volume. A relative path must lead to a mount, or `.`
+    /// would stand for the cluster's root in every other directory.
+    pub(crate) fn resolve_volume(&self, path: &Path) -> Result<Target, Fail> {
+        if path.is_absolute() {
+            return self.resolve_directory(path);
+        }
+        let real = std::fs::canonicalize(path).map_err(|error| failed(path, error))?;
+        let why = "not on a MooseNG mount; a path from the cluster's root begins with /";
+        self.on_mount(path, real)?.ok_or_else(|| failed(path, why))
+    }
+
     fn at_root(&self, typed: &Path) -> Result<Target, Fail> {
         let path = path_bytes(typed.strip_prefix("/").unwrap_or(typed));
         Ok(Target {

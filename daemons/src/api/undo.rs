@@ -1,11 +1,11 @@
 //! Compares a path with its snapshots, and gives it its past back. Both go through the mount, with the caller's rights.
 
-use super::clones::{self, Cloned, Existing, directory_of, is_unchanged, look, xattrs};
+use super::clones::{self, Cloned, Existing, Incomplete, directory_of, is_equal, look};
 use crate::fail::Fail;
 use mooseng::posix::SNAPSHOTS_DIR;
 use std::collections::BTreeSet;
-use std::fs::{File, Metadata};
-use std::io::{self, BufRead, BufReader};
+use std::fs::Metadata;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -42,6 +42,11 @@ fn then(path: &Path, snapshot: &str) -> Result<PathBuf, Fail> {
     let (shown, mut has_snapshot) = (path.display(), false);
     let innermost =
         dirs.first().ok_or_else(|| Fail::new(format!("{shown}: not on a MooseNG mount")))?;
+    if existing.as_ref().is_some_and(|it| mooseng::ids::InodeId(it.ino()).is_past()) {
+        return Err(Fail::new(format!(
+            "{shown} lies in a snapshot: name its path without {SNAPSHOTS_DIR}"
+        )));
+    }
     let is_name = !matches!(snapshot, "" | "." | "..") && !snapshot.contains('/');
     for dir in dirs.iter().rev().filter(|_| is_name) {
         let top = dir.join(SNAPSHOTS_DIR).join(snapshot);
@@ -80,10 +85,14 @@ pub(crate) fn undo(path: &Path, snapshot: &str, deletes: bool) -> Result<Cloned,
         )));
     }
     clones::copy(&past, &path, if deletes { Existing::Deleted } else { Existing::Replaced })
-        .map_err(|(at, error)| {
+        .map_err(|Incomplete { at, error, left_out }| {
             let at =
                 path.join(at.strip_prefix(&past).unwrap_or(&at)).components().collect::<PathBuf>();
-            Fail::new(format!("cannot undo {}: {error}; the command can be repeated", at.display()))
+            let rest = match left_out {
+                0 => "the command can be repeated".to_owned(),
+                _ => format!("all names but {left_out} are back"),
+            };
+            Fail::new(format!("cannot undo {}: {error}; {rest}", at.display()))
         })
 }
 
@@ -131,34 +140,5 @@ fn compare(old: &Path, new: &Path) -> io::Result<(Option<Change>, BTreeSet<PathB
             names.insert(entry?.file_name().into());
         }
     }
-    // The mtime of a directory tells only what its entries tell.
-    let shown = |it: &Metadata| {
-        (
-            it.mode(),
-            it.uid(),
-            it.gid(),
-            it.rdev(),
-            (!it.is_dir()).then(|| (it.size(), it.mtime(), it.mtime_nsec())),
-        )
-    };
-    let is_equal = is_unchanged(&was, &is)
-        || (shown(&was) == shown(&is)
-            && xattrs(old)? == xattrs(new)?
-            && (!was.is_symlink() || old.read_link()? == new.read_link()?)
-            && (!was.is_file() || has_same_bytes(old, new)?));
-    Ok(((!is_equal).then_some(Change::Changed), names))
-}
-
-fn has_same_bytes(one: &Path, other: &Path) -> io::Result<bool> {
-    let open = |path| File::open(path).map(|file| BufReader::with_capacity(1 << 20, file));
-    let (mut one, mut other) = (open(one)?, open(other)?);
-    loop {
-        let (some, others) = (one.fill_buf()?, other.fill_buf()?);
-        let len = some.len().min(others.len());
-        if len == 0 || some[..len] != others[..len] {
-            return Ok(some.is_empty() && others.is_empty());
-        }
-        one.consume(len);
-        other.consume(len);
-    }
+    Ok(((!is_equal((old, &was), (new, &is))?).then_some(Change::Changed), names))
 }

@@ -31,6 +31,7 @@ pub(super) enum SnapshotCommand {
         name: String,
     },
     /// Have snapshots taken regularly, and keep the newest of them; this replaces the volume's schedule
+    #[command(group = clap::ArgGroup::new("periods").required(true).multiple(true).args(["hourly", "daily", "weekly", "monthly"]))]
     Schedule {
         /// Any path in the volume
         dir: PathBuf,
@@ -70,7 +71,7 @@ pub(super) async fn run(common: &Common, command: SnapshotCommand) -> Result<(),
             (dir, Some(Kind::Schedule(pb::ScheduleRow { hourly, daily, weekly, monthly })))
         }
     };
-    let found = common.locator().resolve_directory(&dir)?.snapshots(kind.clone()).await?;
+    let found = common.locator().resolve_volume(&dir)?.snapshots(kind.clone()).await?;
     let (volume, text) = (&found.volume, String::from_utf8_lossy);
     match &kind {
         _ if common.json => out::json(&found),

@@ -13,7 +13,10 @@ fn made(common: &Common, path: &Path, cloned: &Cloned, verb: &str) {
     out::result(
         common.json,
         cloned,
-        &format!("{path}: {} names with {size} are {verb}", cloned.names),
+        &match cloned.names {
+            1 => format!("{path}: 1 name with {size} is {verb}"),
+            names => format!("{path}: {names} names with {size} are {verb}"),
+        },
     );
 }
 

@@ -92,7 +92,7 @@ fn failure(errno: Errno, volume: &[u8], name: &[u8]) -> Failure {
         _ => (
             Code::InvalidArgument,
             format!(
-                "`{name}` cannot name a snapshot: give a file name of 1 to 255 bytes without /"
+                "`{name}` cannot name a snapshot: give a file name of 1 to 255 bytes without /, other than . and .."
             ),
         ),
     };

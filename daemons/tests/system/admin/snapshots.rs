@@ -52,6 +52,7 @@ fn a_removed_tree_is_read_and_cloned_from_its_snapshot() {
         ("create / first", "choose another name"),
         ("create / a/b", "cannot name a snapshot"),
         (&format!("create / {}", "n".repeat(256)), "cannot name a snapshot"),
+        ("delete . first", "not on a MooseNG mount"),
         ("delete / third", "has no snapshot third"),
     ] {
         assert!(cluster.refusal(&format!("snapshot {words}")).contains(why), "{words}");
@@ -125,17 +126,18 @@ fn diff_names_each_change_and_undo_takes_it_back() {
         run("mooseng diff t s"),
         "M t\n- t/gone\nM t/hidden\nM t/kind\nM t/mode\n+ t/new\nM t/soft\n"
     );
+    let stored = || here.stats()["client"]["written_bytes"].clone();
+    let before = stored();
     for (words, why) in [
-        ("t --to s", "only --delete replaces it"),
+        ("t --to s", "or let --delete replace it; all names but 1 are back"),
         ("t --to ../t", "has no snapshot"),
         ("t/new --to s", "did not exist at snapshot s"),
+        (".snapshots/s/t --to s", "lies in a snapshot"),
         ("/proc/none --to s", "not on a MooseNG mount"),
     ] {
         let line = run(&format!("mooseng undo {words}"));
         assert!(line.contains(why) && line.lines().count() == 1, "{line}");
     }
-    let stored = || here.stats()["client"]["written_bytes"].clone();
-    let before = stored();
     assert_eq!(run("rm t/kind; mooseng undo t --to s > /dev/null; mooseng diff t s"), "+ t/new\n");
     let equal = "rsync -niaHAXc --delete kept/ t/";
     for line in ["mooseng undo . --to s --delete", "rm -r t; mooseng undo t/ --to s"] {
@@ -143,4 +145,32 @@ fn diff_names_each_change_and_undo_takes_it_back() {
         assert_eq!(said(&there, 0, equal), "", "{line}");
     }
     assert_eq!(stored(), before, "no byte was copied");
+    assert_eq!(run("mooseng undo t --to s"), "t: 0 names with 0 B are back\n");
+    // Equal files that have been linked or parted since are not as they were.
+    assert_eq!(run("cp -a t/same t/twin; cp -a t/same kept/twin; touch -r t kept"), "");
+    cluster.admin("snapshot create / twins");
+    run("ln -f t/same t/twin; cp -a t/hard parted; mv parted t/hard; mooseng undo t --to twins");
+    assert_eq!(said(&there, 0, "cd t; stat -c %h same twin hard"), "1\n1\n2\n");
+}
+
+#[test]
+fn a_user_gets_back_all_that_they_may_read() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("undo-user", Options::new(1, 2));
+    let mount = cluster.mount("here");
+    // The user may be unable to reach the directory of the build.
+    fs::copy(crate::common::program("mooseng"), mount.path("mooseng")).unwrap();
+    let make = "mkdir -p t/closed; echo old > t/closed/f; chmod 555 t/closed; chown -R 1000:1000 t; \
+        echo > t/secret; chmod 600 t/secret; echo old > t/own";
+    assert_eq!(said(&mount, 0, make), "");
+    cluster.admin("snapshot create / s");
+    let undo = "echo new > t/closed/f; rm -f t/secret t/own; ./mooseng undo t --to s; echo $?";
+    let line = said(&mount, 1000, undo);
+    assert!(
+        line.contains("t/secret: Permission denied")
+            && line.ends_with("all names but 1 are back\n1\n"),
+        "{line}"
+    );
+    assert_eq!(said(&mount, 0, "cat t/closed/f t/own; stat -c %a t/closed"), "old\nold\n555\n");
 }
