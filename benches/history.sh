@@ -1,0 +1,82 @@
+#!/usr/bin/env bash
+# Measures snapshots and clones. $1 is one of the functions below: million, undo, copy, rates, database.
+# Needs root, and Debian's acl, attr, iproute2, jq, postgresql, python3 and rsync.
+. "$(dirname "$0")/common.sh"
+export MOOSENG_CLUSTER__MASTERS=$host
+work() { python3 "$BENCHES/upkeep.py" "$@"; }
+# timed WHAT COMMAND: prints how long the command takes.
+timed() {
+    local began=${EPOCHREALTIME/./}
+    "${@:2}" > /dev/null
+    echo "$1: $(((${EPOCHREALTIME/./} - began) / 1000)) ms"
+}
+stored() { du -scm server*/chunks | awk 'END {print $1}'; }
+# settle: waits until the masters have all that the mount has answered early.
+settle() { touch mount/last && sync mount/last mount; }
+
+million() {
+    local_cluster 2 && mounts mount
+    work many mount "${FILES:-1000000}" && settle
+    timed "list snapshots" mooseng snapshot list /
+    timed "take a snapshot" mooseng snapshot create / all
+    ls -d mount/*000 | awk 'NR % 10 == 0' | xargs rm -r && settle && sleep 10
+    work slowest mount sleep 5
+    timed "delete it" mooseng snapshot delete / all
+    work slowest mount sh -c 'until [ $(mooseng --json snapshot list / | jq .past_bytes) = 0 ]; do sleep 1; done'
+}
+
+undo() {
+    local_cluster 2 && mounts mount other && mkdir kept
+    for n in $(seq 100); do
+        mkdir kept/$n && head -c 970000 /dev/urandom | split -b 10000 - kept/$n/f
+        ln kept/$n/faa kept/$n/link && ln -s faa kept/$n/soft && truncate -s 5M kept/$n/holes && echo end >> kept/$n/holes
+        setfattr -n user.number -v $n kept/$n/fa? && setfacl -m u:7:r kept/$n/fb? && setfacl -dm g:8:rx kept/$n
+    done
+    cp -a kept mount/tree && mooseng snapshot create / before
+    back() {
+        settle && local before=$(stored)
+        timed "undo of $1" mooseng undo mount/tree --to before
+        echo "$(rsync -niaHAXc --delete kept/ other/tree/ | wc -l) differences; the disks had $before MiB, and have $(stored)"
+    }
+    rm -r mount/tree && back "rm -r of $(find kept ! -type d | wc -l) files"
+    find mount/tree -type f -print0 | xargs -0 shred -n 1 -s 100 && back "overwriting them"
+}
+
+copy() {
+    local_cluster 2 && mounts mount other
+    head -c 64M /dev/urandom > piece && for _ in $(seq $((${GIB:-10} * 16))); do cat piece; done | dd of=mount/large bs=1M conv=fsync status=none
+    local before=$(stored)
+    timed "cp of ${GIB:-10} GiB" cp mount/large mount/copy
+    cmp mount/large other/copy && echo "the disks had $before MiB, and have $(stored)"
+}
+
+# Each tree is in a snapshot when it is removed.
+rates() {
+    local_cluster 2 && mounts mount && mkdir tree && work many tree 10000 && tar -cf tree.tar tree
+    for volume in plain past; do mooseng volume create /$volume > /dev/null; done
+    for n in $(seq 50); do mooseng snapshot create /past $n > /dev/null; done
+    settled() { "$@" && settle; }
+    for round in 1 2 3; do
+        for volume in plain past; do
+            timed "$volume: tar -x" settled tar -xf tree.tar -C mount/$volume
+            mooseng snapshot create /past $round-$volume > /dev/null && sleep 3
+            timed "$volume: rm -r" settled rm -r mount/$volume/tree
+            sleep 8
+        done
+    done
+}
+
+database() {
+    local_cluster 2 && mounts mount other && chmod 755 . && install -d -o postgres mount/live mount/clones
+    PATH=$(echo /usr/lib/postgresql/*/bin):$PATH
+    as() { setpriv --reuid postgres --regid postgres --clear-groups env PGHOST=$host "$@"; }
+    start() { as pg_ctl -s -w -t 300 -D $1 -o "-k '' -p $2" -l $1/log start; }
+    as initdb -A trust mount/live > /dev/null && start mount/live 5432 && as pgbench -q -i -s 5 2> /dev/null
+    as pgbench -n -c 4 -T 20 | grep tps &
+    sleep 10 && mooseng snapshot create / busy && wait $!
+    mooseng clone other/.snapshots/busy/live other/clones/one && rm other/clones/one/postmaster.pid && start other/clones/one 5433
+    as pg_amcheck -p 5433 --install-missing --heapallindexed --parent-check postgres && echo "pg_amcheck finds nothing"
+    as psql -p 5433 -Atc "select count(*) || ' transactions; the balances agree: ' || (sum(delta) = (select sum(abalance) from pgbench_accounts)) from pgbench_history"
+}
+
+"${1:?name a measurement}"
