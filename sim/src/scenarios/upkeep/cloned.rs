@@ -6,7 +6,6 @@
 
 use super::insist;
 use super::load::{self, Files, PATIENCE, bytes};
-use crate::cluster::administrator::Administrator;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::chunks;
@@ -14,8 +13,7 @@ use crate::oracles::liveness::within;
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{calm, create};
-use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
-use crate::world::newcomers::Identified;
+use crate::scenarios::support::strikes::strike_leaders;
 use crate::{stats, trace};
 use mooseng::client::{Client, Handle, SetAttr};
 use mooseng::errno::Errno;
@@ -45,12 +43,7 @@ async fn run(seed: u64) {
     let day = CalmDay::new(seed).masters(3).chunkservers(4).shares(true);
     let day = day.clocks_off_ms(50).patience(PATIENCE).prepare();
     let Day { world, cluster, steps } = &day;
-    if seed.is_multiple_of(2) {
-        Administrator::of(world, cluster, Identified::FromTheStart);
-    }
-    cluster.start_movers();
-    day.form().await;
-    masters_know_rules(&day).await;
+    super::form_with_movers(&day, seed).await;
     let (name, layout) = ("three".to_owned(), Some(pb::Layout { data: 1, parity: 2 }));
     insist(&day, Call::CreateClass(pb::CreateClassRequest { name, layout, ..Default::default() }))
         .await;

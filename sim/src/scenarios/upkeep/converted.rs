@@ -6,15 +6,13 @@
 
 use super::load::{self, Files, PATIENCE, bytes};
 use super::{insist, status};
-use crate::cluster::administrator::Administrator;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::within;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{READ_WRITE, calm, open};
-use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
-use crate::world::newcomers::Identified;
+use crate::scenarios::support::strikes::strike_leaders;
 use crate::{stats, trace};
 use mooseng::client::Client;
 use mooseng::ids::{InodeId, ROOT};
@@ -49,12 +47,7 @@ async fn run(seed: u64) {
         .patience(PATIENCE)
         .prepare();
     let Day { world, cluster, steps } = &day;
-    if seed.is_multiple_of(2) {
-        Administrator::of(world, cluster, Identified::FromTheStart);
-    }
-    cluster.start_movers();
-    day.form().await;
-    masters_know_rules(&day).await;
+    super::form_with_movers(&day, seed).await;
     let after = Some(pb::Aging { ms: AGE.as_millis() as u64, layout: Some(CODED) });
     for (name, layout, after) in [("coded", CODED, None), ("aging", COPIES, after)] {
         let (name, layout) = (name.to_owned(), Some(layout));

@@ -14,6 +14,9 @@ mod snapshots;
 
 use super::Subject;
 use super::support::calm_day::Day;
+use crate::cluster::administrator::Administrator;
+use crate::scenarios::support::strikes::masters_know_rules;
+use crate::world::newcomers::Identified;
 use mooseng::pb::{self, admin_answer::Answer, admin_call::Call, upkeep_cmd::Kind};
 use std::time::Duration;
 
@@ -34,6 +37,16 @@ pub(super) static SUBJECT: Subject = Subject {
     planted: mutants::ALL,
     shares: &[],
 };
+
+/// Forms a cluster whose masters have movers and know the newest rules. With an even seed all its processes have credentials.
+async fn form_with_movers(day: &Day, seed: u64) {
+    if seed.is_multiple_of(2) {
+        Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
+    }
+    day.cluster.start_movers();
+    day.form().await;
+    masters_know_rules(day).await;
+}
 
 /// Repeats an administrator's call until a leader has answered it.
 async fn insist(day: &Day, call: Call) -> Answer {

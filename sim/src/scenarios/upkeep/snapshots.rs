@@ -6,15 +6,13 @@
 
 use super::load::{self, Files, Model, PATIENCE};
 use super::{cloned, insist};
-use crate::cluster::administrator::Administrator;
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::within;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{READ_ONLY, READ_WRITE, calm, create};
-use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
-use crate::world::newcomers::Identified;
+use crate::scenarios::support::strikes::strike_leaders;
 use crate::{stats, trace};
 use mooseng::client::Client;
 use mooseng::errno::Errno;
@@ -48,12 +46,7 @@ async fn run(seed: u64) {
         .patience(PATIENCE)
         .prepare();
     let Day { world, cluster, steps } = &day;
-    if seed.is_multiple_of(2) {
-        Administrator::of(world, cluster, Identified::FromTheStart);
-    }
-    cluster.start_movers();
-    day.form().await;
-    masters_know_rules(&day).await;
+    super::form_with_movers(&day, seed).await;
     let mut rng = world.rng("snapshots");
     let [layout, later] = [(1, 1), (1, 2)].map(|(data, parity)| Some(pb::Layout { data, parity }));
     let (name, after) = (
