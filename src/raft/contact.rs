@@ -74,6 +74,8 @@ pub struct Contact {
     state: Mutex<State>,
     /// Notified at each answer of a follower, and at each higher vote.
     pub changed: Notify,
+    /// Notified when this master has stood for election at the leader's request.
+    pub chosen: Notify,
     /// Names this start of the master in its calls.
     pub process: u64,
 }
@@ -86,6 +88,7 @@ impl Contact {
         Contact {
             state: Mutex::new(state),
             changed: Notify::new(),
+            chosen: Notify::new(),
             process: seam::rng::random_u64(),
         }
     }

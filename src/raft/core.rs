@@ -169,7 +169,7 @@ impl<M: Machine> Core<M> {
     /// their answers already, so reads must include these entries.
     ///
     /// A leader of a new term has applied all of them when it applies the first entry of its own term. But openraft
-    /// lets a restarted leader continue in its old term without such an entry. Then the whole log that the node had
+    /// lets an only master continue in its old term without such an entry. Then the whole log that the node had
     /// at its start must be applied.
     pub fn is_replaying(&self) -> bool {
         let (term, last) = self.at_start;

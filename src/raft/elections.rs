@@ -67,7 +67,26 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>) {
             waits = patience(limits);
             between(limits.heartbeat / 2, limits.heartbeat)
         };
-        tokio::time::sleep(pause).await;
+        if tokio::time::timeout(pause, contact.chosen.notified()).await.is_ok() {
+            stand_again(&core, &members).await;
+        }
+    }
+}
+
+/// After a handover (rule B3), the other followers keep their promise to the old leader. Among more than three voters
+/// the chosen master needs their votes. So it stands again when the promises end, which is before their patience does.
+async fn stand_again<M: Machine>(core: &Core<M>, members: &Members) {
+    let (limits, contact) = (&core.limits, &core.peers.contact);
+    let until = seam::now() + limits.election_max;
+    while seam::now() < until && !core.is_leader() {
+        let is_free = || contact.silence() > limits.promise();
+        if is_free() && pre_vote(core, members).await && is_free() && !core.is_leader() {
+            mark!("raft: the chosen master stands again");
+            contact.hear();
+            let _ = core.raft.trigger().elect().await;
+            return;
+        }
+        tokio::time::sleep(limits.heartbeat / 10).await;
     }
 }
 

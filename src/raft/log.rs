@@ -29,6 +29,8 @@ use tokio::sync::watch;
 pub struct Log {
     state: Arc<Mutex<State>>,
     checkpointed: watch::Receiver<Checkpointed>,
+    /// openraft gets the stored vote as that of a candidate, so that it does not go on leading in that term.
+    pub steps_down: bool,
 }
 
 /// The last entry that the durable checkpoint covers, as an index of [`crate::wal`]. `None` means that no further
@@ -62,7 +64,7 @@ impl Log {
             recent_bytes_max: limits.log_cache_bytes,
             entries: 0,
         };
-        Log { state: Arc::new(Mutex::new(state)), checkpointed }
+        Log { state: Arc::new(Mutex::new(state)), checkpointed, steps_down: false }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -247,7 +249,8 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError<u64>> {
-        Ok(self.state().wal.vote().map(vote_from_wal))
+        let vote = self.state().wal.vote().map(vote_from_wal);
+        Ok(vote.map(|vote| Vote { committed: vote.committed && !self.steps_down, ..vote }))
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError<u64>> {

@@ -230,7 +230,8 @@ impl<M: Machine> RaftNode<M> {
             Term(wal.vote().map_or(0, |vote| vote.term.0)),
             wal.last().map_or(LogIndex(0), |id| id.index),
         );
-        let log = Log::new(wal, &config.limits, checkpointed);
+        let mut log = Log::new(wal, &config.limits, checkpointed);
+        log.steps_down = has_led_others(&config, &log, &shared).await?;
         let peers = Peers::new(&config, at_start.0, pool, log.clone(), shared.clone());
         let raft = openraft::Raft::new(
             config.node.0,
@@ -615,6 +616,24 @@ async fn check_membership(
     Err(StartError::Identity(format!(
         "{dir} is not the directory with which master {node} joined; {REPLACE}"
     )))
+}
+
+/// Whether this node led a group with other masters when it stopped. It must not go on in that term (rule C1): its last entry
+/// may have been cut off as a torn tail, although it had rotted and others have it.
+async fn has_led_others<M: Machine>(
+    config: &RaftConfig,
+    log: &Log,
+    shared: &Arc<Shared<M>>,
+) -> Result<bool, StartError> {
+    let vote = log.with_wal(|wal| wal.vote());
+    if !vote.is_some_and(|vote| vote.committed && vote.node == config.node) {
+        return Ok(false);
+    }
+    let (mut log, mut applier) =
+        (log.clone(), Applier { shared: shared.clone(), log: log.clone() });
+    let members = openraft::StorageHelper::new(&mut log, &mut applier).get_membership().await;
+    let members = members.map_err(|error| start_error(shared, error.to_string()))?;
+    Ok(members.effective().nodes().count() > 1)
 }
 
 /// The error for a node whose openraft did not start because of `why`. Damage to the tables, if some was found, is the

@@ -322,6 +322,7 @@ impl<M: Machine> Core<M> {
         }
         self.peers.contact.hear();
         self.raft.trigger().elect().await.map_err(fatal)?;
+        self.peers.contact.chosen.notify_one();
         Ok(Outgoing::new::<calls::StandForElection>(&pb::StandReply {}))
     }
 
