@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures snapshots and clones. $1 is one of the functions below: million, undo, copy, rates, database.
+# Measures the trash, snapshots, clones and quotas. $1 is one of the functions below: million, undo, copy, rates, quota, database.
 # Needs root, and Debian's acl, attr, iproute2, jq, postgresql, python3 and rsync.
 . "$(dirname "$0")/common.sh"
 export MOOSENG_CLUSTER__MASTERS=$host
@@ -18,6 +18,9 @@ million() {
     local_cluster 2 && mounts mount
     work many mount "${FILES:-1000000}" && settle
     timed "list snapshots" mooseng snapshot list /
+    sleep 5 && timed "mooseng du" mooseng du mount
+    echo "$(mooseng --json du mount | jq .[0].size) bytes; du counts $(du -sb mount | cut -f1)"
+    mooseng history / off > /dev/null
     timed "take a snapshot" mooseng snapshot create / all
     ls -d mount/*000 | awk 'NR % 10 == 0' | xargs rm -r && settle && sleep 10
     work slowest mount sleep 5
@@ -35,11 +38,12 @@ undo() {
     cp -a kept mount/tree && mooseng snapshot create / before
     back() {
         settle && local before=$(stored)
-        timed "undo of $1" mooseng undo mount/tree --to before
+        timed "undo of $1" mooseng undo mount/tree "${@:2}"
         echo "$(rsync -niaHAXc --delete kept/ other/tree/ | wc -l) differences; the disks had $before MiB, and have $(stored)"
     }
     rm -r mount/tree && back "rm -r of $(find kept ! -type d | wc -l) files"
-    find mount/tree -type f -print0 | xargs -0 shred -n 1 -s 100 && back "overwriting them"
+    rm -r mount/tree && back "the same from a snapshot" --to before
+    find mount/tree -type f -print0 | xargs -0 shred -n 1 -s 100 && back "overwriting them" --to before
 }
 
 copy() {
@@ -54,6 +58,7 @@ copy() {
 rates() {
     local_cluster 2 && mounts mount && mkdir tree && work many tree 10000 && tar -cf tree.tar tree
     for volume in plain past; do mooseng volume create /$volume > /dev/null; done
+    mooseng history /plain off > /dev/null && mooseng quota /past --bytes 100G --inodes 10M > /dev/null
     for n in $(seq 50); do mooseng snapshot create /past $n > /dev/null; done
     settled() { "$@" && settle; }
     for round in 1 2 3; do
@@ -64,6 +69,16 @@ rates() {
             sleep 8
         done
     done
+}
+
+# Eight mounts write files of all sizes until the quota refuses them.
+quota() {
+    local_cluster 2 && mounts m1 m2 m3 m4 m5 m6 m7 m8 && mooseng quota / --bytes 1G > /dev/null
+    fill() { for ((n = 0; ; n++)); do dd if=/dev/zero of=$1/$1/$n bs=$((4 ** (n % 12))) count=1 status=none || break; done; }
+    for m in m?; do mkdir $m/$m && (fill $m 2> $m.err) & writers+=($!); done
+    wait "${writers[@]}" && sleep 3
+    echo "$(grep -l 'Disk quota exceeded' m?.err | wc -l) writers got EDQUOT; $(mooseng --json quota / | jq .bytes) of $((1 << 30)) bytes are used"
+    echo "$(mooseng --json status | jq .sessions) sessions, of which the newest is number $(mooseng --json mounts | jq 'map(.mount) | max')"
 }
 
 database() {

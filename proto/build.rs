@@ -4,7 +4,8 @@
 use prost::Message;
 use std::path::PathBuf;
 
-const FILES: [&str; 11] = [
+const FILES: [&str; 12] = [
+    "proto/usage.proto",
     "proto/history.proto",
     "proto/upkeep.proto",
     "proto/monitor.proto",

@@ -93,6 +93,8 @@ pub const ROOT: InodeId = InodeId(1);
 impl InodeId {
     /// The bit of the numbers that a mount gives to `.snapshots` and all below it. No id of the masters has it.
     pub const PAST_BIT: u64 = 1 << 63;
+    /// The bits of the id that such a number keeps.
+    pub const KEPT_IN_PAST: u64 = (1 << 40) - 1;
 
     /// Whether a mount has given this number to `.snapshots`, or to an inode below it.
     pub fn is_past(self) -> bool {

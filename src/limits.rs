@@ -56,7 +56,7 @@ pub const NOTICE_WAIT_MAX: Duration = Duration::from_millis(2500);
 
 /// Number of the newest apply rules that this program knows (rule V1). docs/internals/rules.md lists what each number
 /// changed. Version 0.1.0 of the program has no such number and counts as 0.
-pub const RULES: u32 = 12;
+pub const RULES: u32 = 14;
 /// How fast bytes move between chunkservers for balance, compaction and conversion, unless an administrator says.
 pub const MOVE_BYTES_PER_SECOND: u64 = 32 << 20;
 
@@ -134,7 +134,7 @@ pub struct Limits {
     pub inline_bytes_max: usize,
     /// Most inline bytes of one inode.
     pub inline_total_bytes_max: usize,
-    /// Most extents of one inode.
+    /// Most extents of one inode, beside one for each 512 of its bytes.
     pub extents_max: u64,
     /// Extents freed by one purge command.
     pub purge_extents: u32,
@@ -158,6 +158,8 @@ pub struct Limits {
     pub repairs_at_once: usize,
     /// A client seals a chunk after this time if its class has copies in other regions.
     pub copy_seal: Duration,
+    /// How long the trash keeps a removed name. With 0 it keeps none, and a new cluster begins without a trash.
+    pub trash_time: Duration,
     /// A chunk that wastes a tenth of its space is compacted when it has not changed for this long.
     pub compact_after: Duration,
     /// Age at which the small files and the ends of files in a class of k+m are coded. Mounts store them as copies.
@@ -338,6 +340,7 @@ impl Limits {
             punch_garbage_bytes: 1 << 20,
             repairs_at_once: 4,
             copy_seal: Duration::from_secs(30),
+            trash_time: Duration::from_secs(24 * 3600),
             compact_after: Duration::from_secs(30),
             code_after: Duration::from_secs(86_400),
             append_bytes_max: 4 << 20,
@@ -409,6 +412,7 @@ impl Limits {
             server_dead: Duration::from_secs(6),
             punch_garbage_bytes: 16 << 10,
             copy_seal: Duration::from_secs(2),
+            trash_time: Duration::ZERO,
             compact_after: Duration::from_secs(2),
             code_after: Duration::from_secs(5),
             append_bytes_max: 64 << 10,

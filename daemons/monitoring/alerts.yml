@@ -92,6 +92,16 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations: { summary: "Less than a tenth of the chunkservers' disks is free. `mooseng health` names the remedy." }
+      - alert: MooseNGHistoryGivesWay
+        expr: max without (instance) (mooseng_cluster_problems{check="history_gives_way"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "Disks are so full that the trash and automatic snapshots are being deleted. `mooseng health` names the remedy." }
+      - alert: MooseNGQuotaNearlyUsed
+        expr: max without (instance) (mooseng_cluster_problems{check="quota_nearly_used"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "A volume has used nine tenths of its quota. `mooseng health` names the remedy." }
       - alert: MooseNGOneRack
         expr: max without (instance) (mooseng_cluster_problems{check="one_rack"}) > 0
         for: 15s

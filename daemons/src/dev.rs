@@ -234,10 +234,14 @@ async fn serve(
     let work = async {
         start_nodes(&plan, data, &fatal, &mut nodes).await?;
         wait_for_chunkservers(&plan).await?;
-        save(&Plan { ready: true, ..plan.clone() }, data)?;
-        let (mut mounted, client) = mount_cluster(&plan, mount).await?;
         let locator =
             Locator { masters: plan.addresses(), grpc: Vec::new(), config: None, credential: None };
+        if !plan.ready {
+            let all = mooseng::pb::snapshot_cmd::Kind::History(mooseng::pb::History::All.into());
+            locator.at_root(Path::new("/"))?.snapshots(Some(all)).await?;
+        }
+        save(&Plan { ready: true, ..plan.clone() }, data)?;
+        let (mut mounted, client) = mount_cluster(&plan, mount).await?;
         let pages = Pages::open(&locator, 0).await?;
         print_summary(&plan, data, mounted.dir(), &pages.url);
         tokio::spawn(pages.serve());

@@ -1,6 +1,7 @@
 //! `mooseng-mount`: mounts a cluster on a directory.
 
 mod by_mount;
+mod cache;
 mod predecessors;
 pub(crate) mod unmounting;
 mod waiting;
@@ -23,6 +24,8 @@ use std::time::Duration;
 const NAME: &str = "mooseng-mount";
 /// The option that changes an existing mount.
 const REMOUNT: &str = "remount";
+/// Most threads that talk to the cluster. Each connection keeps only one of them busy.
+const WORKERS_MAX: usize = 8;
 /// Line by which the background process reports that the mount is up.
 const READY: &str = "mounted";
 /// After a signal the mount stays in place for at most this time, while it writes back.
@@ -39,7 +42,7 @@ pub(crate) struct Cli {
     places: Vec<String>,
     /// Mount options as for mount(8), separated by commas: ro, noexec, suid, dev, noatime, allow_other, noallow_other,
     /// nolock, sync_close, exact, open_age=SECONDS, remount, ...; also config=FILE, threads=N, credential=FILE, subdir=PATH,
-    /// region=NAME, metrics=ADDR, and export=NAME for an open export
+    /// region=NAME, metrics=ADDR, cache_dir=DIR, cache_size=SIZE, and export=NAME for an open export
     #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// Stay in the foreground, for systemd services and containers
@@ -91,8 +94,10 @@ fn run(cli: &Cli) -> Result<u8, Fail> {
     }
     logging::start(&config.log)?;
     files::raise_limit(0);
+    // The other half of the cores answers the kernel.
+    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
+        .worker_threads((cores / 2).clamp(1, WORKERS_MAX))
         .enable_all()
         .build()
         .map_err(Fail::runtime)?;
@@ -172,6 +177,7 @@ fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
         )));
     }
     mooseng_fuse::check_options(&options).map_err(Fail::usage)?;
+    flags.cache.check()?;
     let mount = mooseng_fuse::check_mount_point(dir.as_ref()).map_err(Fail::new)?;
     let detach = if !cli.background_child {
         Detach::Never
@@ -193,6 +199,7 @@ struct OptionFlags {
     subdir: String,
     region: Option<String>,
     metrics: Option<String>,
+    cache: cache::Options,
 }
 
 impl OptionFlags {
@@ -205,6 +212,8 @@ impl OptionFlags {
             Some(("subdir", path)) => self.subdir = path.trim_matches('"').to_owned(),
             Some(("region", name)) => self.region = Some(name.to_owned()),
             Some(("metrics", address)) => self.metrics = Some(address.to_owned()),
+            Some(("cache_dir", dir)) => self.cache.dir = Some(dir.trim_matches('"').into()),
+            Some(("cache_size", size)) => self.cache.size = Some(size.to_owned()),
             Some(("threads", number)) => match number.parse() {
                 Ok(number) => self.threads = number,
                 Err(_) => return false,
@@ -300,12 +309,13 @@ async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
     outcome.map_err(|e| Fail::new(format!("not all changes reached the cluster: {e}")))
 }
 
-/// Gives a new client its region and its root, and logs what its user should know.
+/// Gives a new client its cache, its region and its root, and logs what its user should know.
 async fn prepare(client: &Client, flags: &OptionFlags) -> Result<(), Fail> {
     let export = client.trust().credential().export.clone();
     if flags.export.is_empty() && !export.is_empty() {
         tracing::info!("this mount uses the open export {export}; -o export=NAME chooses another");
     }
+    flags.cache.open(client).await?;
     if let Some(region) = &flags.region {
         client.set_region(region).await;
     }

@@ -27,8 +27,35 @@ pub(crate) fn time_ms(text: &str) -> Option<u64> {
 pub(crate) fn bytes(text: &str) -> Option<u64> {
     let (number, unit) = split(text.trim().trim_end_matches("/s").trim_end_matches("/S"))?;
     let unit = unit.trim_end_matches('b').trim_end_matches('i');
-    let power = ["", "k", "m", "g", "t"].iter().position(|known| *known == unit)?;
+    let power = ["", "k", "m", "g", "t", "p"].iter().position(|known| *known == unit)?;
     Some((number * (1_u64 << (10 * power)) as f64).ceil() as u64)
+}
+
+/// Nanoseconds since 1970 of a time that is not in the future: `90m` for so long ago, or as for `date -d`, such as `yesterday 14:00`.
+pub(crate) fn moment_ns(text: &str) -> Option<u64> {
+    let now_ns = mooseng::seam::wall_ns();
+    if let Some(ms) = time_ms(text.trim().trim_end_matches("ago")) {
+        return Some(now_ns.saturating_sub(ms.saturating_mul(1_000_000)));
+    }
+    // `date` takes single letters for time zones, and bare numbers for hours.
+    let is_time =
+        text.contains([' ', '-', ':', '@']) || ["yesterday", "today", "now"].contains(&text);
+    let text = &if ["yesterday", "today"].contains(&text) {
+        format!("{text} 00:00")
+    } else {
+        text.to_owned()
+    };
+    let parsed =
+        parse_datetime::parse_datetime(text).ok().filter(|_| is_time && !text.trim().is_empty())?;
+    let ns = u64::try_from(parsed.as_zoned()?.timestamp().as_nanosecond()).ok()?;
+    (ns <= mooseng::seam::wall_ns()).then_some(ns)
+}
+
+/// A number of things such as `5000` or `1.5M`. Its units are powers of 1000.
+pub(crate) fn count(text: &str) -> Option<u64> {
+    let (number, unit) = split(text)?;
+    let power = ["", "k", "m", "g"].iter().position(|known| *known == unit)?;
+    Some((number * 1000_f64.powi(power as i32)).round() as u64)
 }
 
 /// A switch.
@@ -56,5 +83,31 @@ mod tests {
         );
         assert_eq!(["30", "s", "-1s", "1,5h", "3 weeks", "64K", "1e3s"].map(time_ms), [None; 7]);
         assert_eq!(["", "M", "-1", "30s", "inf", "1,5G"].map(bytes), [None; 6]);
+        assert_eq!(["1.5T", "500 GB"].map(bytes), [3 << 39, 500 << 30].map(Some));
+        assert_eq!(
+            ["5M", "1.1k", "7", "2 GB"].map(count),
+            [Some(5_000_000), Some(1100), Some(7), None]
+        );
+    }
+
+    #[test]
+    fn moments_are_read_as_people_type_them() {
+        let hours_ago = |text| {
+            Some((mooseng::seam::wall_ns() + 60_000_000_000 - moment_ns(text)?) / 3_600_000_000_000)
+        };
+        assert_eq!(
+            ["90m", "2 hours ago", "1 week ago"].map(|text| hours_ago(text).map(|h| h.min(167))),
+            [1, 2, 167].map(Some)
+        );
+        assert!((9..=35).contains(&hours_ago("yesterday 14:00").unwrap()));
+        assert_eq!(moment_ns("2020-12-24 10:00Z"), Some(1_608_804_000_000_000_000));
+        assert!(
+            moment_ns("2020-12-24")
+                .is_some_and(|ns| (ns / 1_000_000_000).abs_diff(1_608_768_000) <= 14 * 3600)
+        );
+        assert_eq!(
+            ["", "s", "12", "before-upgrade", "tomorrow 9:00", "2020-13-01"].map(moment_ns),
+            [None; 6]
+        );
     }
 }

@@ -61,7 +61,7 @@ impl MooseFilesystem {
     pub(crate) fn space(&self, call: Call, reply: ReplyStatfs) {
         self.spawn_for(call, (reply, send_space), move |shared| async move {
             shared.before_statfs(call.caller).await?;
-            shared.frontend.settle(call, shared.client.statfs().await)
+            shared.frontend.settle(call, shared.client.statfs_of(call.ino).await)
         });
     }
 }

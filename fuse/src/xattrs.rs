@@ -72,6 +72,14 @@ impl MooseFilesystem {
             }
             Ok(Get::Classes) => return self.describe(call, None, size, reply),
             Ok(Get::Extents(from)) => return self.describe(call, Some(from), size, reply),
+            Ok(Get::Computed) => {
+                let name = bytes(name);
+                return self.spawn_for(call, ((reply, size), xattr), move |shared| async move {
+                    shared
+                        .frontend
+                        .settle(call, shared.client.computed_xattr(call.ino, &name).await)
+                });
+            }
             Ok(Get::Stats) => return at_once(reply, Ok(self.shared.stats().into())),
             Ok(Get::Stored(absent)) => absent,
             Err(error) => return xattr((reply, size), Err(error)),

@@ -145,7 +145,7 @@ mod real {
         });
         bench.run("unlink", FILES, move |i| {
             let (parent, name) = (dir(i), format!("other{i:07}").into());
-            Op::Unlink(pb::UnlinkOp { parent, name, pin: false })
+            Op::Unlink(pb::UnlinkOp { parent, name, pin: false, writer: 0 })
         });
     }
 }

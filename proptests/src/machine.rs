@@ -101,6 +101,7 @@ impl Machine {
             bytes: BTreeMap::new(),
         };
         machine.propose(Proposal::InitCluster(pb::InitClusterCmd {
+            history: 0,
             cluster: vec![1; 16].into(),
             default_layout: Some(pb::Layout { data: 1, parity: 1 }),
             cluster_epoch: 0,
@@ -306,10 +307,10 @@ impl Machine {
             }),
             FsOp::Unlink { parent, name } => {
                 let (parent, name) = (self.real(parent), name.into());
-                Op::Unlink(pb::UnlinkOp { parent, name, pin: false })
+                Op::Unlink(pb::UnlinkOp { parent, name, pin: false, writer: 0 })
             }
             FsOp::Rmdir { parent, name } => {
-                Op::Rmdir(pb::RmdirOp { parent: self.real(parent), name: name.into() })
+                Op::Rmdir(pb::RmdirOp { parent: self.real(parent), name: name.into(), writer: 0 })
             }
             FsOp::Rename { parent, name, new_parent, new_name, flags } => {
                 Op::Rename(pb::RenameOp {

@@ -47,6 +47,24 @@ fn snapshots_agree_with_copies_of_the_model() {
 }
 
 #[test]
+fn accounts_sums_and_the_trash_agree_with_the_rows() {
+    let run = |seed| mooseng_proptests::machine::history::run_with_trash(seed, 400, Limits::tiny());
+    assert!((0..4).map(run).sum::<usize>() > 12, "hardly a name was removed");
+}
+
+proptest::proptest! {
+    #[test]
+    fn an_entry_of_the_trash_gives_back_its_time_and_name(time_ns: u64, is_routine: bool, name: Vec<u8>, at in 0..31_usize, byte: u8) {
+        use mooseng::posix::trash::Entry;
+        let entry = Entry { time_ns, is_routine, name: &name };
+        let mut text = entry.text();
+        assert_eq!(Entry::parse(&text), Some(entry));
+        text[at] = byte;
+        assert_eq!(Entry::parse(&text) == Some(entry), text == entry.text());
+    }
+}
+
+#[test]
 fn production_limits_agree_with_the_model() {
     for seed in 100..108 {
         run_seed(seed, 300, Limits::production());
@@ -71,6 +89,7 @@ fn limits_in_the_log_override_those_of_the_master() {
         frugal: false,
         proposals: vec![pb::Proposal {
             kind: Some(Kind::InitCluster(pb::InitClusterCmd {
+                history: 0,
                 cluster: vec![1; 16].into(),
                 default_layout: Some(pb::Layout { data: 1, parity: 0 }),
                 cluster_epoch: 0,

@@ -16,6 +16,7 @@ const HUNT_SEEDS_MAX: u64 = 20;
 const REGRESSIONS: &[(&str, &str, u64)] = &[
     ("a_new_name_is_used_only_when_the_other_mount_must_see_it", "programs", 661_141_634),
     ("the_model_drops_capabilities_at_a_truncation", "client_model", 661_141_645),
+    ("a_leader_whose_last_entry_has_rotted_does_not_go_on_in_its_term", "single_fault", 19),
     ("an_old_copy_of_the_leader_does_not_vote", "cloned_machines", 133_901_588),
     ("the_original_of_an_old_copy_may_lead_again", "cloned_machines", 5_000_148),
     ("an_own_truncation_shows_no_bytes_that_another_mount_has_cut_off", "exact_caches", 31),
@@ -36,10 +37,13 @@ const REGRESSIONS: &[(&str, &str, u64)] = &[
     ),
     ("a_frozen_mount_loses_its_session_under_a_new_leader_too", "error_reporting", 924_608_049),
     ("a_raised_size_shows_no_record_at_the_old_end", "shared_log", 10),
+    ("a_read_of_a_later_page_makes_way_for_the_rest_of_a_record", "shared_log", 10),
     ("a_read_beside_a_longer_overwrite_may_end_at_the_old_size", "leases", 33),
     ("a_read_that_hangs_may_lose_a_file_that_was_not_pinned", "exact_caches", 21),
     ("the_disk_to_drain_is_chosen_when_a_new_leader_knows_it", "drained_disk", 356_218_607),
     ("a_restored_file_is_read_when_the_servers_have_reported", "restored", 2005),
+    ("the_chosen_one_of_five_masters_leads_after_a_handover", "mover_chaos", 700_185),
+    ("two_handovers_among_five_masters_keep_no_client_waiting", "mover_chaos", 700_867),
 ];
 
 fn main() {

@@ -13,7 +13,7 @@ use crate::ids::InodeId;
 use crate::limits::Limits;
 use crate::pb::query::Query;
 use crate::pb::query_result::Result as Found;
-use crate::posix::rights::subject;
+use crate::posix::{clip, rights::subject};
 use crate::{pb, seam};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +21,8 @@ use std::time::Duration;
 /// Extents asked for at a time.
 const EXTENTS_ASKED: u32 = 1024;
 
-/// If more extents are cached for one inode, all are dropped before further ones are loaded.
-const EXTENTS_KEPT: usize = 64 << 10;
+/// The same for a short read of a file with more extents than the mount keeps. Further ones would be evicted unused.
+const EXTENTS_ASKED_FEW: u32 = 32;
 
 /// Asks the masters about inodes, and records attributes and extents in the cache.
 pub struct Loader {
@@ -30,7 +30,7 @@ pub struct Loader {
     cache: Arc<Cache>,
     session: Arc<Session>,
     queries: Arc<Queries>,
-    fetcher: Arc<Fetcher>,
+    pub fetcher: Arc<Fetcher>,
 }
 
 impl Loader {
@@ -100,12 +100,47 @@ impl Loader {
         from: u64,
         age: Duration,
     ) -> Result<pb::Attr, Errno> {
-        let query = Query::Extents(pb::ExtentsQuery {
-            inode: inode.id.get(),
-            from,
-            to: 0,
-            limit: EXTENTS_ASKED,
-        });
+        self.load(inode, (from, 0), EXTENTS_ASKED, age).await
+    }
+
+    /// [`Loader::load_extents`] for a read that lacks the extent at `from`. Asks for none that are cached. With `is_short`
+    /// the read needs only few.
+    pub async fn load_gap(
+        &self,
+        inode: &Arc<Inode>,
+        (from, is_short): (u64, bool),
+        age: Duration,
+    ) -> Result<pb::Attr, Errno> {
+        let (to, is_full) = {
+            let mut state = inode.lock();
+            (state.file().extents.next_known(from), state.file().extents.has_evicted())
+        };
+        let limit = if is_short && is_full { EXTENTS_ASKED_FEW } else { EXTENTS_ASKED };
+        self.load(inode, (from, to.filter(|_| is_short).unwrap_or(0)), limit, age).await
+    }
+
+    /// The first extents of `[from, to)` as the leader has them now, without caching them, and whether these are all.
+    pub async fn extents(
+        &self,
+        inode: InodeId,
+        (from, to): (u64, u64),
+    ) -> Result<(Vec<pb::Extent>, bool), Errno> {
+        let query = pb::ExtentsQuery { inode: inode.get(), from, to, limit: EXTENTS_ASKED };
+        let answer = self.ask(Query::Extents(query)).await?;
+        let Some(Found::Extents(found)) = answer.result.result else { return Err(Errno::EIO) };
+        self.fetcher.learn(&found.chunks);
+        Ok((found.extents.iter().map(|extent| clip(extent, from, to)).collect(), found.end))
+    }
+
+    /// If `to` is 0, the range goes to the end of the file.
+    async fn load(
+        &self,
+        inode: &Arc<Inode>,
+        (from, to): (u64, u64),
+        limit: u32,
+        age: Duration,
+    ) -> Result<pb::Attr, Errno> {
+        let query = Query::Extents(pb::ExtentsQuery { inode: inode.id.get(), from, to, limit });
         let answer = self.ask_within(query, age).await?;
         let Some(Found::Extents(found)) = answer.result.result else { return Err(Errno::EIO) };
         let attr = found.attr.ok_or(Errno::EIO)?;
@@ -113,12 +148,12 @@ impl Loader {
         let mut state = inode.lock();
         state.learn(&attr, self.cache.valid(answer.basis, inode.id));
         let file = state.file();
-        if file.extents.entries() > EXTENTS_KEPT {
-            let change = file.extents.change;
-            file.extents.reset(change);
-        }
         let last = found.extents.last().map_or(from, |extent| extent.file_off + extent.len);
-        let known_to = if found.end { u64::MAX } else { last };
+        let known_to = match (found.end, to) {
+            (true, 0) => u64::MAX,
+            (true, to) => to,
+            (false, _) => last,
+        };
         let used = file.extents.load(attr.change, from, known_to, &found.extents);
         let (version, known) = (attr.change, file.extents.change);
         tracing::trace!(inode = %inode.id, from, known_to, version, known, used, "extents loaded");

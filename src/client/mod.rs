@@ -39,6 +39,8 @@ use crate::seam;
 use crate::seam::Mutex;
 use crate::wire::{Identity, Pool, Role};
 use cache::Cache;
+use cache::closed_extents::bound_open;
+use chunks::disk_cache::DiskCache;
 use chunks::fetch::Fetcher;
 use chunks::writers::Writers;
 use early::Early;
@@ -50,7 +52,7 @@ use masters::classes::Classes;
 use masters::query::Queries;
 use masters::{MasterError, Masters};
 use session::Session;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use writeback::{Mount, WriteBack};
@@ -79,6 +81,8 @@ pub struct Client {
     removals: Arc<Removals>,
     found_dirs: FoundDirs,
     classes: Arc<Classes>,
+    /// The last inode whose open has asked the masters.
+    last_loaded: AtomicU64,
     /// Whether close(2) waits for the commit in any case.
     sync_close: AtomicBool,
     /// Where the client is mounted.
@@ -210,6 +214,7 @@ impl Client {
             removals,
             found_dirs: FoundDirs::default(),
             classes,
+            last_loaded: AtomicU64::new(0),
             sync_close: AtomicBool::new(false),
             dir: OnceLock::new(),
             subdir: OnceLock::new(),
@@ -249,6 +254,7 @@ impl Client {
     /// masters did not answer all operations in time.
     pub async fn shutdown(&self) -> Result<(), Errno> {
         let written = self.writeback.commit_at_end().await;
+        self.writeback.tidy_at_end().await;
         let answered = self.session.barrier().await;
         self.session.settled().await;
         self.session.close();
@@ -289,6 +295,19 @@ impl Client {
     /// Forbids answers with a time to live: the client then uses only what it shares or holds, and asks no follower.
     pub fn set_exact(&self) {
         self.cache.shares.forbid_timed();
+    }
+
+    /// Keeps the data that the client reads on this disk too, at most `bytes_max` of it. Fails with `WouldBlock` if another
+    /// client uses the disk for that. Only the first call that succeeds has an effect.
+    pub async fn set_cache(
+        &self,
+        disk: Arc<dyn seam::Disk>,
+        bytes_max: u64,
+    ) -> std::io::Result<()> {
+        let cluster = self.cluster;
+        let cache = seam::blocking(move || DiskCache::open(&*disk, bytes_max, cluster)).await?;
+        self.fetcher.disk.get_or_init(|| Arc::new(cache));
+        Ok(())
     }
 
     /// Drops all cached attributes, names, extents and data except uncommitted bytes, for measurements and tests with
@@ -338,7 +357,7 @@ impl Client {
     /// Counters since the start.
     pub fn stats(&self) -> Stats {
         let (operations, batches, sessions) = self.session.counts();
-        let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
+        let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Stats {
             operations,
             answered_early: self.session.early(),
@@ -350,14 +369,16 @@ impl Client {
             syncs: count(&self.writers.counts.syncs),
             chunks_lost: count(&self.writers.counts.chunks_lost),
             written_bytes: count(&self.writers.counts.bytes),
-            reads: count(&self.fetcher.counts.reads),
-            read_bytes: count(&self.fetcher.counts.bytes),
-            corrupt_reads: count(&self.fetcher.counts.corrupt),
-            degraded_bytes: count(&self.fetcher.counts.degraded),
+            reads: count(&self.fetcher.replicas.counts.reads),
+            read_bytes: count(&self.fetcher.replicas.counts.bytes),
+            corrupt_reads: count(&self.fetcher.replicas.counts.corrupt),
+            degraded_bytes: count(&self.fetcher.replicas.counts.degraded),
             retries: self.masters.retries(),
             dirty_bytes: self.cache.dirty.bytes() as u64,
             failed_writebacks: count(&self.cache.dirty.failed),
             lost_bytes: count(&self.cache.dirty.lost),
+            cache_size: self.fetcher.disk.get().map_or(0, |disk| disk.bytes_max),
+            cache_read_bytes: self.fetcher.disk.get().map_or(0, |disk| count(&disk.read_bytes)),
             inodes_cached: self.cache.table.len() as u64,
         }
     }
@@ -430,7 +451,9 @@ async fn housekeeping(client: Weak<Client>, interval: Duration) {
         tokio::time::sleep(interval).await;
         let Some(client) = client.upgrade() else { return };
         client.writeback.advance_all();
+        client.writeback.tidy();
         client.pin_open_files();
+        bound_open(&client.handles.inodes(), client.limits.data_cache_bytes / 2);
         client.writers.retire_due(false);
         if seam::now().since(released) >= RELEASED_EVERY {
             released = seam::now();

@@ -200,4 +200,8 @@ pub struct Stats {
     pub sessions_lost: u64,
     /// Inodes in the cache now.
     pub inodes_cached: u64,
+    /// Most bytes of the cache on the local disk; 0 without one.
+    pub cache_size: u64,
+    /// Bytes read from that cache.
+    pub cache_read_bytes: u64,
 }

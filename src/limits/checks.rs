@@ -91,6 +91,7 @@ ranges! {
         ticket_period: 0..=YEAR,
         // A writer needs time to commit its bytes before the leader seals their chunk.
         copy_seal: 1_000..=YEAR,
+        trash_time: 0..=YEAR,
         compact_after: 600..=YEAR,
         code_after: 1_000..=YEAR,
     }

@@ -175,6 +175,7 @@ struct LeaderState {
     cleared: mounts::recall::Cleared,
     room: mounts::space::Room,
     loads: mounts::loads::Loads,
+    logged: mounts::logged::Logged,
     /// As of the last audit.
     lag: jobs::audit::Lag,
     repair: jobs::repair::RepairState,
@@ -183,6 +184,8 @@ struct LeaderState {
     pace: jobs::pace::Pace,
     links: jobs::transfer::Links,
     garbage: jobs::garbage::GarbageState,
+    history: jobs::history::HistoryState,
+    summed: jobs::usage::Summed,
     punch: jobs::punch::PunchState,
     waiting: admin::Waiting,
     counting: admin::monitor::census::Counting,

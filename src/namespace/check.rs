@@ -9,6 +9,7 @@ mod locks;
 mod sessions;
 mod tally;
 mod tree;
+mod usage;
 
 use crate::tables::{Read, Scan, Table, TableError};
 use std::collections::BTreeMap;
@@ -69,7 +70,7 @@ pub fn check(read: &impl Read) -> Result<(), Violation> {
 /// - Volumes: an inode is in the volume of its directories or is the root of one inside it, and its bytes are in chunks
 ///   of its volume. Each open session has the present grant of its export.
 /// - History: each past row is kept by one snapshot that shows it, and each past extent has its reference.
-/// - Totals agree with the rows.
+/// - Totals, the accounts of volumes and the sums of directories agree with the rows. So do the names in the trash.
 pub fn violations(read: &impl Read) -> Vec<Violation> {
     let mut tally = Tally::new();
     pass(read, &mut tally);
@@ -80,7 +81,9 @@ pub fn violations(read: &impl Read) -> Vec<Violation> {
 }
 
 fn pass(read: &impl Read, tally: &mut Tally) {
-    for part in [tree::check, files::check, history::check, chunks::check, sessions::check] {
+    for part in
+        [tree::check, files::check, history::check, usage::check, chunks::check, sessions::check]
+    {
         let verdict = part(read, tally);
         tally.note(verdict);
     }

@@ -275,9 +275,8 @@ impl State<'_> {
     pub(super) fn forget_doomed(&mut self, server: ServerId, most: usize) -> Outcome<usize> {
         let first = |server| (server, ChunkId(0), Generation(0));
         let (from, to) = (first(server), first(ServerId(server.0 + 1)));
-        let rows = self.db.range::<Doomed>(&from, Some(&to)).take(most);
-        let doomed = rows.map(|row| row.map(|r| r.0)).collect::<Result<Vec<_>, _>>()?;
-        for key in &doomed {
+        let doomed = self.db.first_rows::<Doomed>(&from, Some(&to), most)?;
+        for (key, _) in &doomed {
             self.db.delete::<Doomed>(key)?;
         }
         Ok(doomed.len())

@@ -4,7 +4,7 @@
 //! every map of holes valid.
 
 use super::extents::{live_extents, overlapping};
-use super::files::vet_regular;
+use super::files::{Displaced, vet_regular};
 use super::history::{Then, inode_then};
 use super::state::{Inode, Outcome, State};
 use super::tables::Chunks;
@@ -44,10 +44,13 @@ impl State<'_> {
         };
         let pieces: Vec<Extent> =
             found.iter().take_while(|extent| extent.file_off < source_end).map(moved).collect();
-        if !self.has_room(&file, (op.off, end), &pieces)? {
+        let lost = self.displaced(&file, (op.off, end), &mut { usize::MAX })?;
+        if !self.has_room(&file, &lost, &pieces) {
             // A copy needs fewer extents, and puts no bytes inline that do not fit there.
             return Err(if op.source == 0 { Errno::EFBIG } else { Errno::EXDEV }.into());
         }
+        let added: u64 = pieces.iter().map(|piece| piece.len).sum();
+        self.vet_quota(file.attr.volume, [added.saturating_sub(lost.bytes), 0], 0)?;
         if op.source == 0 || guard!(CLONE_KEEPS_BYTES_UNDER_HOLE, true) {
             self.clear_range(&mut file, (op.off, end))?;
         }
@@ -100,15 +103,14 @@ impl State<'_> {
         Ok(!guard!(CLONE_SHARES_OTHER_CLASS, chunk.class != file.attr.class))
     }
 
-    /// Whether the file stays within its bounds, or at least does not grow, if these pieces replace the range.
-    fn has_room(&self, file: &Inode, range: (u64, u64), pieces: &[Extent]) -> Outcome<bool> {
-        let (fewer, freed) = self.displaced(file, range, &mut { usize::MAX })?;
+    /// Whether the file stays within its bounds, or at least does not grow, if these pieces replace what it loses.
+    fn has_room(&self, file: &Inode, lost: &Displaced, pieces: &[Extent]) -> bool {
         let is_inline = |piece: &&Extent| matches!(piece.source, Some(Source::Inline(_)));
         let added: u64 = pieces.iter().filter(is_inline).map(|piece| piece.len).sum();
         let (row, limits) = (&file.row, &self.limits);
-        let extents = (row.extents + pieces.len() as u64).saturating_sub_signed(fewer);
-        Ok(extents <= limits.extents_max.max(row.extents)
-            && row.inline_bytes + added - freed
-                <= limits.inline_total_bytes_max.max(row.inline_bytes))
+        let extents = (row.extents + pieces.len() as u64).saturating_sub_signed(lost.extents);
+        extents <= limits.extents_max.max(row.extents)
+            && row.inline_bytes + added - lost.inline
+                <= limits.inline_total_bytes_max.max(row.inline_bytes)
     }
 }

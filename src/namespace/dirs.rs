@@ -4,7 +4,7 @@
 use super::files::Content;
 use super::sessions::note_used;
 use super::state::{Inode, Outcome, State, vet_name};
-use super::tables::{Cookies, Dentries, Schedules, Volumes};
+use super::tables::{Cookies, Dentries, Volumes};
 use super::usage::Charge;
 use crate::errno::Errno;
 use crate::ids::SessionId;
@@ -15,9 +15,10 @@ use crate::posix::{RULES_MOVES, effects};
 impl State<'_> {
     // ---- entries: each is a row in `Dentries` and one in `Cookies` ----
 
-    /// Adds a name that is not in the directory yet; the caller saves the directory.
-    pub fn add_entry(&mut self, dir: &mut Inode, name: &[u8], to: &Attr) -> Outcome<()> {
-        let cookie = dir.row.next_cookie;
+    /// Adds a name that is not in the directory yet; the caller saves the directory and the inode.
+    pub fn add_entry(&mut self, dir: &mut Inode, name: &[u8], to: &mut Inode) -> Outcome<()> {
+        self.name_gained(to, (dir.id(), name))?;
+        let (to, cookie) = (&to.attr, dir.row.next_cookie);
         dir.row.next_cookie += 1;
         dir.row.entries += 1;
         let name_row = pb::CookieRow { name: name.to_vec().into() };
@@ -28,8 +29,15 @@ impl State<'_> {
 
     /// Points a name at an inode. A name that existed before keeps its cookie, so that a client that is reading the
     /// directory gets it exactly once.
-    pub fn put_entry(&mut self, dir: &Inode, name: &[u8], to: &Attr, cookie: u64) -> Outcome<()> {
-        let row = DentryRow { inode: to.inode, kind: to.kind, cookie };
+    pub fn put_entry(
+        &mut self,
+        dir: &Inode,
+        name: &[u8],
+        to: &mut Inode,
+        cookie: u64,
+    ) -> Outcome<()> {
+        self.name_gained(to, (dir.id(), name))?;
+        let row = DentryRow { inode: to.attr.inode, kind: to.attr.kind, cookie };
         Ok(self.put_row::<Dentries>(self.scope(dir), &(dir.id(), name.to_vec()), row)?)
     }
 
@@ -58,10 +66,12 @@ impl State<'_> {
         self.vet_new_inode(session, op.inode)?;
         let mut inode = self.new_inode(&dir, op)?;
         self.vet_class(op.class)?;
-        let content = Content { extents: &op.extents, epochs: &op.epochs, size: op.size };
-        let chunks = self.vet_content(SessionId(session.id), &inode, &content)?;
+        let content =
+            Content { extents: &op.extents, epochs: &op.epochs, size: op.size, logged: false };
+        let (chunks, bytes) = self.vet_content(SessionId(session.id), &inode, &content)?;
+        self.vet_quota(dir.attr.volume, [bytes, 1], 0)?;
         effects::names_changed(&mut dir.attr, i32::from(inode.is_dir()), self.at);
-        self.add_entry(&mut dir, &op.name, &inode.attr)?;
+        self.add_entry(&mut dir, &op.name, &mut inode)?;
         self.put_content(&mut inode, &content, chunks)?;
         if op.pin {
             self.pin(SessionId(session.id), &mut inode)?;
@@ -87,6 +97,7 @@ impl State<'_> {
         self.vet_new_inode(session, op.inode)?;
         self.vet_class(op.class)?;
         let mut inode = self.new_inode(&dir, op)?;
+        self.vet_quota(dir.attr.volume, [0, u64::from(!op.donor)], 0)?;
         (inode.attr.nlink, inode.row.linkable, inode.row.donor) = (0, !op.donor, op.donor);
         self.pin(SessionId(session.id), &mut inode)?;
         note_used(session, op.inode);
@@ -117,7 +128,7 @@ impl State<'_> {
         }
         effects::name_added(&mut inode.attr, self.at);
         effects::names_changed(&mut dir.attr, 0, self.at);
-        self.add_entry(&mut dir, &op.name, &inode.attr)?;
+        self.add_entry(&mut dir, &op.name, &mut inode)?;
         let attr = Some(self.save(inode)?);
         let parent = Some(self.save(dir)?);
         Ok(OpResult { attr, parent, ..OpResult::default() })
@@ -132,8 +143,9 @@ impl State<'_> {
         }
         let inode = self.inode(entry.inode)?;
         self.remove_entry(&mut dir, &op.name, &entry)?;
+        let victim =
+            self.lose_name(op.pin.then_some(session), inode, (&dir, &op.name), op.writer)?;
         effects::names_changed(&mut dir.attr, 0, self.at);
-        let victim = self.lose_name(op.pin.then_some(session), inode)?;
         let parent = Some(self.save(dir)?);
         Ok(OpResult { attr: Some(victim), parent, victim: Some(victim), ..OpResult::default() })
     }
@@ -141,7 +153,15 @@ impl State<'_> {
     /// Takes a name from a file or an empty directory. If the mount of the session `pin` may have the inode open, the
     /// same command pins it, so that it can not be purged between removal and pin (rule D6). The mount still sees an
     /// open directory, empty and with nlink 0.
-    pub fn lose_name(&mut self, pin: Option<SessionId>, mut inode: Inode) -> Outcome<Attr> {
+    pub fn lose_name(
+        &mut self,
+        pin: Option<SessionId>,
+        mut inode: Inode,
+        (dir, name): (&Inode, &[u8]),
+        writer: u32,
+    ) -> Outcome<Attr> {
+        self.name_lost(&mut inode, (dir.id(), name))?;
+        self.trash(&mut inode, (dir, name), writer)?;
         effects::name_removed(&mut inode.attr, self.at);
         // Only directories have a parent, and only one name.
         inode.row.parent = 0;
@@ -149,8 +169,9 @@ impl State<'_> {
             inode.row.last_snapshot = self.counters.newest_snapshot;
         }
         if inode.attr.volume == inode.attr.inode {
+            self.close_account(inode.attr.volume)?;
+            self.end_history(inode.attr.volume)?;
             self.delete_row::<Volumes>(self.scope(&inode), &inode.id())?;
-            self.db.delete::<Schedules>(&inode.attr.volume)?;
         }
         match pin {
             Some(session) => self.pin(session, &mut inode)?,
@@ -172,8 +193,8 @@ impl State<'_> {
         }
         self.vet_removal(&victim)?;
         self.remove_entry(&mut dir, &op.name, &entry)?;
+        let victim = self.lose_name(None, victim, (&dir, &op.name), op.writer)?;
         effects::names_changed(&mut dir.attr, -1, self.at);
-        let victim = self.lose_name(None, victim)?;
         let parent = Some(self.save(dir)?);
         Ok(OpResult { attr: Some(victim), parent, victim: Some(victim), ..OpResult::default() })
     }

@@ -306,9 +306,9 @@ impl State<'_> {
         self.unlist_if_clean(inode)
     }
 
-    /// Takes an inode out of `Orphans` if there is nothing to purge for it: it has no cuts, and a name or pin keeps it.
+    /// Takes an inode out of `Orphans` if there is nothing to purge for it: it has no cuts, and a name, a pin or the trash keeps it.
     fn unlist_if_clean(&mut self, inode: &Inode) -> Outcome<()> {
-        if inode.row.cuts == 0 && !inode.is_orphan() {
+        if inode.row.cuts == 0 && !inode.awaits_purge() {
             self.db.delete::<Orphans>(&inode.id())?;
         }
         Ok(())
@@ -325,13 +325,11 @@ impl State<'_> {
     ) -> Outcome<bool> {
         let id = inode.id();
         let (from, to) = ((id, from), (id, to));
-        let rows = self.db.range::<Extents>(&from, Some(&to));
         let most = *budget as usize + 1;
-        let mut extents =
-            rows.take(most).map(|row| row.map(|r| r.1)).collect::<Result<Vec<_>, _>>()?;
+        let mut extents = self.db.first_rows::<Extents>(&from, Some(&to), most)?;
         let done = extents.len() < most;
         extents.truncate(most - 1);
-        for extent in extents {
+        for (_, extent) in extents {
             self.drop_extent(inode, &extent)?;
             self.note_unreferenced(&extent)?;
             *budget -= 1;
@@ -343,7 +341,6 @@ impl State<'_> {
     /// just looked up its name must still find it, and a mount that has just opened it needs time to pin it. If nothing
     /// may linger now (`State::lingers`), the inode is freed at once, as far as the command's budget allows.
     pub fn save_or_free(&mut self, mut inode: Inode) -> Outcome<Attr> {
-        let attr = inode.attr;
         if !inode.is_orphan() {
             return self.save(inode);
         }
@@ -352,7 +349,18 @@ impl State<'_> {
             self.db.put::<Orphans>(&inode.id(), &pb::EmptyRow {})?;
             return self.save(inode);
         }
-        let budget = self.purge_budget;
+        self.free(inode)
+    }
+
+    /// Frees an inode that is gone, as far as the command's budget allows, unless the trash keeps it.
+    pub fn free(&mut self, mut inode: Inode) -> Outcome<Attr> {
+        if inode.row.trashed > 0 {
+            self.free_locks(inode.id())?;
+            self.unlist_if_clean(&inode)?;
+            return self.save(inode);
+        }
+        self.weigh(&mut inode)?;
+        let (attr, budget) = (inode.attr, self.purge_budget);
         let freed = self.free_all(&mut inode, budget)?;
         self.purge_budget -= freed;
         // An inode with cuts is in `Orphans` already.
@@ -419,7 +427,7 @@ impl State<'_> {
     }
 
     /// One bounded step of purging. It frees an inode that has neither name nor pin; if the inode lingers, only when
-    /// the command says so. Of any other inode it frees the extents under its cuts. Returns how many rows it freed;
+    /// the command says so, and not while the trash keeps it. Of any other inode it frees the extents under its cuts. Returns how many rows it freed;
     /// ENOENT if there is nothing to purge for this inode.
     pub fn purge_inode(&mut self, cmd: &pb::PurgeInodeCmd) -> Outcome<u64> {
         let id = InodeId(cmd.inode);
@@ -428,8 +436,13 @@ impl State<'_> {
         let row = self.db.get::<Inodes>(&id)?.ok_or(Errno::ENOENT)?;
         let mut inode = Inode::from_row(row);
         let max = cmd.max_extents.clamp(1, self.limits.purge_extents.max(1));
-        if inode.is_gone() || inode.row.lingers && cmd.lingering {
+        if inode.row.lingers && cmd.lingering {
             inode.row.lingers = false;
+            self.free_locks(id)?;
+        }
+        if inode.is_gone()
+            && (inode.row.trashed == 0 || !crate::guard!(TRASHED_FILE_IS_PURGED, true))
+        {
             let freed = self.free_all(&mut inode, max)?;
             if !self.remove_if_empty(&inode, true)? {
                 self.save(inode)?;

@@ -1,6 +1,6 @@
 //! Content and attributes of inodes: commits of extents, and setattr (truncation, chmod, chown, times).
 
-use super::extents::{end_of, overlapping};
+use super::extents::{end_of, live_extents, overlapping};
 use super::state::{Inode, Outcome, State};
 use super::tables::{Chunks, Deletable, Xattrs};
 use crate::errno::Errno;
@@ -8,10 +8,11 @@ use crate::guard;
 use crate::ids::{ChunkId, SessionId};
 use crate::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, FILE_BYTES_MAX};
 use crate::pb::{
-    self, ChunkEpoch, ChunkRange, ChunkState, CommitOp, Extent, FileKind, OpResult, SetattrOp,
-    extent::Source,
+    self, ChunkEpoch, ChunkRange, ChunkState, CommitOp, Extent, FileKind, OpResult, RewriteOp,
+    SetattrOp, extent::Source,
 };
-use crate::posix::{RULES_APPENDS, RULES_MOVES, effects};
+use crate::posix::rewrites::{LOGGED_FACTOR, REWRITTEN_MAX, fingerprint};
+use crate::posix::{RULES_APPENDS, RULES_MOVES, RULES_REWRITES, clip, effects};
 use crate::tables::Read;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -21,6 +22,8 @@ const CAPABILITY: &[u8] = b"security.capability";
 /// Most extents that one operation may replace, as a multiple of those that one purge may free (rule A9). A file that
 /// was written in small pieces has so many extents that replacing all of them at once would hold up other operations.
 const REPLACED_PER_PURGE: usize = 8;
+/// A file may have one more extent for so many of its bytes, so that no writes of whole sectors meet the limit.
+const SECTOR_BYTES: u64 = 512;
 
 /// The extents that an operation makes part of a file.
 pub(super) struct Content<'a> {
@@ -29,13 +32,25 @@ pub(super) struct Content<'a> {
     pub epochs: &'a [ChunkEpoch],
     /// The file is at least this long afterwards.
     pub size: u64,
+    /// The client will move the inline pieces into a chunk (rule A12).
+    pub logged: bool,
+}
+
+/// What a file loses when a range of it is cleared.
+#[derive(Default)]
+pub(super) struct Displaced {
+    /// Negative if an extent is split.
+    pub extents: i64,
+    pub bytes: u64,
+    /// Those of the bytes that are inline.
+    pub inline: u64,
 }
 
 /// The rows of the chunks that checked content refers to, by chunk.
 pub(super) type ContentChunks = BTreeMap<u64, pb::Chunk>;
 
 impl State<'_> {
-    /// Checks whether the content may become part of the file.
+    /// Checks whether the content may become part of the file. Returns its chunks, and by how many bytes the file grows.
     ///
     /// - EINVAL: the extents are malformed, out of order, or overlap.
     /// - EFBIG: the file would be too long, or have too many extents or too much inline content.
@@ -46,8 +61,8 @@ impl State<'_> {
         session: SessionId,
         inode: &Inode,
         content: &Content<'_>,
-    ) -> Outcome<ContentChunks> {
-        let mut chunks = ContentChunks::new();
+    ) -> Outcome<(ContentChunks, u64)> {
+        let (mut chunks, mut grown) = (ContentChunks::new(), 0);
         let mut end = 0;
         let mut inline = inode.row.inline_bytes;
         let mut extents = inode.row.extents;
@@ -72,9 +87,10 @@ impl State<'_> {
                     self.vet_range(session, content.epochs, (range, extent.len), &mut chunks)?;
                 }
             }
-            let (fewer, freed) = self.displaced(inode, (extent.file_off, end), &mut replaceable)?;
-            extents = (extents + 1).saturating_sub_signed(fewer);
-            inline -= freed;
+            let lost = self.displaced(inode, (extent.file_off, end), &mut replaceable)?;
+            extents = (extents + 1).saturating_sub_signed(lost.extents);
+            inline -= lost.inline;
+            grown += extent.len - lost.bytes;
         }
         // A ticket opens a whole replica, so a chunk holds bytes of one volume only.
         if guard!(
@@ -83,35 +99,48 @@ impl State<'_> {
         ) {
             return Err(Errno::EXDEV.into());
         }
-        let too_big = end.max(content.size) > FILE_BYTES_MAX
-            || inline > self.limits.inline_total_bytes_max
-            || extents > self.limits.extents_max;
-        if too_big { Err(Errno::EFBIG.into()) } else { Ok(chunks) }
+        let (inline_max, extents_max) = self.room_of(inode, content.logged, grown);
+        let too_big =
+            end.max(content.size) > FILE_BYTES_MAX || inline > inline_max || extents > extents_max;
+        if too_big { Err(Errno::EFBIG.into()) } else { Ok((chunks, grown)) }
     }
 
-    /// How many extents and how many inline bytes the inode loses when `[from, to)` is cleared. The number of
-    /// extents is negative if that splits one. Each replaced extent is subtracted from `replaceable`; E2BIG if
+    /// The most inline bytes and extents that the file may have when it has grown by so many bytes.
+    fn room_of(&self, inode: &Inode, logged: bool, grown: u64) -> (u64, u64) {
+        let (inline, extents) = (self.limits.inline_total_bytes_max, self.limits.extents_max);
+        if self.rules < RULES_REWRITES {
+            return (inline, extents);
+        }
+        let inline = inline.saturating_mul(if logged { LOGGED_FACTOR } else { 1 });
+        let extents = extents.saturating_add((inode.attr.allocated + grown) / SECTOR_BYTES);
+        // The pieces that one writer has logged must not stop the commits of another.
+        let kept = if guard!(LOGGED_BYTES_STOP_WRITERS, true) { inode.row.inline_bytes } else { 0 };
+        (inline.max(kept), extents)
+    }
+
+    /// What the inode loses when `[from, to)` is cleared. Each replaced extent is subtracted from `replaceable`; E2BIG if
     /// that does not suffice.
     pub fn displaced(
         &self,
         inode: &Inode,
         (from, to): (u64, u64),
         replaceable: &mut usize,
-    ) -> Outcome<(i64, u64)> {
-        let (mut fewer, mut inline) = (0, 0);
+    ) -> Outcome<Displaced> {
+        let mut lost = Displaced::default();
         if inode.row.extents == 0 {
-            return Ok((0, 0));
+            return Ok(lost);
         }
         let most = replaceable.saturating_add(1);
         for extent in overlapping(self.db, inode.id(), (from, to), most)? {
             *replaceable = replaceable.checked_sub(1).ok_or(Errno::E2BIG)?;
             let remains = i64::from(extent.file_off < from) + i64::from(end_of(&extent) > to);
-            fewer += 1 - remains;
+            let bytes = end_of(&extent).min(to) - extent.file_off.max(from);
+            (lost.extents, lost.bytes) = (lost.extents + 1 - remains, lost.bytes + bytes);
             if matches!(extent.source, Some(Source::Inline(_))) {
-                inline += end_of(&extent).min(to) - extent.file_off.max(from);
+                lost.inline += bytes;
             }
         }
-        Ok((fewer, inline))
+        Ok(lost)
     }
 
     /// Refuses a range of a chunk unless this session opened the chunk, and the chunk is either sealed with the range
@@ -211,10 +240,51 @@ impl State<'_> {
         ) {
             return Err(Errno::EAGAIN.into());
         }
-        let content = Content { extents: &op.extents, epochs: &op.epochs, size: op.size_at_least };
-        let chunks = self.vet_content(session, &inode, &content)?;
+        let (size, logged) = (op.size_at_least, op.logged);
+        let content = Content { extents: &op.extents, epochs: &op.epochs, size, logged };
+        let (chunks, bytes) = self.vet_content(session, &inode, &content)?;
+        if inode.weight().volume.is_some() {
+            self.vet_quota(inode.attr.volume, [bytes, 0], op.promised)?;
+        }
         self.put_content(&mut inode, &content, chunks)?;
         self.save_content(inode, op)
+    }
+
+    /// Points ranges whose content is still what the client has read at its copies of them (rule A12). What other mounts have
+    /// cached or hold stays right, so they get no notice and no recall.
+    ///
+    /// EPERM: the file has privileges, which it would keep if a client lied about the content.
+    pub fn rewrite(&mut self, session: SessionId, op: &RewriteOp) -> Outcome<OpResult> {
+        let mut inode = self.inode(op.inode)?;
+        vet_regular(&inode)?;
+        let is_stored = |extent: &Extent| matches!(extent.source, Some(Source::Chunk(_)));
+        let is_valid = op.extents.len() == op.was.len() && op.extents.iter().all(is_stored);
+        if self.rules < RULES_REWRITES || !is_valid || op.was.len() > REWRITTEN_MAX {
+            return Err(Errno::EINVAL.into());
+        }
+        let has_capabilities = inode.row.xattrs > 0
+            && self.db.contains::<Xattrs>(&(inode.id(), CAPABILITY.to_vec()))?;
+        if has_capabilities || effects::without_privileges(inode.attr.mode) != inode.attr.mode {
+            return Err(Errno::EPERM.into());
+        }
+        let mut readable = self.limits.purge_extents.max(1) as usize * REPLACED_PER_PURGE;
+        let (mut extents, mut covered) = (Vec::new(), 0);
+        for (nth, (new, was)) in op.extents.iter().zip(&op.was).enumerate() {
+            let (from, to) = (new.file_off, new.file_off.saturating_add(new.len));
+            let found = live_extents(self.db, &inode, (from, to), readable + 1)?;
+            readable = readable.checked_sub(found.len()).ok_or(Errno::E2BIG)?;
+            let found: Vec<Extent> = found.iter().map(|old| clip(old, from, to)).collect();
+            let is_whole = found.iter().map(|old| old.len).sum::<u64>() == new.len;
+            if is_whole && guard!(REWRITE_REPLACES_NEWER_DATA, fingerprint(&found) == *was) {
+                extents.push(new.clone());
+                covered |= 1 << nth;
+            }
+        }
+        let content = Content { extents: &extents, epochs: &op.epochs, size: 0, logged: false };
+        let (chunks, _) = self.vet_content(session, &inode, &content)?;
+        self.put_content(&mut inode, &content, chunks)?;
+        self.save(inode)?;
+        Ok(OpResult { covered, ..OpResult::default() })
     }
 
     /// Saves a file whose extents have changed, with the size, times and privileges that this commit gives it.
@@ -296,6 +366,7 @@ fn anchor(inode: &mut Inode, op: &CommitOp) -> CommitOp {
         kill_priv: op.kill_priv,
         mtime_ns: op.mtime_ns,
         keep_mtime: op.keep_mtime,
+        promised: op.promised,
         ..CommitOp::default()
     }
 }

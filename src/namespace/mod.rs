@@ -40,7 +40,7 @@ mod volumes;
 mod xattrs;
 
 pub use check::{VIOLATIONS_MAX, Violation, check, violations};
-pub use history::{SNAPSHOTS_MAX, query_past, snapshots_of};
+pub use history::{MARKS, SNAPSHOTS_MAX, history_of, query_past, snapshots_of};
 pub use holes::{dead_ranges, hole_unit, next_holes};
 pub use leases::holder;
 pub use locks::{has_wanted_lock, sessions_in_the_way};
@@ -49,6 +49,7 @@ pub use query::{chunk_info, cluster, query, query_by, query_settled, time_ns};
 pub use regions::{EPOCHS, first_id};
 pub use servers::DEFAULT_CLASS;
 pub use state::apply_limits;
+pub use usage::{account, is_limited, quotas};
 
 use crate::errno::Errno;
 use crate::ids::{LogIndex, Term};
@@ -175,6 +176,7 @@ impl State<'_> {
                 return self.raise_acls(*volume, pb::Acls::Allowed).map(|()| None);
             }
             Kind::Snapshot(cmd) => Reply::Id(self.snapshot(cmd)?),
+            Kind::Usage(cmd) => Reply::Id(self.usage(cmd)?),
             Kind::Upkeep(cmd) => return self.upkeep(cmd).map(|()| None),
             Kind::InheritReplicas(cmd) => Reply::Id(self.inherit_replicas(cmd)?),
             Kind::Monitor(cmd) => return self.monitor(cmd).map(|()| None),

@@ -7,15 +7,16 @@ use super::state::{Fault, Inode, Outcome, dir, inode};
 use super::tables::{
     Chunks, Classes, Cluster, Cookies, Counters, Dentries, Inodes, Servers, Xattrs,
 };
+use super::usage::{statfs, sum_below};
 use super::xattrs::vet_xattr_name;
 use crate::errno::Errno;
 use crate::ids::{ChunkId, InodeId, ServerId, SessionId};
 use crate::pb::{
     self, ChunkInfo, ChunksResult, ClassesResult, DirEntry, Extent, ExtentsResult, FileKind,
-    NamesResult, QueryResult, ReaddirResult, ServerAddr, ServerState, StatfsResult, extent::Source,
-    query, query_result,
+    NamesResult, QueryResult, ReaddirResult, ServerAddr, ServerState, extent::Source, query,
+    query_result,
 };
-use crate::posix::{RULES_LOCAL_LOCKS, acl};
+use crate::posix::{RULES_LOCAL_LOCKS, SUMS, acl};
 use crate::tables::{Read, TableError};
 use std::collections::BTreeMap;
 
@@ -47,7 +48,7 @@ impl Asker {
 }
 
 /// Answers one query of an administrator from the view. Two things that the tables do not know are left to the master:
-/// which chunkservers are alive (here all that are not dead or removed), and `free_bytes` and `total_bytes` of statfs.
+/// which chunkservers are alive (here all that are not dead or removed), and the free bytes of statfs.
 pub fn query(read: &impl Read, query: &pb::Query) -> Result<QueryResult, TableError> {
     answer_to(Asker::Administrator, read, query)
 }
@@ -136,7 +137,7 @@ fn answer(
         Query::Listxattr(q) => {
             Answer::Names(listxattr(read, &asker.inode(read, InodeId(q.inode))?)?)
         }
-        Query::Statfs(_) => Answer::Statfs(statfs(read)?),
+        Query::Statfs(q) => Answer::Statfs(statfs(read, InodeId(q.inode))?),
         Query::Chunks(q) => Answer::Chunks(chunks(read, q)?),
         Query::Classes(_) => Answer::Classes(classes(read)?),
         Query::Lock(q) => Answer::Lock(lock(asker, read, q)?),
@@ -268,6 +269,10 @@ fn getxattr(asker: Asker, read: &impl Read, q: &pb::GetxattrQuery) -> Outcome<by
         let value = if q.name == acl::ACCESS { inode.row.acl } else { inode.row.default_acl };
         return if value.is_empty() { Err(Errno::ENODATA.into()) } else { Ok(value) };
     }
+    if q.name == SUMS {
+        let pb::SumRow { size, bytes, inodes } = sum_below(read, &inode)?;
+        return Ok(format!("{size} {bytes} {inodes}").into());
+    }
     if inode.row.xattrs == 0 {
         return Err(Errno::ENODATA.into());
     }
@@ -284,13 +289,6 @@ fn listxattr(read: &impl Read, inode: &Inode) -> Outcome<NamesResult> {
     let rows = read.range::<Xattrs>(&from, Some(&to));
     let names = rows.map(|row| row.map(|(key, _)| key.1.into())).collect::<Result<_, _>>()?;
     Ok(NamesResult { names })
-}
-
-fn statfs(read: &impl Read) -> Outcome<StatfsResult> {
-    let counters = read.get::<Counters>(&0)?.unwrap_or_default();
-    // The number of inodes has no bound, but statfs(2) wants one.
-    let max_inodes = u64::from(u32::MAX).max(counters.inodes * 2);
-    Ok(StatfsResult { inodes: counters.inodes, max_inodes, ..StatfsResult::default() })
 }
 
 fn chunks(read: &impl Read, q: &pb::ChunksQuery) -> Outcome<ChunksResult> {

@@ -45,7 +45,7 @@ impl State<'_> {
         }
         vet_name(&op.name)?;
         vet_name(&op.new_name)?;
-        let source = self.side(&old, &op.name, true)?.ok_or(Errno::ENOENT)?;
+        let mut source = self.side(&old, &op.name, true)?.ok_or(Errno::ENOENT)?;
         let target = self.side(&new, &op.new_name, exchange)?;
         if op.flags == NOREPLACE && target.is_some() {
             return Err(Errno::EEXIST.into());
@@ -70,9 +70,11 @@ impl State<'_> {
             vet_links(&source, target.as_ref(), (&old, &new), exchange)?;
         }
         let whiteout = self.vet_whiteout(session, op, &old)?;
+        self.vet_quota(old.attr.volume, [0, whiteout.is_some().into()], 0)?;
         let mut dirs = Dirs { old, new: across.then_some(new) };
         let target_is_dir = target.as_ref().is_some_and(|target| target.inode.is_dir());
         let subdirs = effects::moved_subdirs((source.inode.is_dir(), target_is_dir), exchange);
+        self.name_lost(&mut source.inode, (dirs.old.id(), &op.name))?;
         let (attr, victim) = match target {
             Some(target) if exchange => self.exchange(&mut dirs, source, target)?,
             Some(target) => {
@@ -81,8 +83,8 @@ impl State<'_> {
             }
             None => (self.move_to(&mut dirs, source, &op.new_name)?, None),
         };
-        if let Some(whiteout) = whiteout {
-            self.add_entry(&mut dirs.old, &op.name, &whiteout.attr)?;
+        if let Some(mut whiteout) = whiteout {
+            self.add_entry(&mut dirs.old, &op.name, &mut whiteout)?;
             note_used(session, whiteout.attr.inode);
             self.charge(Charge::InodeMade);
             self.save_new(whiteout)?;
@@ -183,8 +185,9 @@ impl State<'_> {
     ) -> Outcome<(Attr, Option<Attr>)> {
         let new_dir = dirs.new_dir().id();
         let old_dir = dirs.old.id();
-        self.put_entry(dirs.new_dir(), &target.name, &source.inode.attr, target.entry.cookie)?;
-        self.put_entry(&dirs.old, &source.name, &target.inode.attr, source.entry.cookie)?;
+        self.name_lost(&mut target.inode, (new_dir, &target.name))?;
+        self.put_entry(dirs.new_dir(), &target.name, &mut source.inode, target.entry.cookie)?;
+        self.put_entry(&dirs.old, &source.name, &mut target.inode, source.entry.cookie)?;
         source.inode.moved(new_dir);
         target.inode.moved(old_dir);
         self.at.touch(&mut source.inode.attr);
@@ -203,10 +206,10 @@ impl State<'_> {
     ) -> Outcome<(Attr, Option<Attr>)> {
         self.remove_entry(&mut dirs.old, &source.name, &source.entry)?;
         let new_dir = dirs.new_dir().id();
-        self.put_entry(dirs.new_dir(), &target.name, &source.inode.attr, target.entry.cookie)?;
+        self.put_entry(dirs.new_dir(), &target.name, &mut source.inode, target.entry.cookie)?;
         source.inode.moved(new_dir);
         self.at.touch(&mut source.inode.attr);
-        let victim = self.lose_name(pin, target.inode)?;
+        let victim = self.lose_name(pin, target.inode, (dirs.new_dir(), &target.name), 0)?;
         Ok((self.save(source.inode)?, Some(victim)))
     }
 
@@ -215,7 +218,7 @@ impl State<'_> {
         let new_dir = dirs.new_dir().id();
         source.inode.moved(new_dir);
         self.at.touch(&mut source.inode.attr);
-        self.add_entry(dirs.new_dir(), new_name, &source.inode.attr)?;
+        self.add_entry(dirs.new_dir(), new_name, &mut source.inode)?;
         self.save(source.inode)
     }
 }

@@ -25,6 +25,9 @@ impl State<'_> {
     pub(super) fn vet_rights(&self, grant: &Grant, op: &Op, by_root: bool) -> Outcome<()> {
         match op {
             Op::MakeVolume(_) => return Err(Errno::EPERM.into()),
+            Op::Reserve(op) if grant.read_only || !grant.covers(self.db, op.volume)? => {
+                return Err(Errno::ESTALE.into());
+            }
             // These only give up what the session has.
             Op::Unpin(_) | Op::Unlock(_) | Op::Release(_) => return Ok(()),
             _ if grant.is_full() => return Ok(()),
@@ -91,6 +94,7 @@ impl State<'_> {
             (Op::Link(op), _) => user.may_link(&attr(op.inode)?),
             (Op::Setattr(op), _) => user.may_set(&attr(op.inode)?, op),
             (Op::Commit(op), _) => user.may_use(&attr(op.inode)?, WRITE),
+            (Op::Rewrite(op), _) => user.may_use(&attr(op.inode)?, WRITE),
             (Op::Clone(op), _) => {
                 if op.source != 0 {
                     user.may_use(&self.source(op)?.guarded(), READ)?;
@@ -103,7 +107,7 @@ impl State<'_> {
             // The permissions of the directories were checked above.
             (Op::Create(_) | Op::Unlink(_) | Op::Rmdir(_) | Op::Rename(_), _) => Ok(()),
             (Op::Pin(_) | Op::Unpin(_) | Op::Lock(_) | Op::Unlock(_), _) => Ok(()),
-            (Op::SetLocks(_), _) => Ok(()),
+            (Op::SetLocks(_) | Op::Reserve(_), _) => Ok(()),
             (Op::Hold(_), User::Mapped(_)) | (Op::Release(_) | Op::MakeVolume(_), _) => Ok(()),
             (Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_), _) => Ok(()),
         }?)
@@ -130,6 +134,13 @@ pub fn query_within(
         && lookup.name == ".."
     {
         lookup.name = Bytes::from_static(b".");
+    }
+    if let Some(Query::Statfs(asked)) = &mut query.query {
+        let volume =
+            settle(inode(read, InodeId(asked.inode)))?.map_or(0, |found| found.attr.volume);
+        if !grant.covers(read, volume)? {
+            asked.inode = grant.volume;
+        }
     }
     let mut result = query_by(session, read, &query)?;
     match &mut result.result {
@@ -213,7 +224,12 @@ fn may_have_bytes(user: User, read: &impl Read, file: InodeId) -> Result<bool, T
     Ok(settle(inode(read, file))?.is_ok_and(|file| user.may_have_bytes(&file.guarded())))
 }
 
-fn vet_query(grant: &Grant, read: &impl Read, query: &Query, by_root: bool) -> Outcome<()> {
+pub(super) fn vet_query(
+    grant: &Grant,
+    read: &impl Read,
+    query: &Query,
+    by_root: bool,
+) -> Outcome<()> {
     let Some(id) = subject(query) else { return Ok(()) };
     let attr = inode(read, id)?.guarded();
     refuse_if(guard!(OTHER_VOLUME_QUERIED, !grant.covers(read, attr.volume)?), Errno::ESTALE)?;

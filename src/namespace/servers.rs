@@ -47,6 +47,10 @@ impl State<'_> {
         self.counters.next_inode = self.counters.next_inode.max(ROOT.get() + 1);
         self.put_class_row(0, DEFAULT_CLASS, cmd.default_layout, (None, None))?;
         self.make_root()?;
+        self.counters.counted = self.rules >= crate::posix::RULES_QUOTAS;
+        if self.rules >= crate::posix::RULES_TRASH {
+            self.set_history(0, cmd.history)?;
+        }
         if self.rules >= crate::posix::RULES_ACLS {
             self.raise_acls(0, pb::Acls::Allowed)?;
         }
@@ -67,7 +71,7 @@ impl State<'_> {
             ..Attr::default()
         };
         let row = InodeRow { parent: ROOT.get(), next_cookie: FIRST_COOKIE, ..InodeRow::default() };
-        self.save(Inode { attr, row })?;
+        self.save(Inode::from_row(InodeRow { attr: Some(attr), ..row }))?;
         self.charge(Charge::InodeMade);
         Ok(())
     }
@@ -220,10 +224,10 @@ impl State<'_> {
     }
 
     /// The first `most` chunks with a replica on the server.
-    fn chunks_on(&self, id: ServerId, most: usize) -> Outcome<Vec<ChunkId>> {
+    fn chunks_on(&mut self, id: ServerId, most: usize) -> Outcome<Vec<ChunkId>> {
         let (from, to) = ((id, ChunkId(0)), (ServerId(id.0 + 1), ChunkId(0)));
-        let rows = self.db.range::<ServerChunks>(&from, Some(&to)).take(most);
-        Ok(rows.map(|row| row.map(|((_, chunk), _)| chunk)).collect::<Result<_, _>>()?)
+        let rows = self.db.first_rows::<ServerChunks>(&from, Some(&to), most)?;
+        Ok(rows.into_iter().map(|((_, chunk), _)| chunk).collect())
     }
 
     /// Creates a storage class. Repeating the command changes nothing; EEXIST if the name has another layout. For the

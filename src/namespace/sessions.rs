@@ -133,6 +133,7 @@ impl State<'_> {
         if self.rules >= RULES_LEASES && !session.leases {
             self.counters.old_sessions -= 1;
         }
+        self.end_allowances(id)?;
         let kept = session.acked_seq + 1..=session.last_seq;
         for seq in kept {
             self.db.delete::<Replies>(&(id, Seq(seq)))?;
@@ -296,6 +297,7 @@ impl State<'_> {
             op::Op::Rename(op) => self.rename(session, op),
             op::Op::Setattr(op) => self.setattr(op),
             op::Op::Commit(op) => self.commit(id, op),
+            op::Op::Rewrite(op) => self.rewrite(id, op),
             op::Op::Clone(op) => self.clone_range(op),
             op::Op::Setxattr(op) => self.setxattr(op),
             op::Op::Removexattr(op) => self.removexattr(op),
@@ -307,6 +309,7 @@ impl State<'_> {
             op::Op::Lock(op) => self.lock(id, op),
             op::Op::Unlock(op) => self.unlock(id, op),
             op::Op::SetLocks(op) => self.set_locks(id, op),
+            op::Op::Reserve(op) => self.reserve(op),
             op::Op::Hold(op) => self.hold(op),
             op::Op::Release(op) => self.release(op),
             op::Op::MakeVolume(op) => self.make_volume(op),
@@ -406,10 +409,10 @@ impl State<'_> {
     }
 
     /// The first `most` inodes that the session pins.
-    fn pinned_by(&self, session: SessionId, most: usize) -> Outcome<Vec<InodeId>> {
+    fn pinned_by(&mut self, session: SessionId, most: usize) -> Outcome<Vec<InodeId>> {
         let (from, to) = ((session, InodeId(0)), (SessionId(session.0 + 1), InodeId(0)));
-        let rows = self.db.range::<SessionPins>(&from, Some(&to)).take(most);
-        Ok(rows.map(|row| row.map(|(key, _)| key.1)).collect::<Result<_, _>>()?)
+        let rows = self.db.first_rows::<SessionPins>(&from, Some(&to), most)?;
+        Ok(rows.into_iter().map(|(key, _)| key.1).collect())
     }
 
     // ---- chunks of a session ----

@@ -1,8 +1,9 @@
 //! The state in which one command is applied: the tables, the counters, and the command's time and log position.
 
-use super::history::{Scope, Stamped};
+use super::history::{Scope, Stamped, Version};
 use super::leases::open_sessions;
 use super::tables::{Classes, Cluster, Counters, Dentries, Inodes};
+use super::usage::{Ledger, Weight};
 use crate::errno::Errno;
 use crate::ids::{InodeId, LogIndex, SessionId, Term};
 use crate::limits::{Limits, NAME_BYTES_MAX};
@@ -52,11 +53,15 @@ pub(super) fn settle<T>(outcome: Outcome<T>) -> Result<Result<T, Errno>, TableEr
 pub(super) struct Inode {
     pub attr: Attr,
     pub row: InodeRow,
+    /// How it counts in the tables.
+    pub was: Weight,
 }
 
 impl Inode {
     pub fn from_row(mut row: InodeRow) -> Inode {
-        Inode { attr: row.attr.take().unwrap_or_default(), row }
+        let inode =
+            Inode { attr: row.attr.take().unwrap_or_default(), row, was: Weight::default() };
+        Inode { was: inode.weight(), ..inode }
     }
 
     /// The attributes, and the row with them in it.
@@ -76,9 +81,14 @@ impl Inode {
         Guarded { attr: self.attr, acl: self.row.acl }
     }
 
-    /// Whether the inode has neither a name nor a pin, and so waits to be purged.
+    /// Whether the inode has neither a name nor a pin.
     pub fn is_orphan(&self) -> bool {
         self.attr.nlink == 0 && self.row.pins == 0
+    }
+
+    /// Whether the inode is an orphan that lingers, or that the trash does not keep.
+    pub fn awaits_purge(&self) -> bool {
+        self.is_orphan() && (self.row.lingers || self.row.trashed == 0)
     }
 
     /// Whether the inode is an orphan that does not linger. Clients get ESTALE for it.
@@ -171,6 +181,7 @@ pub(super) struct State<'a> {
     pub sealed: Vec<u64>,
     /// The last result of [`State::keeper`]. Successive rows mostly have the same scope.
     pub last_keeper: Option<(Scope, u64)>,
+    pub ledger: Ledger,
     /// The directory that was saved last, until its row is written. Successive operations often change the same
     /// directory, and then its row is written only once.
     unwritten: Option<Inode>,
@@ -220,6 +231,7 @@ impl<'a> State<'a> {
             granted: Vec::new(),
             sealed: Vec::new(),
             last_keeper: None,
+            ledger: Ledger::default(),
             unwritten: None,
         })
     }
@@ -227,6 +239,7 @@ impl<'a> State<'a> {
     /// Writes what is left to write at the end of the command.
     pub fn store(mut self) -> Result<(), TableError> {
         self.write_dir()?;
+        self.write_ledger()?;
         self.db.put::<Counters>(&0, &self.counters)
     }
 
@@ -258,7 +271,8 @@ impl<'a> State<'a> {
     }
 
     /// Saves the inode; returns its attributes.
-    pub fn save(&mut self, inode: Inode) -> Outcome<Attr> {
+    pub fn save(&mut self, mut inode: Inode) -> Outcome<Attr> {
+        self.weigh(&mut inode)?;
         let attr = inode.attr;
         if !inode.is_dir() {
             self.write(inode)?;
@@ -273,13 +287,21 @@ impl<'a> State<'a> {
     /// Writes the inode's row at once.
     pub fn write(&mut self, inode: Inode) -> Result<(), TableError> {
         let (scope, id, (_, row)) = (self.scope(&inode), inode.id(), inode.into_row());
-        // No snapshot shows leases and pins, so reading a file makes no version.
+        // No snapshot shows leases, pins and where an inode counts, so reading a file makes no version.
         if self.keeper(scope)? > 0
             && let Some(mut old) = self.db.get::<Stamped<Inodes>>(&id)?
         {
             (old.row.holder, old.row.pins) = (row.holder, row.pins);
+            (old.row.home, old.row.charged, old.row.trashed) = (row.home, row.charged, row.trashed);
             if old.row == row {
                 return self.db.put::<Stamped<Inodes>>(&id, &old);
+            }
+            // A row that was written since the last snapshot is in none.
+            if old.since >= self.keeper(scope)? {
+                return self.db.put::<Stamped<Inodes>>(
+                    &id,
+                    &Version { since: self.counters.newest_snapshot, row },
+                );
             }
         }
         self.put_row::<Inodes>(scope, &id, row)
@@ -298,7 +320,8 @@ impl<'a> State<'a> {
     }
 
     /// Writes the row of an inode that has none yet; returns its attributes.
-    pub fn save_new(&mut self, inode: Inode) -> Outcome<Attr> {
+    pub fn save_new(&mut self, mut inode: Inode) -> Outcome<Attr> {
+        self.weigh(&mut inode)?;
         let (attr, row) = inode.into_row();
         self.insert_row::<Inodes>(&InodeId(attr.inode), row)?;
         Ok(attr)

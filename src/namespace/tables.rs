@@ -128,4 +128,22 @@ tables! {
     Past = 50: Vec<u8> => pb::PastRow;
     /// (snapshot, serial) -> a row of `Past` that this snapshot keeps. No newer one shows the row.
     Kept = 51: (u64, u64) => pb::KeptRow;
+    /// (directory, time in nanoseconds) -> a name that was removed from it. No two names have the same time.
+    Trash = 52: (InodeId, u64) => pb::TrashRow;
+    /// The times in `Trash` -> their directories.
+    Removals = 53: u64 => pb::IdRow;
+    /// One row, key 0: which names leave the trash.
+    Expiry = 54: u64 => pb::ExpiryRow;
+    /// (volume, 0) -> what it uses and may use. The second number is free for the quotas of users.
+    Accounts = 55: (u64, u64) => pb::AccountRow;
+    /// (session, volume) -> what the session may add although others fill the quota.
+    Allowances = 56: (SessionId, u64) => pb::Amount;
+    /// Directory -> what lies below it, as far as that was summed up.
+    Sums = 57: InodeId => pb::SumRow;
+    /// Directory -> changes that its row in `Sums`, and those above, still lack.
+    Unsummed = 58: InodeId => pb::SumRow;
+    /// (file, directory) -> how many names it has there, without the one in its home.
+    Links = 59: (InodeId, InodeId) => pb::LinksRow;
+    /// One row, key 0, while the names of an upgraded cluster are being counted.
+    Census = 60: u64 => pb::CensusRow;
 }

@@ -9,6 +9,7 @@ mod files;
 mod leases;
 mod locks;
 mod monitor;
+mod rewrites;
 mod rules;
 mod sessions;
 mod snapshots;
@@ -63,6 +64,7 @@ impl Rig {
             servers: Vec::new(),
         };
         rig.ask(Kind::InitCluster(pb::InitClusterCmd {
+            history: 0,
             cluster: vec![7; 16].into(),
             default_layout: Some(Layout { data: 1, parity: 1 }),
             cluster_epoch: 0,
@@ -194,7 +196,7 @@ impl Rig {
     }
 
     pub fn unlink(&mut self, parent: u64, name: &str, pin: bool) -> Result<OpResult, Errno> {
-        self.op(Op::Unlink(pb::UnlinkOp { parent, name: name.to_owned().into(), pin }))
+        self.op(Op::Unlink(pb::UnlinkOp { parent, name: name.to_owned().into(), pin, writer: 0 }))
     }
 
     pub fn rename(

@@ -1,14 +1,65 @@
-//! Counts the inodes and bytes that files use.
+//! Counts the inodes and bytes that files use: all that the tables hold, those of each volume, and those below each directory.
 
-use super::state::State;
+mod accounts;
+mod sums;
 
-/// A change of what is used.
+pub(super) use accounts::statfs;
+pub use accounts::{account, is_limited, quotas};
+pub(super) use sums::{is_counted, sum_below};
+
+use super::state::{Inode, Outcome, State};
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::pb::{self, usage_cmd::Kind};
+use crate::posix::RULES_QUOTAS;
+use crate::tables::TableError;
+use std::collections::BTreeMap;
+
+/// A change of what the tables hold.
 #[derive(Clone, Copy)]
 pub(super) enum Charge {
     InodeMade,
     InodeFreed,
     BytesAdded(u64),
     BytesFreed(u64),
+}
+
+/// The rows that many operations of a command change. Each is written once, at the command's end.
+#[derive(Default)]
+pub(super) struct Ledger {
+    /// `None` for a volume that was removed.
+    accounts: BTreeMap<u64, Option<accounts::Account>>,
+    /// To be added to the rows of `Unsummed`.
+    unsummed: BTreeMap<InodeId, pb::SumRow>,
+}
+
+/// Where an inode counts, and with how much.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Weight {
+    /// The volume that pays for it.
+    pub volume: Option<u64>,
+    pub home: u64,
+    pub own: pb::SumRow,
+    pub is_named: bool,
+    /// Only the trash keeps it.
+    pub is_trash: bool,
+}
+
+impl Inode {
+    pub(super) fn weight(&self) -> Weight {
+        let (attr, row) = (&self.attr, &self.row);
+        Weight {
+            volume: (row.home != 0 || row.charged).then_some(attr.volume),
+            home: row.home,
+            own: pb::SumRow {
+                size: attr.size.cast_signed(),
+                bytes: attr.allocated.cast_signed(),
+                inodes: 1,
+            },
+            is_named: attr.nlink > 0,
+            is_trash: row.trashed > 0 && self.is_orphan(),
+        }
+    }
 }
 
 impl State<'_> {
@@ -20,5 +71,42 @@ impl State<'_> {
             Charge::BytesAdded(bytes) => self.counters.bytes += bytes,
             Charge::BytesFreed(bytes) => self.counters.bytes -= bytes,
         }
+    }
+
+    /// Books what has changed since the inode was read or last weighed (rule Q1).
+    pub(super) fn weigh(&mut self, inode: &mut Inode) -> Result<(), TableError> {
+        if self.rules < RULES_QUOTAS {
+            return Ok(());
+        }
+        inode.row.charged = inode.attr.nlink == 0 && inode.row.pins > 0 && !inode.row.donor;
+        let now = inode.weight();
+        let was = std::mem::replace(&mut inode.was, now);
+        if was == now {
+            return Ok(());
+        }
+        for (weight, sign) in [(was, -1), (now, 1)] {
+            let (own, trash) = (weight.own.times(sign), &mut self.counters.trash_bytes);
+            *trash = trash.wrapping_add_signed(if weight.is_trash { own.bytes } else { 0 });
+            if let Some(volume) = weight.volume {
+                self.each_account(volume, |account| {
+                    account.row.used.get_or_insert_default().add([own.bytes, own.inodes])
+                })?;
+            }
+            self.add_below(weight.home, own);
+        }
+        if inode.is_dir() { self.move_sum(inode.id(), was, now) } else { Ok(()) }
+    }
+
+    pub(super) fn usage(&mut self, cmd: &pb::UsageCmd) -> Outcome<u64> {
+        match cmd.kind.as_ref().filter(|_| self.rules >= RULES_QUOTAS).ok_or(Errno::EINVAL)? {
+            Kind::Count(_) => self.count_names().map(|()| 0),
+            Kind::SumUp(_) => self.sum_up().map(u64::from),
+            Kind::Limit(limit) => self.set_limit(limit).map(|()| 0),
+        }
+    }
+
+    pub(super) fn write_ledger(&mut self) -> Result<(), TableError> {
+        self.write_accounts()?;
+        self.write_unsummed()
     }
 }

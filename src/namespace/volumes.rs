@@ -63,7 +63,9 @@ impl State<'_> {
                 parent: dir.attr.volume,
                 path: op.path.clone(),
                 acls,
+                history: 0,
             };
+            self.write_accounts()?;
             self.db.put::<Volumes>(&dir.id(), &row)?;
             dir.attr.volume = op.inode;
             self.at.touch(&mut dir.attr);

@@ -3,7 +3,7 @@
 
 use super::{
     RULES_ACLS, RULES_CLONES, RULES_LEASES, RULES_LOCAL_LOCKS, RULES_LOCKS, RULES_MOVES,
-    RULES_SNAPSHOTS, RULES_WHITEOUTS,
+    RULES_REWRITES, RULES_SNAPSHOTS, RULES_WHITEOUTS,
 };
 use crate::ids::InodeId;
 use crate::pb::op::Op;
@@ -98,29 +98,23 @@ pub fn describe(op: &Op) -> Description<'_> {
         }
         Op::Create(op) => (created(op), Grows, to_create(op), ALWAYS),
         Op::Link(op) => (named(op.parent, inode(op.inode, Touch::Name)), Grows, free, ALWAYS),
-        Op::Unlink(UnlinkOp { parent, name, .. }) | Op::Rmdir(RmdirOp { parent, name }) => {
+        Op::Unlink(UnlinkOp { parent, name, .. }) | Op::Rmdir(RmdirOp { parent, name, .. }) => {
             (named(*parent, entry(*parent, name, Touch::Name)), Keeps, free, ALWAYS)
         }
-        Op::Rename(op) => {
-            let touches = [
-                inode(op.parent, Touch::Names),
-                inode(op.new_parent, Touch::Names),
-                entry(op.parent, &op.name, Touch::Name),
-                entry(op.new_parent, &op.new_name, Touch::Name),
-            ];
-            match op.whiteout {
-                Some(_) => (touches, Grows, Privilege::Root, Some(RULES_WHITEOUTS)),
-                None => (touches, Keeps, free, ALWAYS),
-            }
+        Op::Rename(op) if op.whiteout.is_some() => {
+            (renamed(op), Grows, Privilege::Root, Some(RULES_WHITEOUTS))
         }
+        Op::Rename(op) => (renamed(op), Keeps, free, ALWAYS),
         Op::Setattr(op) => {
             let touch = if op.size.is_some() { Touch::Content } else { Touch::Attributes };
             let rules = if op.converts { Some(RULES_MOVES) } else { ALWAYS };
             (one(op.inode, touch), Keeps, to_set(op), rules)
         }
         Op::Commit(op) => {
-            (one(op.inode, Touch::Content), grows_if(!op.extents.is_empty()), free, ALWAYS)
+            let rules = if op.logged { Some(RULES_REWRITES) } else { ALWAYS };
+            (one(op.inode, Touch::Content), grows_if(!op.extents.is_empty()), free, rules)
         }
+        Op::Rewrite(op) => (one(op.inode, Touch::Content), Keeps, free, Some(RULES_REWRITES)),
         Op::Clone(op) => {
             let rules = if op.snapshot == 0 { RULES_CLONES } else { RULES_SNAPSHOTS };
             (one(op.inode, Touch::Content), grows_if(op.source != 0), free, Some(rules))
@@ -151,6 +145,7 @@ pub fn describe(op: &Op) -> Description<'_> {
         Op::SetLocks(op) => (one(op.inode, Touch::Uses), Keeps, free, Some(RULES_LOCAL_LOCKS)),
         Op::Hold(op) => (one(op.inode, Touch::Uses), Grows, free, Some(RULES_LEASES)),
         Op::Release(_) => (none, Keeps, free, Some(RULES_LEASES)),
+        Op::Reserve(_) => (none, Keeps, free, Some(super::RULES_QUOTAS)),
         Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_) => (none, Keeps, free, ALWAYS),
     };
     Description { touches, further: further(op), grows: space == Grows, privilege, rules }
@@ -180,6 +175,15 @@ fn created(op: &CreateOp) -> [Option<Touched<'_>>; 4] {
     // If the name exists, the answer has the attributes of its inode.
     let existing = entry(op.parent, &op.name, Touch::Uses);
     [inode(op.parent, Touch::Names), inode(op.inode, Touch::Creates), existing, None]
+}
+
+fn renamed(op: &RenameOp) -> [Option<Touched<'_>>; 4] {
+    [
+        inode(op.parent, Touch::Names),
+        inode(op.new_parent, Touch::Names),
+        entry(op.parent, &op.name, Touch::Name),
+        entry(op.new_parent, &op.new_name, Touch::Name),
+    ]
 }
 
 fn to_create(op: &CreateOp) -> Privilege {

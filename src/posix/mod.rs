@@ -7,8 +7,10 @@ mod describe;
 pub(crate) mod effects;
 pub(crate) mod locks;
 pub(crate) mod notices;
+pub(crate) mod rewrites;
 pub mod rights;
 mod rules;
+pub mod trash;
 
 pub use describe::{Description, Privilege, Target, Touch, Touched, describe, touched};
 pub use rules::*;
@@ -22,6 +24,10 @@ pub const OPEN_CHUNKS_MAX: usize = 32;
 pub const TIME_AHEAD_NS_MAX: i64 = 5_000_000_000;
 /// The name under which a directory shows its snapshots.
 pub const SNAPSHOTS_DIR: &str = ".snapshots";
+/// With a time in nanoseconds since 1970: the extended attribute of that directory that names the newest snapshot up to then.
+pub const SNAPSHOT_BEFORE: &str = "mooseng.before.";
+/// The extended attribute with three numbers for an inode and all below it: their sizes, their stored bytes, and their count.
+pub const SUMS: &str = "mooseng.sums";
 /// The first cookie of a directory entry; 1 and 2 are "." and "..".
 pub const FIRST_COOKIE: u64 = 3;
 

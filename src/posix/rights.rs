@@ -217,8 +217,8 @@ pub fn is_searchable(dir: &Attr) -> bool {
 
 /// Whether a user with these groups may look names up in the directory. Unlike in Linux, one group that is denied what others
 /// may do outweighs the rest.
-pub fn may_search(dir: &Guarded, uid: u32, groups: &[u32]) -> bool {
-    let may = |gid: &u32| User::Mapped(Owner { uid, gid: *gid }).may(dir, SEARCH).is_ok();
+pub fn may_enter(dir: &Guarded, uid: u32, groups: &[u32], wanted: u32) -> bool {
+    let may = |gid: &u32| User::Mapped(Owner { uid, gid: *gid }).may(dir, SEARCH | wanted).is_ok();
     if may(&u32::MAX) { groups.iter().all(may) } else { groups.iter().any(may) }
 }
 

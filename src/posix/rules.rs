@@ -57,3 +57,12 @@ pub const RULES_ACLS: u32 = 11;
 
 /// From these rules on, there are snapshots.
 pub const RULES_SNAPSHOTS: u32 = 12;
+
+/// From these rules on, there are a trash and automatic snapshots.
+pub const RULES_TRASH: u32 = 13;
+/// From these rules on, volumes and directories know what they hold, and volumes can have quotas.
+pub const RULES_QUOTAS: u32 = 13;
+
+/// From these rules on, synced writes can go through the log, a client can rewrite ranges, and a larger file may have more
+/// extents.
+pub const RULES_REWRITES: u32 = 14;

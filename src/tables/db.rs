@@ -5,7 +5,7 @@ use super::checkpoint::{Checkpoint, Files, Finished, Garbage};
 use super::install::{Install, Installed};
 use super::key::KeyBytes;
 use super::view::{Level, Slot, View};
-use super::{Key, Read, Table, TableError, row_hash};
+use super::{Key, KeyRow, Read, Table, TableError, raw_key, row_hash};
 use crate::limits::Limits;
 use crate::pb;
 use crate::seam::Disk;
@@ -115,6 +115,22 @@ impl Db {
     pub fn delete<T: Table>(&mut self, key: &T::Key) -> Result<(), TableError> {
         self.set_key::<T>(key);
         self.delete_raw()
+    }
+
+    /// The first `most` rows of a range as in [`Read::range`], for work that deletes them in steps. Deleted rows stay in the
+    /// overlay until the next checkpoint, and each step would pass those of all earlier ones.
+    pub fn first_rows<T: Table>(
+        &mut self,
+        from: &T::Key,
+        to: Option<&T::Key>,
+        most: usize,
+    ) -> Result<Vec<KeyRow<T>>, TableError> {
+        let rows = self.range::<T>(from, to).take(most).collect::<Result<Vec<_>, _>>()?;
+        if let Some((first, _)) = rows.first().filter(|_| rows.len() == most) {
+            let [start, end] = [from, first].map(|key| KeyBytes::new(&raw_key::<T>(key)));
+            self.view.gaps.insert(T::ID, (start, end));
+        }
+        Ok(rows)
     }
 
     /// The state hash: the sum of [`row_hash`] over all rows.
@@ -265,6 +281,11 @@ impl Db {
     /// Sets the row of the key in the buffer to the row in the buffer. `is_new` means that the key has no row.
     fn put_raw(&mut self, is_new: bool) -> Result<(), TableError> {
         let (key, row) = (&*self.key, &*self.row);
+        if let Some((start, end)) = self.view.gaps.get(&key[0])
+            && (start.as_slice()..end.as_slice()).contains(&key)
+        {
+            self.view.gaps.insert(key[0], (start.clone(), KeyBytes::new(key)));
+        }
         let measure = |old: &[u8]| (old.len(), row_hash(key, old));
         let old = match self.view.overlay.get_mut(key) {
             Some(slot) => {

@@ -101,7 +101,13 @@ impl History {
                 self.db.put::<Names>(&key, &row).unwrap();
                 self.model.insert(key, row);
             }
-            16..28 => {
+            16..19 => {
+                let (from, most) = (key(&mut self.rng, names), self.rng.below(3) as usize);
+                let rows = self.db.first_rows::<Names>(&from, None, most).unwrap();
+                let expected = self.model.range(from..).take(most);
+                assert!(rows.iter().map(|(key, row)| (key, row)).eq(expected));
+            }
+            19..28 => {
                 let key = key(&mut self.rng, names);
                 self.db.delete::<Names>(&key).unwrap();
                 self.model.remove(&key);

@@ -38,11 +38,13 @@ pub struct View {
     pub(super) frozen: Option<Arc<Level>>,
     pub(super) base: Option<Arc<Base>>,
     pub(super) hash: u64,
+    /// By the id of a table, a range of raw keys that has no rows. Scans jump over its deleted rows.
+    pub(super) gaps: OrdMap<u8, (KeyBytes, KeyBytes)>,
 }
 
 impl View {
     pub(super) fn new(base: Option<Arc<Base>>, hash: u64) -> View {
-        View { overlay: Level::new(), frozen: None, base, hash }
+        View { overlay: Level::new(), frozen: None, base, hash, gaps: OrdMap::new() }
     }
 
     /// The content of a checkpoint: a frozen overlay over the rows below it.
@@ -83,7 +85,9 @@ impl View {
 
     /// Raw rows from `from` (inclusive) to `to` (exclusive), in ascending order.
     pub(super) fn raw_range(&self, from: &[u8], to: &[u8]) -> Rows<'_> {
-        Rows::new(self, from, to, false)
+        let gap = from.first().and_then(|table| self.gaps.get(table));
+        let gap = gap.filter(|(start, _)| start.as_slice() <= from);
+        Rows::new(self, gap.map_or(from, |(_, end)| from.max(end.as_slice())), to, false)
     }
 
     /// The same rows in descending order.

@@ -1,20 +1,17 @@
 //! Copies a tree through a mount, with the caller's rights. copy_file_range(2) lets the files share their bytes.
 
+use super::compare::{XATTR_BYTES_MAX, is_equal, is_unchanged, look, xattrs};
+use super::trash::Choice;
 use crate::fail::Fail;
-use rustix::buffer::spare_capacity;
 use rustix::fs::{
     AtFlags, CWD, FileType, Mode, OFlags, SeekFrom, Timespec, Timestamps, XattrFlags,
 };
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
-use std::io::{self, BufRead, BufReader};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-
-/// Linux's bound on the value of an extended attribute and on the list of their names, bytes.
-const XATTR_BYTES_MAX: usize = 64 << 10;
 
 /// A larger file that may have changed is cloned again, which is quicker than reading it twice; bytes.
 const COMPARED_MAX: u64 = 16 << 20;
@@ -24,7 +21,7 @@ const THREADS: usize = 16;
 const BATCH: usize = 256;
 
 /// With its inode's number: where a file is made before it replaces another one. A later undo removes what an interrupted one has left there.
-const UNFINISHED: &str = ".mooseng-undo";
+pub(super) const UNFINISHED: &str = ".mooseng-undo";
 
 /// What becomes of the names that the target has already.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -45,6 +42,8 @@ pub(crate) struct Cloned {
     pub names: u64,
     /// Bytes of files without their holes. A file with several names counts once.
     pub bytes: u64,
+    /// Names of the trash that are left out because their removal was a routine.
+    pub routine: u64,
     /// The first new name of each inode that has several.
     #[serde(skip)]
     linked: BTreeMap<u64, PathBuf>,
@@ -53,25 +52,38 @@ pub(crate) struct Cloned {
     kept: BTreeSet<u64>,
     #[serde(skip)]
     existing: Existing,
+    /// The sources lie in the trash. These of their entries count.
+    #[serde(skip)]
+    choice: Option<Choice>,
 }
 
 /// Why a copy is incomplete.
 pub(super) struct Incomplete {
-    /// The source of the first name that was left out, or at which the copy has stopped.
-    pub at: PathBuf,
+    /// The first name that was left out, or at which the copy has stopped.
+    pub at: Pair,
     pub error: io::Error,
     /// So many names were left out, and all others copied; 0 if the copy has stopped.
     pub left_out: u64,
 }
 
-/// A directory whose entries are being cloned.
+/// A source and its target.
+pub(super) type Pair = (PathBuf, PathBuf);
+type Pairs = Box<dyn Iterator<Item = io::Result<Pair>>>;
+
+/// Names that are being cloned.
 struct Open {
+    /// `None` for the names that the caller has given.
+    dir: Option<Dir>,
+    entries: Pairs,
+    /// Entries that are cloned one after the other: directories, and files with several names.
+    later: Vec<Pair>,
+}
+
+/// A directory that still lacks its attributes.
+struct Dir {
     source: PathBuf,
     target: PathBuf,
     found: Metadata,
-    entries: fs::ReadDir,
-    /// Entries that are cloned one after the other: directories, and files with several names.
-    later: Vec<OsString>,
     /// The target was there before.
     is_old: bool,
 }
@@ -80,8 +92,9 @@ struct Open {
 /// the caller may not read, stops at other errors, and leaves what it has made.
 pub(crate) fn tree(source: &Path, target: &Path) -> Result<Cloned, Fail> {
     vet(source, target)?;
-    copy(source, target, Existing::Refused).map_err(|Incomplete { at, error, left_out }| {
-        let (at, to) = (at.display(), target.display());
+    let pairs = vec![(source.into(), target.into())];
+    copy(pairs, Existing::Refused, None).map_err(|Incomplete { at, error, left_out }| {
+        let (at, to) = (at.0.display(), target.display());
         Fail::new(match left_out {
             _ if target.symlink_metadata().is_err() => {
                 format!("cannot clone {at} to {to}: {error}")
@@ -92,108 +105,73 @@ pub(crate) fn tree(source: &Path, target: &Path) -> Result<Cloned, Fail> {
     })
 }
 
-/// [`tree`] without its checks.
-pub(super) fn copy(source: &Path, target: &Path, existing: Existing) -> Result<Cloned, Incomplete> {
-    let at = |path: &Path| {
-        let at = path.to_owned();
+/// [`tree`] for several names, without its checks. With a choice the sources lie in the trash.
+pub(super) fn copy(
+    pairs: Vec<Pair>,
+    existing: Existing,
+    choice: Option<Choice>,
+) -> Result<Cloned, Incomplete> {
+    let at = |pair: &Pair| {
+        let at = pair.clone();
         move |error| Incomplete { at, error, left_out: 0 }
     };
-    let device = source.symlink_metadata().map_err(at(source))?.dev();
-    let mut cloned = Cloned { existing, ..Cloned::default() };
-    let mut open = Vec::from_iter(cloned.one(source, target).map_err(at(source))?);
-    // The mount's root has no parent on the mount.
-    let on_mount = if open.is_empty() { directory_of(target) } else { target };
+    let mut cloned = Cloned { existing, choice, ..Cloned::default() };
+    let Some(first) = pairs.first().cloned() else { return Ok(cloned) };
+    let device = first.0.symlink_metadata().map_err(at(&first))?.dev();
+    let mut open =
+        vec![Open { dir: None, entries: Box::new(pairs.into_iter().map(Ok)), later: Vec::new() }];
     let mut incomplete = None;
     // One name that is in the way, or closed to the caller, must not keep all others from them.
-    let mut pass = |source: &Path, error: io::Error| match error.kind() {
+    let mut pass = |pair: &Pair, error: io::Error| match error.kind() {
         io::ErrorKind::PermissionDenied | io::ErrorKind::AlreadyExists => {
-            incomplete.get_or_insert(at(source)(error)).left_out += 1;
+            incomplete.get_or_insert(at(pair)(error)).left_out += 1;
             Ok(())
         }
-        _ => Err(at(source)(error)),
+        _ => Err(at(pair)(error)),
     };
-    while let Some(dir) = open.last_mut() {
-        if let Some(name) = dir.later.pop() {
-            let (source, target) = (dir.source.join(&name), dir.target.join(name));
-            match cloned.one(&source, &target) {
+    while let Some(Open { dir, entries, later }) = open.last_mut() {
+        if let Some(pair) = later.pop() {
+            match cloned.one(&pair.0, &pair.1) {
                 Ok(below) => open.extend(below),
-                Err(error) => pass(&source, error)?,
+                Err(error) => pass(&pair, error)?,
             }
             continue;
         }
-        let most = if dir.found.dev() == device { BATCH } else { 0 };
-        let names = dir.entries.by_ref().take(most).map(|entry| Ok(entry?.file_name()));
-        let names = names.collect::<io::Result<Vec<_>>>().map_err(at(&dir.source))?;
-        if names.is_empty() {
-            dir.finish(existing).or_else(|error| pass(&dir.source, error))?;
+        let own =
+            dir.as_ref().map_or(first.clone(), |dir| (dir.source.clone(), dir.target.clone()));
+        let most = if dir.as_ref().is_none_or(|dir| dir.found.dev() == device) { BATCH } else { 0 };
+        let pairs =
+            entries.by_ref().take(most).collect::<io::Result<Vec<_>>>().map_err(at(&own))?;
+        if pairs.is_empty() {
+            dir.iter()
+                .try_for_each(|dir| dir.finish(existing))
+                .or_else(|error| pass(&own, error))?;
             open.pop();
             continue;
         }
-        for (name, done) in dir.single_names(&names, existing) {
+        for (pair, done) in single_names(&pairs, existing) {
             match done {
                 Ok(Some(one)) => {
                     (cloned.names, cloned.bytes) =
                         (cloned.names + one.names, cloned.bytes + one.bytes)
                 }
-                Ok(None) => dir.later.push(name.clone()),
-                Err(error) => pass(&dir.source.join(name), error)?,
+                Ok(None) => later.push(pair.clone()),
+                Err(error) => pass(pair, error)?,
             }
         }
     }
-    // The mount has answered many of these calls before the masters had them.
+    // The mount's root has no parent on the mount.
+    let is_dir = first.1.symlink_metadata().is_ok_and(|it| it.is_dir());
+    sync(if is_dir { &first.1 } else { directory_of(&first.1) }).map_err(at(&first))?;
+    incomplete.map_or(Ok(cloned), Err)
+}
+
+/// Waits until the masters have all calls that the mount of this directory has answered.
+pub(super) fn sync(dir: &Path) -> io::Result<()> {
     let mut report = vec![0; XATTR_BYTES_MAX];
-    match rustix::fs::getxattr(on_mount, mooseng_fuse::SYNC, &mut report[..]) {
-        Ok(0) => return incomplete.map_or(Ok(cloned), Err),
-        Ok(len) => Err(io::Error::other(String::from_utf8_lossy(&report[..len]))),
-        Err(error) => Err(error.into()),
-    }
-    .map_err(at(source))
-}
-
-/// The attributes of a path; `None` if it does not exist.
-pub(super) fn look(path: &Path) -> io::Result<Option<Metadata>> {
-    match path.symlink_metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        found => found.map(Some),
-    }
-}
-
-/// Whether these are the attributes of one inode, in snapshots or now, which has not changed between them. A snapshot keeps the
-/// low bits of an inode's number.
-fn is_unchanged(one: &Metadata, other: &Metadata) -> bool {
-    let version =
-        |it: &Metadata| (it.dev(), it.ino() as u32, it.ctime(), it.ctime_nsec(), it.size());
-    version(one) == version(other)
-}
-
-/// Whether two inodes have the same content and attributes, except for the entries of directories.
-pub(super) fn is_equal(
-    (one, was): (&Path, &Metadata),
-    (other, is): (&Path, &Metadata),
-) -> io::Result<bool> {
-    // The mtime of a directory tells only what its entries tell.
-    let shown = |it: &Metadata| {
-        let content = (!it.is_dir()).then(|| (it.size(), it.mtime(), it.mtime_nsec()));
-        (it.mode(), it.uid(), it.gid(), it.rdev(), content)
-    };
-    Ok(is_unchanged(was, is)
-        || (shown(was) == shown(is)
-            && xattrs(one)? == xattrs(other)?
-            && (!was.is_symlink() || one.read_link()? == other.read_link()?)
-            && (!was.is_file() || has_same_bytes(one, other)?)))
-}
-
-fn has_same_bytes(one: &Path, other: &Path) -> io::Result<bool> {
-    let open = |path| File::open(path).map(|file| BufReader::with_capacity(1 << 20, file));
-    let (mut one, mut other) = (open(one)?, open(other)?);
-    loop {
-        let (some, others) = (one.fill_buf()?, other.fill_buf()?);
-        let len = some.len().min(others.len());
-        if len == 0 || some[..len] != others[..len] {
-            return Ok(some.is_empty() && others.is_empty());
-        }
-        one.consume(len);
-        other.consume(len);
+    match rustix::fs::getxattr(dir, mooseng_fuse::SYNC, &mut report[..])? {
+        0 => Ok(()),
+        len => Err(io::Error::other(String::from_utf8_lossy(&report[..len]))),
     }
 }
 
@@ -212,37 +190,34 @@ fn remove(path: &Path, device: u64) -> io::Result<()> {
     }
 }
 
-impl Open {
-    /// Clones, at the same time, those of these entries that are the only name of a file. The others give `None`.
-    fn single_names<'a>(
-        &self,
-        names: &'a [OsString],
-        existing: Existing,
-    ) -> Vec<(&'a OsString, io::Result<Option<Cloned>>)> {
-        let (source, target) = (&self.source, &self.target);
-        let one = |name: &OsString| {
-            let (source, mut cloned) =
-                (source.join(name), Cloned { existing, ..Cloned::default() });
-            let found = source.symlink_metadata()?;
-            if found.is_dir() || found.nlink() > 1 {
-                return Ok(None);
-            }
-            cloned.one(&source, &target.join(name)).map(|_| Some(cloned))
+/// Clones, at the same time, those of these names that are the only one of a file. The others give `None`.
+fn single_names<'a>(
+    pairs: &'a [Pair],
+    existing: Existing,
+) -> Vec<(&'a Pair, io::Result<Option<Cloned>>)> {
+    let one = |(source, target): &Pair| {
+        let (found, mut cloned) =
+            (source.symlink_metadata()?, Cloned { existing, ..Cloned::default() });
+        if found.is_dir() || found.nlink() > 1 {
+            return Ok(None);
+        }
+        cloned.one(source, target).map(|_| Some(cloned))
+    };
+    std::thread::scope(|scope| {
+        let start = |part: &'a [Pair]| {
+            scope.spawn(move || part.iter().map(|pair| (pair, one(pair))).collect::<Vec<_>>())
         };
-        std::thread::scope(|scope| {
-            let start = |part: &'a [OsString]| {
-                scope.spawn(move || part.iter().map(|name| (name, one(name))).collect::<Vec<_>>())
-            };
-            let threads: Vec<_> = names.chunks(names.len().div_ceil(THREADS)).map(start).collect();
-            threads
-                .into_iter()
-                .flat_map(|thread| {
-                    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-                })
-                .collect()
-        })
-    }
+        let threads: Vec<_> = pairs.chunks(pairs.len().div_ceil(THREADS)).map(start).collect();
+        threads
+            .into_iter()
+            .flat_map(|thread| {
+                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })
+            .collect()
+    })
+}
 
+impl Dir {
     /// New entries change a directory's mtime, and need a mode that allows them. So its attributes come last.
     fn finish(&self, existing: Existing) -> io::Result<()> {
         if !self.is_old {
@@ -265,6 +240,11 @@ impl Open {
             set => set,
         }
     }
+}
+
+/// The number of an inode, which is the same in the trash of all directories.
+fn number(found: &Metadata) -> u64 {
+    found.ino() & mooseng::ids::InodeId::KEPT_IN_PAST
 }
 
 /// Whether the caller owns the inode, and is bound by its mode.
@@ -317,7 +297,7 @@ impl Cloned {
             remove(target, found.dev())?;
         }
         if found.is_dir() {
-            let (entries, is_old) = (source.read_dir()?, old.is_some());
+            let (entries, is_old) = (self.entries(source, target)?, old.is_some());
             match old {
                 None => {
                     fs::DirBuilder::new().mode(0o700).create(target)?;
@@ -329,14 +309,8 @@ impl Cloned {
                 }
                 Some(_) => {}
             }
-            return Ok(Some(Open {
-                source: source.into(),
-                target: target.into(),
-                found,
-                entries,
-                later: Vec::new(),
-                is_old,
-            }));
+            let dir = Some(Dir { source: source.into(), target: target.into(), found, is_old });
+            return Ok(Some(Open { dir, entries, later: Vec::new() }));
         }
         match old {
             None => self.make(source, target, &found)?,
@@ -347,13 +321,32 @@ impl Cloned {
                 let replaced =
                     self.make(source, &new, &found).and_then(|()| fs::rename(&new, target));
                 // A rename between two names of one inode leaves both.
-                replaced.and(remove(&new, found.dev()))?;
+                if replaced.is_err() || found.nlink() > 1 {
+                    replaced.and(remove(&new, found.dev()))?;
+                }
             }
         }
         if found.nlink() > 1 {
-            self.linked.entry(found.ino()).or_insert_with(|| target.into());
+            self.linked.entry(number(&found)).or_insert_with(|| target.into());
         }
         Ok(None)
+    }
+
+    /// The entries of a directory, and their names in its copy.
+    fn entries(&mut self, source: &Path, target: &Path) -> io::Result<Pairs> {
+        let target = target.to_owned();
+        let Some(choice) = self.choice else {
+            return Ok(Box::new(
+                source
+                    .read_dir()?
+                    .map(move |entry| entry.map(|it| (it.path(), target.join(it.file_name())))),
+            ));
+        };
+        let (removed, routine) = super::trash::removed(&[source], choice)?;
+        self.routine += routine.len() as u64;
+        Ok(Box::new(
+            removed.into_iter().map(move |(name, (_, source))| Ok((source, target.join(name)))),
+        ))
     }
 
     /// Whether the target's file can stay: it equals the source, and is a hard link of the same names so far.
@@ -363,7 +356,7 @@ impl Cloned {
         target: (&Path, &Metadata),
     ) -> io::Result<bool> {
         let (found, old) = (source.1, target.1);
-        if let Some(first) = self.linked.get(&found.ino()) {
+        if let Some(first) = self.linked.get(&number(found)) {
             return Ok(first.symlink_metadata()?.ino() == old.ino());
         }
         let is_same = is_unchanged(found, old)
@@ -376,7 +369,7 @@ impl Cloned {
     /// Makes anything but a directory.
     fn make(&mut self, source: &Path, target: &Path, found: &Metadata) -> io::Result<()> {
         self.names += 1;
-        if let Some(first) = self.linked.get(&found.ino()) {
+        if let Some(first) = self.linked.get(&number(found)) {
             return fs::hard_link(first, target);
         }
         match FileType::from_raw_mode(found.mode()) {
@@ -388,32 +381,23 @@ impl Cloned {
     }
 }
 
-/// The extended attributes of a path, by their names.
-fn xattrs(path: &Path) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
-    let (mut list, mut all) = (Vec::with_capacity(XATTR_BYTES_MAX), BTreeMap::new());
-    rustix::fs::llistxattr(path, spare_capacity(&mut list))?;
-    for name in list.split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
-        let mut value = Vec::with_capacity(XATTR_BYTES_MAX);
-        rustix::fs::lgetxattr(path, name, spare_capacity(&mut value))?;
-        all.insert(name.to_vec(), value);
-    }
-    Ok(all)
-}
-
 /// Creates a file with the bytes and holes of another one. Returns the number of these bytes.
 fn content(source: &Path, target: &Path) -> io::Result<u64> {
     // Another user may have replaced the file by a link or a pipe since the caller has looked at it.
     let from =
         File::from(rustix::fs::open(source, OFlags::NOFOLLOW | OFlags::NONBLOCK, Mode::empty())?);
     let to = File::options().write(true).create_new(true).mode(0o600).open(target)?;
-    let (size, mut at, mut bytes) = (from.metadata()?.len(), 0, 0);
+    let found = from.metadata()?;
+    let (size, mut at, mut bytes) = (found.len(), 0, 0);
+    // Each search is a request to the mount. A clone keeps holes anyway, and a copy fills only those below a block.
+    let is_dense = found.blocks() * 512 >= size;
+    let seek = |to, if_dense| if is_dense { Ok(if_dense) } else { rustix::fs::seek(&from, to) };
     while at < size {
-        let start = match rustix::fs::seek(&from, SeekFrom::Data(at)) {
+        let start = match seek(SeekFrom::Data(at), at) {
             Err(Errno::NXIO) => break,
             found => found?,
         };
-        let len =
-            rustix::fs::seek(&from, SeekFrom::Hole(start))?.saturating_sub(start).min(1 << 30);
+        let len = seek(SeekFrom::Hole(start), size)?.saturating_sub(start).min(1 << 30);
         let (mut read_at, mut written_at) = (start, start);
         match rustix::fs::copy_file_range(
             &from,
@@ -437,7 +421,10 @@ fn content(source: &Path, target: &Path) -> io::Result<u64> {
 fn attributes(source: &Path, target: &Path, found: &Metadata) -> io::Result<()> {
     let mut mode = found.mode() & 0o7777;
     // As with `cp -a`, a user who may not give files away owns the copies.
-    match std::os::unix::fs::lchown(target, Some(found.uid()), Some(found.gid())) {
+    let is = target.symlink_metadata()?;
+    let [uid, gid] = [(is.uid(), found.uid()), (is.gid(), found.gid())]
+        .map(|(is, was)| (is != was).then_some(was));
+    match uid.or(gid).map_or(Ok(()), |_| std::os::unix::fs::lchown(target, uid, gid)) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => mode &= 0o1777,
         owned => owned?,
     }

@@ -7,6 +7,7 @@ pub(crate) mod backups;
 mod channel;
 pub(crate) mod classes;
 pub(crate) mod clones;
+mod compare;
 mod connect;
 mod convert;
 pub(crate) mod exports;
@@ -18,7 +19,10 @@ pub(crate) mod regions;
 pub(crate) mod snapshots;
 pub(crate) mod status;
 mod target;
+pub(crate) mod trash;
 pub(crate) mod undo;
+pub(crate) mod usage;
+pub(crate) mod warm;
 
 pub(crate) use connect::{Locator, Masters};
 pub(crate) use target::{Target, stats_of_mount};

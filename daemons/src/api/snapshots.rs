@@ -10,7 +10,7 @@ pub(crate) struct Snapshot {
     pub name: String,
     /// Nanoseconds since 1970.
     pub time_ns: i64,
-    /// A schedule has taken it, and will delete it.
+    /// The leader has taken it by itself, and will delete it.
     pub scheduled: bool,
 }
 
@@ -34,6 +34,10 @@ pub(crate) struct Snapshots {
     pub silent: Vec<String>,
     /// Bytes that files of the whole cluster have lost, and snapshots keep.
     pub past_bytes: u64,
+    /// What the volume keeps without being asked: `all`, `removals` or `off`.
+    pub history: &'static str,
+    /// Bytes that only the trash keeps, in the whole cluster.
+    pub trash_bytes: u64,
 }
 
 impl Target {
@@ -53,6 +57,12 @@ impl Target {
         };
         let pb::ScheduleRow { hourly, daily, weekly, monthly } = reply.schedule.unwrap_or_default();
         Ok(Snapshots {
+            history: match reply.history() {
+                pb::History::All => "all",
+                pb::History::Removals => "removals",
+                pb::History::Off | pb::History::Unspecified => "off",
+            },
+            trash_bytes: reply.trash_bytes,
             volume: text(&reply.volume),
             snapshots: reply.snapshots.iter().map(shown).collect(),
             schedule: Schedule { hourly, daily, weekly, monthly },

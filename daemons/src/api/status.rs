@@ -43,6 +43,10 @@ pub(crate) struct Status {
     pub free_bytes: u64,
     /// Unknown without a leader, and with older masters.
     pub upkeep: Option<Upkeep>,
+    /// The same.
+    pub history: Option<super::usage::History>,
+    /// The same. The fullest first.
+    pub quotas: Option<Vec<super::usage::Quota>>,
     /// The busiest first.
     #[serde(skip)]
     pub mounts: Vec<Mount>,
@@ -206,6 +210,8 @@ impl From<pb::StatusReply> for Status {
             counted_seconds: reply.counted_ms / 1000,
             free_bytes: reply.free_bytes,
             upkeep: reply.upkeep.map(Upkeep::from),
+            history: reply.history.map(Into::into),
+            quotas: reply.history.map(|_| reply.quotas.into_iter().map(Into::into).collect()),
             mounts,
             cluster: reply.cluster,
             leader: reply.leader,

@@ -62,7 +62,7 @@ impl Locator {
         self.on_mount(path, real)?.ok_or_else(|| failed(path, why))
     }
 
-    fn at_root(&self, typed: &Path) -> Result<Target, Fail> {
+    pub(crate) fn at_root(&self, typed: &Path) -> Result<Target, Fail> {
         let path = path_bytes(typed.strip_prefix("/").unwrap_or(typed));
         Ok(Target {
             masters: self.connect()?,

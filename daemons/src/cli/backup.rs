@@ -81,7 +81,7 @@ async fn keep(common: &Common, time: &str, unless_set: bool) -> Result<(), Fail>
     let kind = if unless_set { Kind::DefaultKeepMs(ms) } else { Kind::KeepMs(ms) };
     let ms = common.connect()?.set_upkeep(kind).await?;
     let text = match ms {
-        0 => "removed bytes are freed at once".to_owned(),
+        0 => "removed bytes are freed at once, unless the trash or a snapshot has them".to_owned(),
         _ => format!("removed bytes are kept for {}", span(ms)),
     };
     out::result(common.json, &json!({ "keep_seconds": ms / 1000 }), &text);

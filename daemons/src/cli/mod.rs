@@ -19,6 +19,7 @@ mod snapshot;
 mod status;
 mod trees;
 mod umount;
+mod usage;
 
 use crate::api::{Locator, Masters};
 use crate::config::Config;
@@ -123,24 +124,31 @@ enum Command {
     /// Take, show, delete and schedule snapshots
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
-    /// Give a file or a tree on a mount the content that it had at a snapshot
-    Undo {
-        /// The path, which may have been removed
-        path: PathBuf,
-        /// Name of the snapshot
-        #[arg(long, value_name = "NAME")]
-        to: String,
-        /// Remove the files and directories that the snapshot lacks
-        #[arg(long)]
-        delete: bool,
+    /// Bring removed files back from the trash, or give a path the content that it had at a snapshot
+    Undo(trees::UndoArgs),
+    /// Show or set what a volume keeps without being asked: the trash, and snapshots of each minute
+    History(snapshot::HistoryArgs),
+    /// Show or set how much a volume may hold
+    Quota(usage::QuotaArgs),
+    /// Read files into the cache that their mount has on a local disk
+    Warm {
+        /// Directories or files; symbolic links below them are not followed
+        #[arg(required = true)]
+        paths: Vec<PathBuf>,
+    },
+    /// Show at once how much lies below directories on a mount
+    Du {
+        /// Directories or files; symbolic links are not followed
+        #[arg(default_value = ".")]
+        paths: Vec<PathBuf>,
     },
     /// List what was added (+), removed (-) or changed (M) since a snapshot
     Diff {
         /// A file or directory on a mount
         path: PathBuf,
-        /// Name of the snapshot
+        /// Name of the snapshot, or a time as for `undo --to`
         from: String,
-        /// Name of a later snapshot [default: the present]
+        /// A later snapshot or time [default: the present]
         to: Option<String>,
     },
     /// Copy a file or a tree within one mount, with all attributes; the copies share the stored bytes
@@ -225,7 +233,11 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Locks { path } => wait(mounts::locks(&common, &path)),
         Command::Stats { dir } => mounts::stats(&common, &dir),
         Command::Clone { source, target } => trees::clone(&common, &source, &target),
-        Command::Undo { path, to, delete } => trees::undo(&common, &path, &to, delete),
+        Command::Undo(args) => trees::undo(&common, &args),
+        Command::History(args) => wait(snapshot::history(&common, args)),
+        Command::Quota(args) => wait(usage::quota(&common, args)),
+        Command::Warm { paths } => mounts::warm(&common, &paths),
+        Command::Du { paths } => usage::du(&common, &paths),
         Command::Diff { path, from, to } => trees::diff(&common, &path, &from, to.as_deref()),
         Command::Manual { dir } => manual::write(&dir),
         Command::File(FileCommand::AtRisk { without }) => wait(file::at_risk(&common, &without)),

@@ -179,3 +179,32 @@ pub(super) fn stats(common: &Common, path: &Path) -> Result<(), Fail> {
     }
     Ok(())
 }
+
+pub(super) fn warm(common: &Common, paths: &[std::path::PathBuf]) -> Result<(), Fail> {
+    let all = paths.iter().map(|path| crate::api::warm::warm(path));
+    let all = all.collect::<Result<Vec<_>, _>>()?;
+    if common.json {
+        out::json(&all);
+    } else {
+        let row = |it: &crate::api::warm::Warmed| {
+            vec![
+                it.files.to_string(),
+                out::size(it.bytes),
+                out::size(it.cache_size),
+                it.path.clone(),
+            ]
+        };
+        out::table(&["FILES", "READ", "CACHE", "PATH"], all.iter().map(row));
+    }
+    if let Some(it) = all.iter().find(|it| it.bytes > it.cache_size) {
+        let path = out::plain(&it.path);
+        return Err(Fail::new(format!(
+            "{path} exceeds the cache, which keeps a part: raise cache_size"
+        )));
+    }
+    let unreadable: u64 = all.iter().map(|it| it.unreadable).sum();
+    match all.iter().find_map(|it| it.first_error.as_deref()).map(out::plain) {
+        Some(first) => Err(Fail::new(format!("{first}; {unreadable} in all were not read"))),
+        None => Ok(()),
+    }
+}

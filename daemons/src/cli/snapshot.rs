@@ -1,4 +1,4 @@
-//! `mooseng snapshot`.
+//! `mooseng snapshot` and `history`.
 
 use super::Common;
 use super::out::{self, say};
@@ -90,6 +90,56 @@ pub(super) async fn run(common: &Common, command: SnapshotCommand) -> Result<(),
             "mooseng: the snapshot may lack the last seconds of these mounts, which are old, busy or gone: {hosts}"
         );
     }
+    Ok(())
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Kept {
+    /// The trash, and a snapshot of each minute that thins out over a day
+    All,
+    /// The trash
+    Removals,
+    /// Nothing
+    Off,
+    /// What the volume around it keeps
+    Inherit,
+}
+
+#[derive(clap::Args)]
+pub(super) struct HistoryArgs {
+    /// Any path in the volume
+    dir: PathBuf,
+    /// What the volume keeps from now on
+    #[arg(ignore_case = true)]
+    kept: Option<Kept>,
+    /// Give up all that the trash of the cluster has now; the path must be /
+    #[arg(long, conflicts_with = "kept")]
+    empty_trash: bool,
+}
+
+pub(super) async fn history(common: &Common, args: HistoryArgs) -> Result<(), Fail> {
+    let setting = args.kept.map(|kept| match kept {
+        Kept::All => pb::History::All,
+        Kept::Removals => pb::History::Removals,
+        Kept::Off => pb::History::Off,
+        Kept::Inherit => pb::History::Unspecified,
+    });
+    let kind = setting
+        .map(|it| Kind::History(it.into()))
+        .or(args.empty_trash.then_some(Kind::EmptyTrash(true)));
+    let found = common.locator().resolve_volume(&args.dir)?.snapshots(kind).await?;
+    let kept = match found.history {
+        "all" => "keeps removed files in the trash, and a snapshot of each minute",
+        "removals" => "keeps removed files in the trash",
+        _ => "has no trash",
+    };
+    let state = if args.empty_trash { "is being emptied of" } else { "holds" };
+    let text = format!(
+        "volume {} {kept}\nthe cluster's trash {state} {}",
+        out::plain(&found.volume),
+        out::size(found.trash_bytes)
+    );
+    out::result(common.json, &found, &text);
     Ok(())
 }
 

@@ -39,6 +39,10 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
     for (region, copies) in status.copies_behind.iter().filter(|(_, copies)| copies.bytes > 0) {
         say!("the copies in {} are behind by {}", plain(region), behind(copies));
     }
+    if let Some(it) = status.history.as_ref().filter(|it| it.trash_bytes + it.snapshots > 0) {
+        let [trash, past] = [it.trash_bytes, it.snapshot_bytes].map(out::size);
+        say!("{trash} in the trash  {} snapshots keep at most {past} more", it.snapshots);
+    }
     status.upkeep.iter().for_each(upkeep);
     say!("");
     masters_table(&status);
@@ -55,7 +59,10 @@ fn upkeep(upkeep: &crate::api::backups::Upkeep) {
         0 => "freed at once".to_owned(),
         seconds => format!("kept for {}", span(seconds)),
     };
-    say!("{}  removed bytes are {kept}", backup.as_deref().unwrap_or("no backup"));
+    say!(
+        "{}  bytes that no file or history has are {kept}",
+        backup.as_deref().unwrap_or("no backup")
+    );
     let speed = match upkeep.move_bytes_per_second {
         0 => "; moves are paused".to_owned(),
         limit => format!(", at up to {} a second", out::size(limit)),

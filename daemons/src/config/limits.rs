@@ -89,6 +89,7 @@ limits! {
         dirty_age_ms_max => dirty_age_max,
         ticket_period_ms => ticket_period,
         copy_seal_ms => copy_seal,
+        trash_time_ms => trash_time,
         compact_after_ms => compact_after,
         code_after_ms => code_after,
         scrub_period_ms => scrub_period,

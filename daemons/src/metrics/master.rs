@@ -92,6 +92,19 @@ fn waiting(status: &StatusReply) -> Vec<Series> {
     ]
 }
 
+/// The used bytes or inodes, or their limits, of each volume that has such a limit.
+fn quotas(status: &StatusReply, amount: fn(&pb::QuotaStatus) -> Option<pb::Amount>) -> Vec<Series> {
+    let series = |quota: &pb::QuotaStatus, nth: usize| {
+        let labels = vec![
+            String::from_utf8_lossy(&quota.volume).into_owned(),
+            ["bytes", "inodes"][nth].to_owned(),
+        ];
+        quota.percents()[nth]
+            .map(|_| (labels, Value::Number(amount(quota).unwrap_or_default().parts()[nth])))
+    };
+    status.quotas.iter().flat_map(|quota| [series(quota, 0), series(quota, 1)]).flatten().collect()
+}
+
 fn disks(status: &StatusReply) -> impl Iterator<Item = &pb::DiskStatus> {
     status.servers.iter().filter(|server| server.alive).flat_map(|server| &server.disks)
 }
@@ -124,11 +137,15 @@ pub(crate) const METRICS: &[Metric<Sample>] = metrics! {
     Gauge cluster_chunks [state] "Chunks that are whole, under_replicated, unreadable or deleting." |now| now.counted(chunks);
     Gauge cluster_chunks_below_policy [] "Chunks that crowd a failure domain, or lie in the wrong region."
         |now| now.counted(|it| one(it.below_policy));
-    Gauge cluster_file_bytes [] "Bytes in all files." |now| now.led(|it| one(it.bytes));
+    Gauge cluster_file_bytes [] "Bytes in all files, also in those of the trash." |now| now.led(|it| one(it.bytes));
     Gauge cluster_free_bytes [] "Bytes that would fit in new files of the default class." |now| now.counted(|it| one(it.free_bytes));
     Gauge cluster_inodes [] "Files, directories and other inodes." |now| now.led(|it| one(it.inodes));
     Gauge cluster_backup_age_seconds [] "Age of the newest backup; absent if there is none."
         |now| now.led(|it| it.upkeep.as_ref().and_then(|it| it.backup_age_ms).map_or(Vec::new(), |ms| one(ms / 1000)));
     Gauge cluster_waiting_bytes [work] "Bytes that wait for freeing, for balancing, or for moving into other chunks." |now| now.counted(waiting);
+    Gauge cluster_history_bytes [kept_by] "Bytes that only the trash keeps, and those that snapshots keep at most."
+        |now| now.led(|it| it.history.iter().flat_map(|it| [by("trash", it.trash_bytes), by("snapshots", it.snapshot_bytes)]).collect());
+    Gauge cluster_quota_used [volume, unit] "Bytes or inodes that a volume with a quota uses." |now| now.led(|it| quotas(it, |it| it.used));
+    Gauge cluster_quota_limit [volume, unit] "Bytes or inodes that it may use." |now| now.led(|it| quotas(it, |it| it.limit));
     Gauge cluster_sessions [] "Sessions of mounts." |now| now.led(|it| one(it.sessions));
 };

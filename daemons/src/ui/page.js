@@ -110,10 +110,13 @@ function overview({ status, regions, events }) {
   const counted = text => (status.counted ? text : UNKNOWN);
   const alive = status.servers.filter(server => server.alive).length;
   const role = master => (master.leader ? 'leader' : master.voter ? 'voter' : master.observer ? 'observer' : 'learner');
+  const used = (value, max, show) => (max ? [el('meter', { max, high: 0.9 * max, optimum: 0, value }), `${show(value)} of ${show(max)}`] : show(value));
   const named = Object.entries(regions).filter(([name]) => name);
   return [
     el('div', { class: 'tiles' },
-      tile('In files', size(status.bytes)),
+      tile('In files', size(status.bytes - (status.history?.trash_bytes ?? 0))),
+      tile('In the trash', status.history ? size(status.history.trash_bytes) : UNKNOWN),
+      tile('In snapshots', status.history ? size(status.history.snapshot_bytes) : UNKNOWN),
       tile('Free', counted(size(status.free_bytes))),
       tile('Inodes', count(status.inodes)),
       tile('Chunks', counted(count(status.chunks))),
@@ -127,6 +130,9 @@ function overview({ status, regions, events }) {
     named.length ? card('Regions', table(['Region', 'Masters', 'Servers alive', 'Copies behind'], named.map(([name, region]) => [
       name, region.masters.map(node => `m${node}`).join(', '), `${counted(region.alive)} of ${region.servers}`,
       counted(`${size(region.behind_bytes)}, ${age(region.behind_seconds)}`),
+    ]))) : null,
+    status.quotas?.length ? card('Quotas, the fullest first', table(['Volume', 'Bytes', 'Inodes'], status.quotas.slice(0, 10).map(it => [
+      it.volume, used(it.bytes, it.bytes_max, size), used(it.inodes, it.inodes_max, count),
     ]))) : null,
     card('Latest events', eventTable(events.slice(-5))),
   ];

@@ -6,6 +6,7 @@
 mod access;
 mod admin;
 mod bad_input;
+mod cache;
 mod clones;
 mod command_line;
 mod common;

@@ -74,10 +74,18 @@ fn chunkservers_and_masters_sync_before_fsync_returns() {
 
         let before = quiet(&cluster);
         let again = OpenOptions::new().write(true).open(&path).unwrap();
-        again.write_all_at(&[round + 1; 8192], 4096).unwrap();
+        again.write_all_at(&[round + 1; 40_960], 4096).unwrap();
         again.sync_data().unwrap();
         let (logs, chunks) = Synced::now(&cluster).since(&before);
         assert!(chunks >= COPIES && logs >= majority, "overwritten: {chunks} and {logs} synced");
+
+        // A short overwrite goes through the log, and into a chunk a second later (rule A12).
+        let before = quiet(&cluster);
+        again.write_all_at(&[round + 2; 8192], 4096).unwrap();
+        again.sync_data().unwrap();
+        assert!(Synced::now(&cluster).since(&before).0 >= majority, "a logged write is not synced");
+        let is_moved = || Synced::now(&cluster).since(&before).1 >= COPIES;
+        until("the logged write is moved", 30, || is_moved().then_some(()));
 
         // The file has no new data, so no chunk is synced.
         let before = quiet(&cluster);

@@ -29,6 +29,11 @@ fn data_of_version_0_1_0_opens_whole() {
             assert_eq!(fs::read(dir.join("new")).unwrap(), b"written by this version");
         }
         fs::write(dir.join("new"), "written by this version").unwrap();
+        if start > 0 {
+            gets_sums_and_snapshots(&dir, |words| {
+                json("mooseng", &format!("--json {words}").split(' ').collect::<Vec<_>>())
+            });
+        }
         cluster.stop();
     }
 }
@@ -48,6 +53,7 @@ fn data_of_version_0_2_0_opens_whole() {
         let all = mount(&temp, "all", "127.0.0.1:9420");
         has_all_files(&all.dir);
         fs::write(all.path("new"), [b'n'; 20_000]).unwrap();
+        gets_sums_and_snapshots(&all.dir, |words| admin(&temp, words));
         all.unmount();
         let mounts = ["home", "like"].map(|name| mount(&temp, name, &format!("{name}.credential")));
         for mount in &mounts {
@@ -113,6 +119,19 @@ fn mount(temp: &TempDir, name: &str, source: &str) -> Mount {
     let daemon = Some(start(temp, name, "mooseng-mount", &format!("-f {source} {name}")));
     until("the mount is up", 30, || mounted(&dir).then_some(()));
     Mount { dir, daemon }
+}
+
+/// Old files are counted and get a past without a step of the administrator, and have no trash.
+fn gets_sums_and_snapshots(mount: &Path, tool: impl Fn(&str) -> serde_json::Value) {
+    let du = text(&Command::new("du").arg("-sb").arg(mount).output().unwrap().stdout);
+    until("the files are counted", 20, || {
+        let mut sums = [0; 64];
+        let len = rustix::fs::getxattr(mount, mooseng::posix::SUMS, &mut sums).ok()?;
+        (text(&sums[..len]).split(' ').next() == du.split('\t').next()).then_some(())
+    });
+    assert_eq!(tool(&format!("snapshot create {} old", mount.display()))["history"], "off");
+    fs::remove_dir_all(mount.join("dir")).unwrap();
+    has_all_files(&mount.join(".snapshots/old"));
 }
 
 fn has_all_files(mount: &Path) {

@@ -83,7 +83,7 @@ pub(super) fn queries() -> pb::QueryRequest {
         Query::Extents(pb::ExtentsQuery { inode: 2, from: 0, to: 9_000, limit: 5 }),
         Query::Getxattr(pb::GetxattrQuery { inode: 2, name: "user.a".into() }),
         Query::Listxattr(pb::ListxattrQuery { inode: 2 }),
-        Query::Statfs(pb::StatfsQuery {}),
+        Query::Statfs(pb::StatfsQuery::default()),
         Query::Chunks(pb::ChunksQuery { chunks: vec![1, 2, 3] }),
         Query::Classes(pb::ClassesQuery {}),
         Query::Lock(pb::LockQuery {

@@ -74,6 +74,15 @@ tables!(
     Purging,
     Past,
     Kept,
+    Trash,
+    Removals,
+    Expiry,
+    Accounts,
+    Allowances,
+    Sums,
+    Unsummed,
+    Links,
+    Census,
 );
 
 /// The input has a byte that chooses the table, a byte with the length of the key, the key, and the row.

@@ -31,6 +31,41 @@ impl Machine {
     }
 }
 
+/// Runs random operations while names are counted, sums are made, and the trash fills and expires. The checks after each step count
+/// all that anew. Returns how many names the trash has had at most.
+pub fn run_with_trash(seed: u64, steps: u32, limits: Limits) -> usize {
+    use pb::usage_cmd::Kind as Usage;
+    let (mut draw, mut generator) = (SplitMix(seed), OpGen::default());
+    let (mut machine, mut model) = (Machine::new(limits), ModelFs::new(1000));
+    leases::raise_rules(&mut machine, &mut model);
+    machine.history(Kind::History(pb::History::Removals.into()));
+    let usage = |machine: &mut Machine, kind| {
+        assert_eq!(machine.propose(Proposal::Usage(pb::UsageCmd { kind: Some(kind) })).errno, 0);
+        machine.check();
+    };
+    let mut most = 0;
+    for nth in 0..steps {
+        step(&mut machine, &mut model, &mut generator, &mut draw);
+        match draw.below(40) {
+            0..=9 if nth > steps / 3 => usage(&mut machine, Usage::Count(true)),
+            10..=14 => usage(&mut machine, Usage::SumUp(true)),
+            15 => _ = machine.history(Kind::Expire(draw.below(2000))),
+            _ => machine.check(),
+        }
+        most = most.max(machine.keys::<tables::Removals, _>(|time| *time).len());
+    }
+    machine.history(Kind::EmptyTrash(true));
+    while machine.history(Kind::Expire(0)) > 0 {}
+    usage(&mut machine, Usage::SumUp(true));
+    let left = [
+        machine.keys::<tables::Removals, _>(|time| *time),
+        machine.keys::<tables::Unsummed, _>(|dir| dir.get()),
+    ];
+    assert!(left.iter().all(Vec::is_empty), "{left:?}");
+    machine.compare(&model);
+    most
+}
+
 /// Runs `steps` random operations, and takes and deletes snapshots. No past row may be left when all are deleted. Returns how
 /// many rows the snapshots have kept at most.
 pub fn run_seed(seed: u64, steps: u32, limits: Limits) -> usize {

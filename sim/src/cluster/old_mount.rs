@@ -131,7 +131,7 @@ impl OldMount {
     /// Removes a directory.
     pub async fn rmdir(&mut self, parent: u64, name: &str) -> Result<(), Errno> {
         let name = name.to_owned().into();
-        self.submit(Op::Rmdir(pb::RmdirOp { parent, name })).await.map(drop)
+        self.submit(Op::Rmdir(pb::RmdirOp { parent, name, writer: 0 })).await.map(drop)
     }
 
     /// Finds a name in the root.

@@ -151,6 +151,7 @@ async fn found_cluster(raft: &RaftNode, incarnation: Uuid, address: &str) -> Res
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let init = pb::InitClusterCmd {
+        history: 0,
         cluster: CLUSTER.bytes(),
         default_layout: Some(pb::Layout { data: 1, parity: 0 }),
         cluster_epoch: 1,

@@ -36,6 +36,7 @@
 //! | | a failed append goes to another chunk, also if a disk is full | `cluster_chaos`, `servers_full_then_freed` |
 //! | | bytes go to another chunk after a refused commit | `lost_reports` |
 //! | | a commit of too many extents is repeated in halves; an inline piece is not moved | `synced_log` |
+//! | | a rewrite of a range that has changed is skipped and repeated | `overwritten` |
 //! | | failed appends are stored again, before later ones; a late commit of appends is not | `shared_log` |
 //! | | a batch without an answer is sent again | `namespace_chaos` |
 //! | | a session ends: its dirty bytes and operations are dropped | `error_reporting`, `expired_session_writes` |

@@ -41,6 +41,9 @@ pub struct Options {
     /// Whether the cluster runs with `share_blocks_max = 0`, so that caches have a time to live as under older masters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_shares: bool,
+    /// How long the trash keeps a name, seconds. With 0 the cluster has no trash, and removed bytes are freed.
+    #[serde(default)]
+    pub trash_s: u64,
     /// Length of the phase with faults, simulated milliseconds.
     /// The masters check the cluster regularly, and commit events and samples.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -222,6 +225,7 @@ impl Options {
             deadline_s: usual_deadline_s(),
             no_leader_lease: false,
             monitored: false,
+            trash_s: 0,
             no_shares: Rng::new(seed).fork("shares").chance(1, 4),
             chaos_ms: rng.range(5_000, 9_000),
             net: NetOptions::draw(&mut rng, latency_us_min),
@@ -286,6 +290,7 @@ impl Options {
             let inodes_held_max = held.unwrap_or(production.inodes_held_max);
             Limits { wal_segment_bytes: 256 << 10, inodes_held_max, ..production }
         };
+        limits.trash_time = Duration::from_secs(self.trash_s);
         if !self.monitored {
             limits.check_period = Duration::ZERO;
         }

@@ -1,5 +1,5 @@
-//! Inline pieces and other extents of closed files, kept in memory for the next reader. Their memory is bounded, because
-//! they take several times as much as the attributes of a cached inode.
+//! Bounds the memory of extents. Those of closed files are kept for the next reader, and take several times as much as the
+//! attributes of a cached inode. Those of open files have a bound of their own.
 
 use super::file::{FileData, Pin};
 use super::inode::Inode;
@@ -78,6 +78,25 @@ impl ClosedExtents {
             }
         }
         surplus.iter().for_each(forget);
+    }
+}
+
+/// If the extents of these open files take more than `bytes_max` in all, the files with most of them lose some.
+pub fn bound_open(inodes: &[Arc<Inode>], bytes_max: usize) {
+    let entries = |inode: &Inode| inode.lock().file.as_ref().map_or(0, |it| it.extents.entries());
+    let mut all: Vec<_> = inodes.iter().map(|inode| (entries(inode), inode)).collect();
+    let mut room = bytes_max / EXTENT_BYTES as usize;
+    if all.iter().map(|(entries, _)| entries).sum::<usize>() <= room {
+        return;
+    }
+    all.sort_by_key(|(entries, _)| *entries);
+    for (left, (entries, inode)) in (1..=all.len()).rev().zip(all) {
+        let kept = entries.min((room / left).max(NODE_EXTENTS));
+        room = room.saturating_sub(kept);
+        if kept < entries {
+            crate::mark!("extents of an open file evicted");
+            inode.lock().file().extents.evict(entries - kept);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::ids::ChunkId;
 use crate::pb;
+use crate::posix::rewrites::fingerprint;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -50,6 +51,10 @@ pub struct ExtentMap {
     pub change: u64,
     /// All changes since this value of the counter were made by this mount, and are in the map.
     base: u64,
+    /// The counter when entries were last forgotten. An older answer could bring what this mount has overwritten there.
+    forgotten_at: u64,
+    /// Where the next eviction begins; `None` before the first one.
+    hand: Option<u64>,
     map: BTreeMap<u64, (u64, Source)>,
     /// Sum of the lengths of all entries; `u64::MAX` if the whole file is known.
     known: u64,
@@ -61,7 +66,7 @@ impl ExtentMap {
     /// The map of an empty file: one hole.
     pub fn of_new_file(change: u64) -> ExtentMap {
         let map = BTreeMap::from([(0, (u64::MAX, Source::Hole))]);
-        ExtentMap { change, base: change, map, known: u64::MAX, inline: 0 }
+        ExtentMap { change, base: change, map, known: u64::MAX, ..ExtentMap::default() }
     }
 
     /// Forgets all entries; the map is for another version of the file from now on.
@@ -124,10 +129,11 @@ impl ExtentMap {
     /// Records the masters' answer for `[from, to)` at the version `change`; ranges without an extent are holes.
     ///
     /// - An answer that is newer than the map replaces all of it.
-    /// - An answer from before another mount's last change is not used, and the result is `false`.
+    /// - An answer from before another mount's last change, or from before entries were forgotten, is not used, and the result
+    ///   is `false`.
     /// - Otherwise the answer fills only the gaps of the map, whose entries are the same or newer.
     pub fn load(&mut self, change: u64, from: u64, to: u64, extents: &[pb::Extent]) -> bool {
-        if change < self.base {
+        if change < self.base.max(self.forgotten_at) {
             return false;
         }
         if change > self.change {
@@ -178,6 +184,40 @@ impl ExtentMap {
         for extent in &op.extents {
             self.set(old_size + extent.file_off, extent.len, source_of(extent));
         }
+    }
+
+    /// Records a rewrite of this mount. `taken` has a bit for each extent that the file has got.
+    pub fn rewritten(&mut self, op: &pb::RewriteOp, taken: u64) {
+        for (nth, (new, was)) in op.extents.iter().zip(&op.was).enumerate() {
+            // The map may be of a later version already.
+            if self.within(new.file_off, new.len).is_none_or(|old| fingerprint(&old) != *was) {
+                continue;
+            }
+            if taken & (1 << nth) != 0 {
+                self.set(new.file_off, new.len, source_of(new));
+            } else {
+                // Another mount has changed or rewritten the range.
+                self.clear(new.file_off, new.file_off + new.len);
+                self.forgotten_at = self.change;
+            }
+        }
+    }
+
+    /// The extents of `[off, off + len)`, cut to that range; `None` if part of it is not known.
+    pub fn within(&self, off: u64, len: u64) -> Option<Vec<pb::Extent>> {
+        let mut found = Vec::new();
+        for (file_off, len, source) in self.lookup(off, len) {
+            let source = match source? {
+                Source::Hole => continue,
+                Source::Inline(data) => pb::extent::Source::Inline(data),
+                Source::Chunk(chunk, off) => {
+                    let chunk = chunk.get();
+                    pb::extent::Source::Chunk(pb::ChunkRange { chunk, off, commit_index: 0 })
+                }
+            };
+            found.push(pb::Extent { file_off, len, source: Some(source) });
+        }
+        Some(found)
     }
 
     /// Records that the file was truncated or extended to `size`. Everything behind that is a hole.
@@ -242,6 +282,26 @@ impl ExtentMap {
         let gone: Vec<u64> =
             self.map.iter().filter(|(_, entry)| points(&entry.1)).map(|(off, _)| *off).collect();
         gone.into_iter().for_each(|off| drop(self.remove(off)));
+        self.forgotten_at = self.change;
+    }
+
+    /// Forgets so many entries. Each eviction goes on where the last one ended.
+    pub fn evict(&mut self, entries: usize) {
+        let hand = self.hand.unwrap_or(0);
+        let all = self.map.range(hand..).chain(self.map.range(..hand));
+        let gone: Vec<u64> = all.take(entries).map(|(off, _)| *off).collect();
+        (self.hand, self.forgotten_at) = (gone.last().copied(), self.change);
+        gone.into_iter().for_each(|off| drop(self.remove(off)));
+    }
+
+    /// Whether the file has had more entries than the mount keeps.
+    pub fn has_evicted(&self) -> bool {
+        self.hand.is_some()
+    }
+
+    /// Where the first entry behind `off` begins.
+    pub fn next_known(&self, off: u64) -> Option<u64> {
+        self.map.range(off..).next().map(|(at, _)| *at).filter(|at| *at > off)
     }
 
     /// Forgets where those bytes of `[off, off + len)` are that are stored in chunks.
@@ -251,6 +311,7 @@ impl ExtentMap {
                 self.clear(at, at + len);
             }
         }
+        self.forgotten_at = self.change;
     }
 
     fn clear(&mut self, from: u64, to: u64) {
@@ -293,6 +354,18 @@ mod tests {
     fn inline(off: u64, data: &'static [u8]) -> pb::Extent {
         let source = Some(pb::extent::Source::Inline(Bytes::from_static(data)));
         pb::Extent { file_off: off, len: data.len() as u64, source }
+    }
+
+    #[test]
+    fn an_old_answer_does_not_fill_what_was_evicted() {
+        let (mut map, old) = (ExtentMap::of_new_file(1), [inline(0, b"old")]);
+        map.commit(&[inline(0, b"new"), chunk(3, 5, 7, 0)]);
+        map.change = 2;
+        map.evict(1);
+        assert_eq!((map.entries(), map.next_known(0), map.within(0, 3)), (2, Some(3), None));
+        assert!(!map.load(1, 0, 3, &old));
+        assert!(map.load(2, 0, 3, &[inline(0, b"new")]));
+        assert_eq!(map.within(0, 99), Some(vec![inline(0, b"new"), chunk(3, 5, 7, 0)]));
     }
 
     #[test]

@@ -50,12 +50,25 @@ pub struct Lease {
     full: AtomicBool,
     /// The other mounts know all changes up to the batch with this number.
     settled: AtomicU64,
+    /// Whether removed files may go to the trash.
+    pub has_trash: AtomicBool,
+    /// What the session may answer early below quotas.
+    pub allowances: super::allowances::Allowances,
 }
 
 impl Lease {
     fn new(session: NthSession) -> Lease {
-        let [over, has_space, full] = [(); 3].map(|()| AtomicBool::new(false));
-        Lease { session, until: 0.into(), over, has_space, full, settled: 0.into() }
+        let [over, has_space, full, has_trash] = [(); 4].map(|()| AtomicBool::new(false));
+        Lease {
+            session,
+            until: 0.into(),
+            over,
+            has_space,
+            full,
+            settled: 0.into(),
+            has_trash,
+            allowances: Default::default(),
+        }
     }
 
     /// Whether the other mounts know the changes of the batch with this number.
@@ -83,6 +96,12 @@ impl Lease {
     pub fn set_has_space(&self, has_space: bool) {
         self.has_space.store(has_space, Ordering::Relaxed);
         self.full.store(!has_space, Ordering::Relaxed);
+    }
+
+    /// Whether the uncommitted bytes of a file must be stored although it has lost its last name (rule X6).
+    pub fn stores_removed(&self, file: &super::file::FileData) -> bool {
+        crate::guard!(TRASH_LACKS_CLOSED_BYTES, self.has_trash.load(Ordering::Relaxed))
+            && file.uncommitted.was_closed_early()
     }
 
     /// Whether the masters have reported a lack of space. Taking or giving back a lease then gains nothing, and uses up

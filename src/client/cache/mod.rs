@@ -1,6 +1,7 @@
 //! The metadata cache of a mount: attributes, names, extents. Every answer of the masters fills it, this mount's own
 //! operations update it, and [`validity`] says for how long an entry may be used.
 
+pub mod allowances;
 pub mod closed_extents;
 pub mod cookies;
 pub mod dirs;
@@ -146,7 +147,9 @@ impl Cache {
 
     /// What the cache says about a name, with the attributes of its inode; `None` if the masters must be asked.
     pub fn find(&self, parent: InodeId, name: &[u8]) -> Option<Result<Attr, Errno>> {
-        if crate::guard!(LONG_NAME_COUNTS_AS_ABSENT, name.len() > NAME_BYTES_MAX) {
+        if crate::guard!(LONG_NAME_COUNTS_AS_ABSENT, name.len() > NAME_BYTES_MAX)
+            && !parent.is_past()
+        {
             return Some(Err(Errno::ENAMETOOLONG));
         }
         // `.` and `..` are never among the cached names, so they would look absent when all names are cached.
@@ -425,7 +428,9 @@ impl Cache {
             | op::Op::Pin(_)
             | op::Op::Unpin(_)
             | op::Op::AllocInodes(_)
+            | op::Op::Reserve(_)
             | op::Op::SealOwn(_)
+            | op::Op::Rewrite(_)
             | op::Op::Refused(_)
             | op::Op::Lock(_)
             | op::Op::Unlock(_)
@@ -490,6 +495,11 @@ impl Cache {
     /// Keeps the extent map valid after a commit, truncation or change of attributes by this mount, unless another
     /// client changed the file in between.
     fn data_changed(&self, op: &op::Op, result: &OpResult) {
+        if let op::Op::Rewrite(op) = op
+            && let Some(inode) = self.table.get(InodeId(op.inode))
+        {
+            inode.lock().file().extents.rewritten(op, result.covered);
+        }
         let Some(attr) = &result.attr else { return };
         let Some(inode) = self.table.get(InodeId(attr.inode)) else { return };
         let mut state = inode.lock();
@@ -532,7 +542,9 @@ impl Cache {
             | op::Op::Pin(_)
             | op::Op::Unpin(_)
             | op::Op::AllocInodes(_)
+            | op::Op::Reserve(_)
             | op::Op::SealOwn(_)
+            | op::Op::Rewrite(_)
             | op::Op::Refused(_)
             | op::Op::Lock(_)
             | op::Op::Unlock(_)

@@ -313,7 +313,8 @@ mod tests {
 
     /// Whether a removal of that name stops all early answers.
     fn removal_is_blind(cache: &Cache) -> bool {
-        let changes = cache.begun(&op::Op::Rmdir(pb::RmdirOp { parent: 7, name: "a".into() }));
+        let changes =
+            cache.begun(&op::Op::Rmdir(pb::RmdirOp { parent: 7, name: "a".into(), writer: 0 }));
         cache.ended(&changes);
         changes.blind
     }

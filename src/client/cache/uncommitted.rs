@@ -89,6 +89,8 @@ pub struct Uncommitted {
     flights: VecDeque<Flight>,
     /// Session in which the oldest uncommitted byte was written. Only this session may commit the uncommitted bytes.
     session: NthSession,
+    /// So many of the oldest bytes were promised to fit the quota (rule Q2).
+    promised: u64,
     /// Number of the latest flight.
     last_flight: u64,
     /// Number of the latest write. Writes of a file are numbered from 1.
@@ -237,7 +239,17 @@ impl Uncommitted {
 
     /// Binds the next writes to the session that may commit them. The file must have no uncommitted bytes.
     pub fn begin_in(&mut self, session: NthSession) {
-        self.session = session;
+        (self.session, self.promised) = (session, 0);
+    }
+
+    /// How many of the uncommitted bytes were promised to fit the quota.
+    pub fn promised(&self) -> u64 {
+        self.promised.min(self.dirty_bytes() as u64)
+    }
+
+    /// See [`Uncommitted::promised`].
+    pub fn set_promised(&mut self, bytes: u64) {
+        self.promised = bytes;
     }
 
     /// Records one write of these bytes, which it copies.
@@ -367,6 +379,7 @@ impl Uncommitted {
     pub fn flight_committed(&mut self, flight: &Flight) {
         let in_order = self.flights.iter().all(|other| other.number > flight.number);
         debug_assert!(in_order, "flights commit in order");
+        self.promised = self.promised.saturating_sub(flight.bytes as u64);
         if flight.number > self.tainted {
             self.committed_upto(flight.upto);
         }

@@ -14,6 +14,9 @@ static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 /// copy.
 const GATHER_BELOW: usize = 16 << 10;
 
+/// From this length on, a run is worth up to a block of padding that aligns its blocks with those of its file.
+const SHIFTED_FROM: u64 = 256 << 10;
+
 /// Rounds up to the next block.
 pub fn block_up(offset: u64) -> u64 {
     offset.next_multiple_of(BLOCK)
@@ -138,15 +141,17 @@ impl Packer {
 
     /// Moves as many bytes as fit from the front of the run into the append. Returns their offset in the chunk and
     /// their number, or `None` when the append is full. A run of a block or more begins on a block's boundary, so that
-    /// a read of one of its blocks needs only one block of the chunk. A shorter run is not split.
-    pub fn pack(&mut self, run: &mut Rope) -> Option<(u64, u64)> {
-        let aligned = block_up(self.rope.len());
-        let begin = if run.len() >= BLOCK { aligned } else { self.rope.len() };
+    /// a read of one of its blocks needs only one block of the chunk. For the same reason a long run begins as far
+    /// behind the boundary as at `file_off` in its file. A run below a block is not split.
+    pub fn pack(&mut self, run: &mut Rope, file_off: u64) -> Option<(u64, u64)> {
+        let aligned = if run.len() >= BLOCK { block_up(self.rope.len()) } else { self.rope.len() };
+        let begin = aligned + if run.len() >= SHIFTED_FROM { file_off % BLOCK } else { 0 };
         let room = self.limit.saturating_sub(begin);
         if room == 0 || run.is_empty() || (run.len() < BLOCK && run.len() > room) {
             return None;
         }
-        self.rope.pad(begin - self.rope.len());
+        self.rope.pad(aligned - self.rope.len());
+        self.rope.pad(begin - aligned);
         let part = run.split_to(room);
         let len = part.len();
         self.rope.append(part);
@@ -267,7 +272,7 @@ mod tests {
         let mut placed = Vec::new();
         for run in runs {
             let mut left = run.clone();
-            while let Some((off, len)) = packer.pack(&mut left) {
+            while let Some((off, len)) = packer.pack(&mut left, 0) {
                 placed.push((
                     flat(run)[(run.len() - left.len() - len) as usize..][..len as usize].to_vec(),
                     off,
@@ -295,6 +300,14 @@ mod tests {
     }
 
     #[test]
+    fn the_blocks_of_a_long_run_are_those_of_its_file() {
+        let mut packer = Packer::new(8192, 1 << 20);
+        assert_eq!(packer.pack(&mut rope(&[5000]), 77), Some((8192, 5000)));
+        let (at, len) = packer.pack(&mut rope(&[1 << 20]), 4096 + 77).unwrap();
+        assert_eq!((at, (77 + len) % BLOCK), (4 * BLOCK + 77, 0));
+    }
+
+    #[test]
     fn packs_runs_with_their_crcs() {
         check_pack(&[rope(&[100]), rope(&[5000]), rope(&[30, 40])], 8192, 1 << 20);
         check_pack(&[rope(&[1 << 20])], 0, 1 << 20);
@@ -309,7 +322,7 @@ mod tests {
         let big = rope(&[1 << 20]);
         let at = big.parts[0].as_ptr();
         let mut packer = Packer::new(0, 4 << 20);
-        packer.pack(&mut big.clone());
+        packer.pack(&mut big.clone(), 0);
         let out = packer.finish(ChunkId(1));
         assert_eq!(out.payload.len(), 1);
         assert_eq!(out.payload[0].as_ptr(), at);
@@ -319,12 +332,12 @@ mod tests {
     fn a_full_append_takes_no_more() {
         let mut packer = Packer::new(0, 8192);
         let mut run = rope(&[20_000]);
-        assert_eq!(packer.pack(&mut run), Some((0, 8192)));
-        assert_eq!(packer.pack(&mut run), None);
+        assert_eq!(packer.pack(&mut run, 0), Some((0, 8192)));
+        assert_eq!(packer.pack(&mut run, 0), None);
         assert_eq!(run.len(), 20_000 - 8192);
         let mut packer = Packer::new(0, 4096);
-        packer.pack(&mut rope(&[4000]));
-        assert_eq!(packer.pack(&mut rope(&[200])), None, "a short run is not split");
+        packer.pack(&mut rope(&[4000]), 0);
+        assert_eq!(packer.pack(&mut rope(&[200]), 0), None, "a short run is not split");
     }
 
     #[test]

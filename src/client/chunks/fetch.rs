@@ -1,40 +1,34 @@
 //! Reads chunk bytes from the cache, or from any replica whose bytes are intact.
 //!
-//! Every block is checked against its CRC, which covers chunk, shard and block number, before it is used. If a
-//! replica fails, is too short or does not match its CRCs, the client reads another one; a damaged one is also reported
-//! for repair. Of a k+m chunk the data shards are read directly, and a lost one is computed from any k others.
-//!
 //! However many programs read, the ranges that are being fetched take at most half as much memory as the cache; the
 //! sources of lost shards are not counted. Further readers wait.
 
 use super::block_cache::BlockCache;
-use super::open_chunk::{Home, homes, named};
+use super::disk_cache::{self, DiskCache, SEGMENT_BYTES};
 use super::readahead::Readers;
-use crate::checksum::{block_crc, hole_crc};
+use super::replicas::{Bad, Info, Replicas};
 use crate::client::masters::query::Queries;
 use crate::client::masters::{Masters, jitter};
-use crate::erasure::{Codec, Layout};
 use crate::errno::Errno;
-use crate::ids::{ChunkId, ServerId};
+use crate::ids::ChunkId;
 use crate::limits::{BLOCK_BYTES, Limits};
 use crate::pb;
 use crate::pb::query::Query;
 use crate::pb::query_result::Result as Found;
-use crate::seam::{self, Mono, Mutex, MutexGuard};
-use crate::wire::{CallError, FIRST_PIECE_BYTES, RefusalCode, Way, calls};
+use crate::seam::{self, Mono, Mutex};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 /// Most bytes of a chunk that are fetched together.
-const READ_BYTES: u64 = 1 << 20;
+const READ_BYTES: u64 = SEGMENT_BYTES;
+/// Most bytes that are read ahead behind a small file.
+const NEIGHBOURS_BYTES: u64 = 256 << 10;
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// Most pieces under way of ranges that are too long for one call on their link (rule N2).
-const PIECES_MAX: usize = 8;
 /// After a burst of at least this many read bytes the allocator is asked to return the memory that it keeps.
 const BURST_BYTES: u64 = 64 << 20;
 /// A burst is over when no byte has arrived for this long.
@@ -47,57 +41,6 @@ pub enum ReadError {
     Stale,
     /// Too many shards are lost or damaged, or did not answer before the deadline.
     Failed,
-}
-
-/// How reading one replica failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Bad {
-    /// The range is a hole, so the reader's extents are out of date (rule A6).
-    Hole,
-    /// The server does not have the replica.
-    Gone,
-    /// Bytes do not match their CRCs, or are missing.
-    Corrupt,
-    /// The server reports that it cannot read the replica. A disk error may pass, and damage may be repaired.
-    Unreadable,
-    /// The server did not answer, is busy, or wants a newer ticket.
-    Silent,
-}
-
-/// A chunk's layout and where its replicas are.
-#[derive(Debug)]
-struct Info {
-    layout: Layout,
-    homes: Vec<Home>,
-    /// Servers that the masters reported as not alive.
-    dead: Vec<ServerId>,
-}
-
-impl Info {
-    /// From an answer of the masters; `None` if it is malformed.
-    fn read(info: &pb::ChunkInfo) -> Option<(ChunkId, Arc<Info>)> {
-        let chunk = info.chunk.as_ref()?;
-        let layout = Layout::try_from(chunk.layout.as_ref()?).ok()?;
-        let dead = info.servers.iter().filter(|server| !server.alive);
-        let dead = dead.map(|server| ServerId(server.server)).collect();
-        Some((
-            ChunkId(chunk.id),
-            Arc::new(Info { layout, homes: homes(info, chunk.stored()), dead }),
-        ))
-    }
-}
-
-/// Counters of reads from chunkservers.
-#[derive(Debug, Default)]
-pub struct Counts {
-    /// Read calls answered.
-    pub reads: AtomicU64,
-    /// Bytes received.
-    pub bytes: AtomicU64,
-    /// Replies that failed verification.
-    pub corrupt: AtomicU64,
-    /// Bytes computed from other shards.
-    pub degraded: AtomicU64,
 }
 
 /// A range of a chunk that a reader is fetching. Others that need part of it wait.
@@ -115,27 +58,20 @@ pub struct Fetcher {
     blocks: Mutex<BlockCache>,
     /// One permit for each block that may be requested at a time.
     room: Semaphore,
-    /// One permit for each piece of a longer range that may be under way.
-    pieces: Semaphore,
-    /// The piece that suited the link of the last read, bytes.
-    piece: AtomicU64,
     /// Divides the memory for read-ahead among the readers.
     pub readers: Readers,
     chunks: Mutex<BTreeMap<ChunkId, Arc<Info>>>,
     /// By chunk and first offset.
     under_way: Mutex<BTreeMap<(ChunkId, u64), UnderWay>>,
-    /// Servers that did not answer. They are asked last until the given time.
-    slow: Mutex<BTreeMap<ServerId, Mono>>,
-    pub counts: Counts,
+    /// Where the last small file was that the cache lacked, and the last chunk in which reading ahead has failed.
+    missed: Mutex<((ChunkId, u64), ChunkId)>,
+    pub disk: OnceLock<Arc<DiskCache>>,
+    pub replicas: Replicas,
 }
 
 /// Blocks that may be requested at a time: half as many as the cache holds, and at least one read.
 fn room_blocks(limits: &Limits) -> usize {
     (limits.data_cache_bytes / 2).max(READ_BYTES as usize) / BLOCK_BYTES
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 impl Fetcher {
@@ -144,17 +80,16 @@ impl Fetcher {
         let limits = masters.limits.clone();
         let fetcher = Arc::new(Fetcher {
             room: Semaphore::new(room_blocks(&limits)),
-            pieces: Semaphore::new(PIECES_MAX),
-            piece: AtomicU64::new(FIRST_PIECE_BYTES as u64),
             readers: Readers::new(limits.data_cache_bytes as u64 / 2),
             blocks: Mutex::new(BlockCache::new(limits.data_cache_bytes)),
+            replicas: Replicas::new(masters.clone()),
             masters,
             queries,
             limits,
             chunks: Mutex::default(),
             under_way: Mutex::default(),
-            slow: Mutex::default(),
-            counts: Counts::default(),
+            missed: Mutex::default(),
+            disk: OnceLock::new(),
         });
         seam::spawn(give_back(Arc::downgrade(&fetcher)));
         fetcher
@@ -163,7 +98,7 @@ impl Fetcher {
     /// Records an answer of the masters: the layouts of chunks, and where their replicas are.
     pub fn learn(&self, infos: &[pb::ChunkInfo]) {
         infos.iter().for_each(|info| self.masters.learn_servers(info));
-        let mut chunks = locked(&self.chunks);
+        let mut chunks = self.chunks.lock();
         for (chunk, info) in infos.iter().filter_map(Info::read) {
             // A full table is emptied before the new chunk goes in, so that the new one stays.
             let full = chunks.len() >= self.limits.chunks_known_max;
@@ -175,11 +110,6 @@ impl Fetcher {
         }
     }
 
-    /// How many bytes the link of the last read carries in a moment (rule N2).
-    pub fn piece(&self) -> u64 {
-        self.piece.load(Ordering::Relaxed)
-    }
-
     /// The time on the clock of the deadlines of reads.
     fn now(&self) -> Mono {
         self.masters.pool.clock().now()
@@ -187,19 +117,19 @@ impl Fetcher {
 
     /// Drops all cached bytes.
     pub fn drop_cache(&self) {
-        *locked(&self.blocks) = BlockCache::new(self.limits.data_cache_bytes);
+        *self.blocks.lock() = BlockCache::new(self.limits.data_cache_bytes);
     }
 
     /// Bytes in the cache and in reads under way.
     #[cfg(all(test, not(feature = "sim")))]
     pub fn held(&self) -> usize {
         let asked = room_blocks(&self.limits) - self.room.available_permits();
-        locked(&self.blocks).bytes + asked * BLOCK_BYTES
+        self.blocks.lock().bytes + asked * BLOCK_BYTES
     }
 
     /// Bytes from the cache, if it has all of them.
     pub fn cached(&self, chunk: ChunkId, off: u64, len: u64) -> Option<Vec<Bytes>> {
-        locked(&self.blocks).get(chunk, off, len)
+        self.blocks.lock().get(chunk, off, len)
     }
 
     /// The bytes `[off, off + len)` of a chunk.
@@ -226,7 +156,7 @@ impl Fetcher {
     async fn part(&self, chunk: ChunkId, from: u64, to: u64) -> Result<Vec<Bytes>, ReadError> {
         let until = self.now() + self.limits.operation_deadline;
         let (mut found, gap, (low, high), tail) = loop {
-            let (head, gap, tail) = locked(&self.blocks).around_gap(chunk, from, to);
+            let (head, gap, tail) = self.blocks.lock().around_gap(chunk, from, to);
             if gap.is_empty() {
                 return Ok(head);
             }
@@ -244,9 +174,12 @@ impl Fetcher {
         };
         let claim = Claim { fetcher: self, key: (chunk, low) };
         let _room = self.room(high - low, until).await?;
-        let pieces = self.fetch(chunk, low, high, until).await?;
+        let pieces = match self.disk.get() {
+            Some(disk) => Box::pin(self.through(disk, chunk, (low, high), until)).await?,
+            None => self.fetch(chunk, low, high, until).await?,
+        };
         {
-            let mut blocks = locked(&self.blocks);
+            let mut blocks = self.blocks.lock();
             if !crate::fault!("client: bytes not kept") {
                 pieces.iter().for_each(|(at, data)| blocks.insert(chunk, *at, data));
             }
@@ -255,6 +188,48 @@ impl Fetcher {
         found.extend(pieces.iter().filter_map(|(at, data)| slice(*at, data, gap.start, gap.end)));
         found.extend(tail);
         Ok(found)
+    }
+
+    /// [`Fetcher::fetch`] for what the cache on the disk lacks.
+    async fn through(
+        &self,
+        disk: &Arc<DiskCache>,
+        chunk: ChunkId,
+        (low, high): (u64, u64),
+        until: Mono,
+    ) -> Result<Vec<(u64, Bytes)>, ReadError> {
+        let opened_ns = self.info(chunk, false, until).await?.opened_ns;
+        let key = disk_cache::key(disk.cluster, (chunk, opened_ns), low);
+        if let Some(data) = disk.get(key, low, high).await {
+            return Ok(vec![(low, data)]);
+        }
+        let pieces = self.fetch(chunk, low, high, until).await?;
+        disk.put(key, low, pieces.iter().map(|(_, data)| data.clone()).collect()).await;
+        Ok(pieces)
+    }
+
+    /// Must be called when the cache lacks a small file that ends here. If it lacked one shortly before it, the client reads
+    /// the bytes behind it too: files that were written together are mostly read together.
+    pub fn read_neighbours(self: &Arc<Self>, chunk: ChunkId, end: u64) {
+        let window = NEIGHBOURS_BYTES.min(self.limits.readahead_bytes as u64);
+        let (last, failed) = {
+            let missed = &mut *self.missed.lock();
+            (std::mem::replace(&mut missed.0, (chunk, end)), missed.1)
+        };
+        let follows = last.0 == chunk && last.1 < end && end - last.1 <= window * 2;
+        let committed = self.chunks.lock().get(&chunk).map_or(0, |info| info.committed_len);
+        let from = end.next_multiple_of(BLOCK);
+        let to = committed.min(from + window.min(self.replicas.piece()));
+        if follows && failed != chunk && from < to {
+            crate::mark!("neighbours read ahead");
+            let me = self.clone();
+            seam::spawn(async move {
+                // The range may have a hole. A reader that needs some of its bytes gets its own result.
+                if me.get(chunk, from, to - from).await.is_err() {
+                    me.missed.lock().1 = chunk;
+                }
+            });
+        }
     }
 
     /// Waits until `bytes` more may be requested, but not beyond `until`.
@@ -276,7 +251,7 @@ impl Fetcher {
         low: u64,
         high: u64,
     ) -> Option<impl Future<Output = ()> + use<>> {
-        let mut under_way = locked(&self.under_way);
+        let mut under_way = self.under_way.lock();
         let before = under_way.range(..(chunk, high)).next_back();
         if let Some((key, other)) = before
             && key.0 == chunk
@@ -305,13 +280,7 @@ impl Fetcher {
         let mut unreadable_since = None;
         loop {
             let info = self.info(chunk, fresh, until).await?;
-            let outcome = if info.layout.is_copies() {
-                let copy = self.copy(chunk, &info, low, high - low).await;
-                copy.map(|data| vec![(low, data)])
-            } else {
-                self.striped(chunk, &info, low, high).await
-            };
-            let bad = match outcome {
+            let bad = match self.replicas.blocks(chunk, &info, low, high).await {
                 Ok(pieces) => return Ok(pieces),
                 Err(bad) => bad,
             };
@@ -349,7 +318,7 @@ impl Fetcher {
 
     /// Where the chunk's replicas are. With `fresh` the masters are asked even if the client remembers it.
     async fn info(&self, chunk: ChunkId, fresh: bool, until: Mono) -> Result<Arc<Info>, ReadError> {
-        let known = locked(&self.chunks).get(&chunk).cloned();
+        let known = self.chunks.lock().get(&chunk).cloned();
         if let Some(info) = known
             && !fresh
             && !crate::fault!("client: homes of a chunk forgotten")
@@ -365,7 +334,7 @@ impl Fetcher {
                 let Some(Found::Chunks(found)) = &answer.result.result else {
                     return Err(ReadError::Stale);
                 };
-                locked(&self.chunks).remove(&chunk);
+                self.chunks.lock().remove(&chunk);
                 self.learn(&found.chunks);
                 let mut read = found.chunks.iter().filter_map(Info::read);
                 let this = read.find(|(found, _)| *found == chunk);
@@ -373,280 +342,6 @@ impl Fetcher {
             }
             Ok(Err(_)) | Err(_) => Err(ReadError::Failed),
         }
-    }
-
-    /// Reads blocks of a chunk of copies from the first replica that has them.
-    async fn copy(&self, chunk: ChunkId, info: &Info, off: u64, len: u64) -> Result<Bytes, Bad> {
-        let mut worst = Bad::Gone;
-        for home in self.order(chunk, info) {
-            match self.read(chunk, info.layout, home, off, len).await {
-                Ok(data) => return Ok(data),
-                Err(bad) => worst = worse(worst, bad),
-            }
-        }
-        Err(if info.homes.is_empty() { Bad::Silent } else { worst })
-    }
-
-    /// Replicas in the order in which to ask them. Slow and dead servers come last, and far ones before them. Which of
-    /// the others is first depends on the chunk, so that the load is spread.
-    fn order<'a>(&self, chunk: ChunkId, info: &'a Info) -> Vec<&'a Home> {
-        let now = seam::now();
-        let mut slow = locked(&self.slow);
-        slow.retain(|_, until| now < *until);
-        let count = info.homes.len().max(1);
-        let region = self.masters.nearest.region();
-        let mut order: Vec<(bool, usize, &Home)> = info
-            .homes
-            .iter()
-            .enumerate()
-            .map(|(i, home)| {
-                let last = slow.contains_key(&home.server) || info.dead.contains(&home.server);
-                (last, (i + count - chunk.get() as usize % count) % count, home)
-            })
-            .collect();
-        order.sort_by_key(|(last, turn, home)| (*last, *home.region != *region, *turn));
-        if crate::fault!("client: copies asked in another order") {
-            order.reverse();
-        }
-        order.into_iter().map(|(_, _, home)| home).collect()
-    }
-
-    /// Reads blocks from one replica and verifies them: with one call, or piece by piece if the link is too slow.
-    async fn read(
-        &self,
-        chunk: ChunkId,
-        layout: Layout,
-        home: &Home,
-        offset: u64,
-        len: u64,
-    ) -> Result<Bytes, Bad> {
-        if len <= self.piece_of(home) {
-            return self.read_piece(chunk, layout, home, offset, len).await;
-        }
-        // The box keeps the future of every read small.
-        Box::pin(self.read_in_pieces(chunk, layout, home, offset..offset + len)).await
-    }
-
-    /// Most bytes that one call should ask of this replica.
-    fn piece_of(&self, home: &Home) -> u64 {
-        let piece = self.masters.pool.piece(&home.address, Way::In) as u64 / BLOCK * BLOCK;
-        self.piece.store(piece, Ordering::Relaxed);
-        piece
-    }
-
-    async fn read_in_pieces(
-        &self,
-        chunk: ChunkId,
-        layout: Layout,
-        home: &Home,
-        range: std::ops::Range<u64>,
-    ) -> Result<Bytes, Bad> {
-        let (offset, len) = (range.start, range.end - range.start);
-        let failed_until = || locked(&self.slow).get(&home.server).copied();
-        let (mut all, failed_before) = (Vec::with_capacity(len as usize), failed_until());
-        while (all.len() as u64) < len {
-            let _turn = self.pieces.acquire().await;
-            if failed_until() > failed_before {
-                // The server has failed another read meanwhile. This one need not wait for a deadline of its own.
-                return Err(Bad::Silent);
-            }
-            let done = all.len() as u64;
-            let piece = self.piece_of(home).min(len - done);
-            let next = self.read_piece(chunk, layout, home, offset + done, piece);
-            all.extend_from_slice(&next.await?);
-        }
-        Ok(all.into())
-    }
-
-    /// Reads blocks from one replica with one call, and verifies them.
-    async fn read_piece(
-        &self,
-        chunk: ChunkId,
-        layout: Layout,
-        home: &Home,
-        offset: u64,
-        len: u64,
-    ) -> Result<Bytes, Bad> {
-        let request = pb::ReadRequest {
-            replica: Some(home.replica),
-            offset,
-            len,
-            ticket: home.ticket.clone(),
-        };
-        let deadline = self.limits.chunk_read_deadline;
-        let pool = &self.masters.pool;
-        let answer = pool.call::<calls::Read>(&home.address, &request, Vec::new(), deadline).await;
-        let (reply, payload) = match answer {
-            Ok(answer) => answer,
-            Err(error) => return Err(self.failed(chunk, home, &error)),
-        };
-        self.counts.reads.fetch_add(1, Ordering::Relaxed);
-        self.counts.bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
-        let shard = layout.crc_shard(home.replica.shard as usize);
-        let (server, length) = (home.server, reply.length);
-        if reply.offset != offset || (payload.len() as u64) < len {
-            tracing::warn!(%chunk, %server, length, "replica is too short; reported for repair");
-            self.report(chunk, home);
-            return Err(Bad::Corrupt);
-        }
-        let data = payload.slice(..len as usize);
-        if crate::guard!(BLOCK_CRC_NOT_CHECKED, !verifies(chunk, shard, offset, &data, &reply.crcs))
-        {
-            if has_hole(chunk, shard, offset, &data, &reply.crcs) {
-                return Err(Bad::Hole);
-            }
-            tracing::warn!(%chunk, %server, offset, "replica is corrupt; reported for repair");
-            self.report(chunk, home);
-            return Err(Bad::Corrupt);
-        }
-        Ok(data)
-    }
-
-    /// What a failed call says about the replica. Reports a damaged one, and remembers a server that did not answer.
-    fn failed(&self, chunk: ChunkId, home: &Home, error: &CallError) -> Bad {
-        tracing::debug!(%chunk, server = %home.server, %error, "cannot read a replica");
-        let code = match error {
-            CallError::Refused(refusal) => Some(refusal.code),
-            _ => None,
-        };
-        match code {
-            Some(RefusalCode::NoSuchReplica) => Bad::Gone,
-            Some(RefusalCode::Corrupt) => {
-                self.report(chunk, home);
-                Bad::Unreadable
-            }
-            Some(RefusalCode::Busy | RefusalCode::Unproven) => Bad::Silent,
-            _ => {
-                crate::mark!("replica did not answer a read");
-                let until = seam::now() + self.limits.server_suspect;
-                let is_news = locked(&self.slow).insert(home.server, until).is_none();
-                if is_news && matches!(error, CallError::NotSent(_)) {
-                    let server = home.server;
-                    tracing::warn!(%server, %error, "cannot reach a chunkserver; reading from others, or again");
-                }
-                Bad::Silent
-            }
-        }
-    }
-
-    /// Reports a damaged replica to the masters, which have it verified and repaired.
-    fn report(&self, chunk: ChunkId, home: &Home) {
-        self.counts.corrupt.fetch_add(1, Ordering::Relaxed);
-        let request = pb::ReportChunkRequest {
-            session: 0,
-            chunk: chunk.get(),
-            bad: vec![named(home)],
-            writing: false,
-        };
-        let masters = self.masters.clone();
-        let until = seam::now() + Duration::from_secs(10);
-        seam::spawn(async move {
-            if let Err(error) = masters.call::<calls::ReportChunk>(&request, until).await {
-                tracing::debug!(%error, "cannot report a damaged replica to the masters");
-            }
-        });
-    }
-
-    // ---- k+m ----
-
-    /// Reads blocks of a chunk of k+m shards: the needed range of each data shard, all at once.
-    async fn striped(
-        &self,
-        chunk: ChunkId,
-        info: &Info,
-        low: u64,
-        high: u64,
-    ) -> Result<Vec<(u64, Bytes)>, Bad> {
-        let mut wanted: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
-        for piece in info.layout.pieces(low, high - low) {
-            let range = wanted.entry(piece.shard).or_insert((piece.shard_off, 0));
-            range.1 = piece.shard_off + piece.len;
-        }
-        let reads = wanted.iter().map(|(shard, (from, to))| async move {
-            (*shard, self.shard(chunk, info, *shard, *from, to - from).await)
-        });
-        let mut shards = BTreeMap::new();
-        for (shard, data) in join_all(reads).await {
-            shards.insert(shard, data?);
-        }
-        let cut = |piece: crate::erasure::Piece| {
-            let from = (piece.shard_off - wanted[&piece.shard].0) as usize;
-            (piece.logical_off, shards[&piece.shard].slice(from..from + piece.len as usize))
-        };
-        Ok(info.layout.pieces(low, high - low).map(cut).collect())
-    }
-
-    /// Reads a range of one data shard, or computes it from k others.
-    async fn shard(
-        &self,
-        chunk: ChunkId,
-        info: &Info,
-        shard: usize,
-        off: u64,
-        len: u64,
-    ) -> Result<Bytes, Bad> {
-        let mut worst = Bad::Gone;
-        let holds = |home: &&Home| home.replica.shard as usize == shard;
-        let is_doubtful = |home: &&Home| {
-            locked(&self.slow).contains_key(&home.server) || info.dead.contains(&home.server)
-        };
-        // The servers of the shard and of its copies, nearest first.
-        let mut holders: Vec<&Home> = info.homes.iter().filter(holds).collect();
-        if holders.len() > 1 {
-            let region = self.masters.nearest.region();
-            holders.sort_by_key(|home| *home.region != *region);
-        }
-        for home in holders.extract_if(.., |home| !is_doubtful(&&**home)).collect::<Vec<_>>() {
-            match self.read(chunk, info.layout, home, off, len).await {
-                Ok(data) => return Ok(data),
-                Err(bad) => worst = worse(worst, bad),
-            }
-        }
-        crate::mark!("degraded read");
-        let k = info.layout.data();
-        let mut sources: Vec<(usize, Bytes)> = Vec::new();
-        let mut others = self.order(chunk, info);
-        while sources.len() < k {
-            let mut known: BTreeSet<usize> = sources.iter().map(|(other, _)| *other).collect();
-            known.insert(shard);
-            let is_new = |home: &mut &Home| known.insert(home.replica.shard as usize);
-            let next: Vec<&Home> = others.extract_if(.., is_new).take(k - sources.len()).collect();
-            if next.is_empty() {
-                return self.last_resort(chunk, info, &holders, worst, off, len).await;
-            }
-            let reads = next.iter().map(|home| async move {
-                let data = self.read(chunk, info.layout, home, off, len).await;
-                (home.replica.shard as usize, data)
-            });
-            for (other, data) in join_all(reads).await {
-                match data {
-                    Ok(data) => sources.push((other, data)),
-                    Err(bad) => worst = worse(worst, bad),
-                }
-            }
-        }
-        self.counts.degraded.fetch_add(len, Ordering::Relaxed);
-        rebuild(info.layout, &sources, shard, len as usize).ok_or(Bad::Corrupt)
-    }
-
-    /// Fewer than k other shards could be read. The shard's own servers are asked now that were passed over as slow or
-    /// dead.
-    async fn last_resort(
-        &self,
-        chunk: ChunkId,
-        info: &Info,
-        own: &[&Home],
-        mut worst: Bad,
-        off: u64,
-        len: u64,
-    ) -> Result<Bytes, Bad> {
-        for home in own {
-            match self.read(chunk, info.layout, home, off, len).await {
-                Ok(data) => return Ok(data),
-                Err(bad) => worst = worse(worst, bad),
-            }
-        }
-        Err(worst)
     }
 }
 
@@ -656,7 +351,9 @@ async fn give_back(fetcher: Weak<Fetcher>) {
     let (mut last, mut given) = (0, 0);
     loop {
         tokio::time::sleep(QUIET).await;
-        let Some(bytes) = fetcher.upgrade().map(|f| f.counts.bytes.load(Ordering::Relaxed)) else {
+        let Some(bytes) =
+            fetcher.upgrade().map(|f| f.replicas.counts.bytes.load(Ordering::Relaxed))
+        else {
             return;
         };
         if bytes == last && bytes - given >= BURST_BYTES {
@@ -676,48 +373,10 @@ struct Claim<'a> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        if let Some(under_way) = locked(&self.fetcher.under_way).remove(&self.key) {
+        if let Some(under_way) = self.fetcher.under_way.lock().remove(&self.key) {
             under_way.done.notify_waiters();
         }
     }
-}
-
-/// Which of two replicas' failures decides what the reader does. A hole is certain, and ends the read. After a silent
-/// server or a disk error the reader tries again, because these may pass, even if another replica is damaged for good.
-/// The chunk is gone only if every replica is.
-fn worse(a: Bad, b: Bad) -> Bad {
-    match (a, b) {
-        (Bad::Hole, _) | (_, Bad::Hole) => Bad::Hole,
-        (Bad::Silent, _) | (_, Bad::Silent) => Bad::Silent,
-        (Bad::Unreadable, _) | (_, Bad::Unreadable) => Bad::Unreadable,
-        (Bad::Corrupt, _) | (_, Bad::Corrupt) => Bad::Corrupt,
-        _ => Bad::Gone,
-    }
-}
-
-fn verifies(chunk: ChunkId, shard: u8, offset: u64, data: &[u8], crcs: &[u32]) -> bool {
-    let first = (offset / BLOCK) as u32;
-    let blocks = data.len().div_ceil(BLOCK_BYTES);
-    crcs.len() >= blocks
-        && (first..)
-            .zip(data.chunks(BLOCK_BYTES).zip(crcs))
-            .all(|(block, (data, crc))| block_crc(chunk, shard, block, data) == *crc)
-}
-
-/// Whether one of the blocks is a hole of the replica.
-fn has_hole(chunk: ChunkId, shard: u8, offset: u64, data: &[u8], crcs: &[u32]) -> bool {
-    let first = (offset / BLOCK) as u32;
-    let asked = crcs.iter().take(data.len().div_ceil(BLOCK_BYTES));
-    (first..).zip(asked).any(|(block, crc)| hole_crc(chunk, shard, block) == *crc)
-}
-
-fn rebuild(layout: Layout, sources: &[(usize, Bytes)], target: usize, len: usize) -> Option<Bytes> {
-    let (shards, data): (Vec<usize>, Vec<&[u8]>) =
-        sources.iter().map(|(shard, data)| (*shard, &data[..])).unzip();
-    let combination = Codec::new(layout).combination(&shards, target).ok()?;
-    let mut out = vec![0; len];
-    combination.apply(&data, &mut out);
-    Some(out.into())
 }
 
 /// The part of `data` that lies in `[from, to)`, if any. `data` begins at offset `at`.
@@ -729,56 +388,5 @@ fn slice(at: u64, data: &Bytes, from: u64, to: u64) -> Option<Bytes> {
 impl From<ReadError> for Errno {
     fn from(_: ReadError) -> Errno {
         Errno::EIO
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn blocks_verify_only_where_they_belong() {
-        let chunk = ChunkId(5);
-        let data = vec![7u8; 2 * BLOCK_BYTES + 100];
-        let crcs: Vec<u32> = (3..)
-            .zip(data.chunks(BLOCK_BYTES))
-            .map(|(block, data)| block_crc(chunk, 0, block, data))
-            .collect();
-        assert!(verifies(chunk, 0, 3 * BLOCK, &data, &crcs));
-        assert!(!verifies(chunk, 0, 4 * BLOCK, &data, &crcs), "misdirected");
-        assert!(!verifies(chunk, 1, 3 * BLOCK, &data, &crcs), "another shard");
-        assert!(!verifies(ChunkId(6), 0, 3 * BLOCK, &data, &crcs), "another chunk");
-        assert!(!verifies(chunk, 0, 3 * BLOCK, &data, &crcs[..2]), "a CRC is missing");
-        let mut flipped = data.clone();
-        flipped[BLOCK_BYTES + 1] ^= 1;
-        assert!(!verifies(chunk, 0, 3 * BLOCK, &flipped, &crcs));
-        let mut punched = crcs.clone();
-        punched[1] = hole_crc(chunk, 0, 4);
-        assert!(!verifies(chunk, 0, 3 * BLOCK, &data, &punched));
-        assert!(has_hole(chunk, 0, 3 * BLOCK, &data, &punched));
-        assert!(!has_hole(chunk, 0, 3 * BLOCK, &data[..BLOCK_BYTES], &punched), "not asked for");
-        assert!(!has_hole(chunk, 0, 3 * BLOCK, &data, &crcs));
-    }
-
-    #[test]
-    fn a_lost_shard_is_computed_from_any_k() {
-        let layout = Layout::new(3, 2).unwrap();
-        let cells: Vec<Vec<u8>> = (0..3u8).map(|i| vec![i * 31 + 1; 5000]).collect();
-        let slices: Vec<&[u8]> = cells.iter().map(Vec::as_slice).collect();
-        let parity = Codec::new(layout).encode(&slices);
-        let all: Vec<Bytes> = cells.into_iter().chain(parity).map(Bytes::from).collect();
-        let sources = [(4, all[4].clone()), (0, all[0].clone()), (3, all[3].clone())];
-        assert_eq!(rebuild(layout, &sources, 1, 5000).unwrap(), all[1]);
-        assert_eq!(rebuild(layout, &sources, 2, 5000).unwrap(), all[2]);
-        assert!(rebuild(layout, &sources[..2], 1, 5000).is_none());
-    }
-
-    #[test]
-    fn the_failure_that_may_pass_decides() {
-        assert_eq!(worse(Bad::Gone, Bad::Gone), Bad::Gone);
-        assert_eq!(worse(Bad::Corrupt, Bad::Gone), Bad::Corrupt);
-        assert_eq!(worse(Bad::Corrupt, Bad::Unreadable), Bad::Unreadable);
-        assert_eq!(worse(Bad::Unreadable, Bad::Silent), Bad::Silent);
-        assert_eq!(worse(Bad::Silent, Bad::Hole), Bad::Hole);
     }
 }

@@ -4,7 +4,7 @@
 //! data, so its own offsets and lengths are smaller.
 
 use super::encode::ShardPayload;
-use super::waits::Waits;
+use super::waits::{Patience, Waits};
 use crate::erasure::Layout;
 use crate::ids::{ChunkId, Generation, NthSession, ServerId};
 use crate::limits::{Backoff, CHUNK_BYTES_MAX, Limits};
@@ -73,6 +73,7 @@ pub struct OpenChunk {
     pub session: NthSession,
     /// When the client seals it, however full it is.
     pub seal_at: Option<crate::seam::Mono>,
+    pub patience: Patience,
     homes: Vec<Home>,
     capacity: u64,
     state: Mutex<State>,
@@ -80,10 +81,18 @@ pub struct OpenChunk {
 }
 
 /// Why a chunk cannot be written any more.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChunkFailed {
     /// The servers that failed, each with its error. Empty if the chunk was sealed, or given up before.
     pub bad: Vec<(ServerId, String)>,
+    /// The server that has held the writer up. Its replica has all committed bytes.
+    pub slow: Option<ServerId>,
+}
+
+impl ChunkFailed {
+    fn slow(server: ServerId) -> ChunkFailed {
+        ChunkFailed { bad: Vec::new(), slow: Some(server) }
+    }
 }
 
 /// Why an append was not acknowledged by every server.
@@ -127,6 +136,7 @@ impl OpenChunk {
             layout,
             session,
             seal_at: None,
+            patience: Patience::default(),
             homes,
             state: Mutex::new(state),
             changed: Notify::new(),
@@ -224,7 +234,8 @@ impl OpenChunk {
             };
             append_one(pool, home, request, &shard.payload, deadline)
         });
-        let replies = waits.of(&self.homes, sync, calls).await;
+        let replies = waits.of((&self.homes, &self.patience), sync, calls).await;
+        let replies = replies.map_err(|server| NotAppended::Failed(ChunkFailed::slow(server)))?;
         let want = self.layout.shard_len(end);
         let (mut bad, mut full, mut sealed) = (Vec::new(), Vec::new(), false);
         let mut state = self.state();
@@ -247,7 +258,7 @@ impl OpenChunk {
             }
         }
         if sealed || !bad.is_empty() {
-            return Err(NotAppended::Failed(ChunkFailed { bad }));
+            return Err(NotAppended::Failed(ChunkFailed { bad, slow: None }));
         }
         if !full.is_empty() {
             state.full = true;
@@ -293,7 +304,7 @@ impl OpenChunk {
             {
                 let mut state = self.state();
                 if state.failed {
-                    return Err(ChunkFailed { bad: Vec::new() });
+                    return Err(ChunkFailed::default());
                 }
                 if state.durable >= up_to {
                     return Ok(());
@@ -340,7 +351,8 @@ impl OpenChunk {
             async move { (home.server, call.await) }
         });
         let (mut bad, mut sealed) = (Vec::new(), false);
-        for (server, reply) in waits.of(&self.homes, true, calls).await {
+        let replies = waits.of((&self.homes, &self.patience), true, calls).await;
+        for (server, reply) in replies.map_err(ChunkFailed::slow)? {
             match reply {
                 Ok(reply) if reply.durable >= up_to => {}
                 Ok(reply) => {
@@ -350,7 +362,7 @@ impl OpenChunk {
                 Err(error) => bad.push((server, error.to_string())),
             }
         }
-        if sealed || !bad.is_empty() { Err(ChunkFailed { bad }) } else { Ok(()) }
+        if sealed || !bad.is_empty() { Err(ChunkFailed { bad, slow: None }) } else { Ok(()) }
     }
 }
 

@@ -1,36 +1,124 @@
 //! Finds the chunkservers that delay this mount's writes. A write goes to several servers at once, so their times can be
-//! compared whatever its size is. The leader adds up the findings of all mounts.
+//! compared whatever its size is. The leader adds up the findings of all mounts, and a writer leaves a server that
+//! holds it up (rule N3).
 
 use super::open_chunk::Home;
+use crate::ids::ServerId;
 use crate::pb;
-use crate::seam::{self, Mutex};
-use futures_util::future::{FutureExt, join_all};
+use crate::seam::{self, Mono, Mutex};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A server is late if it takes twice as long as the others, and this much longer.
 const LATE_BY: Duration = Duration::from_millis(10);
 
-/// The findings since the last report, by server and by whether the calls sync.
+/// A server holds a writer up while it takes so many times as long as the slowest other one, and this much longer.
+const HOLDS_UP_FACTOR: u32 = 4;
+const HOLDS_UP_BY: Duration = Duration::from_millis(20);
+/// A writer leaves a chunk when calls in a row have held it up for this long together.
+const PATIENCE: Duration = Duration::from_millis(200);
+
+/// How long the servers of one chunk may still hold its writer up; `None` for those that it does not leave.
 #[derive(Debug, Default)]
-pub struct Waits(Mutex<BTreeMap<(u64, bool), pb::ServerWait>>);
+pub struct Patience(Mutex<Vec<Option<Duration>>>);
+
+impl Patience {
+    /// The masters have chosen the `avoided` servers although the writer wanted others, so the next chunk would have them
+    /// too. A server in another region than the others is slower by its distance.
+    pub fn new(homes: &[Home], avoided: &[u64]) -> Patience {
+        let is_one_region = homes.iter().all(|home| home.region == homes[0].region);
+        let may_leave = |home: &Home| is_one_region && !avoided.contains(&home.server.get());
+        Patience(Mutex::new(homes.iter().map(|home| may_leave(home).then_some(PATIENCE)).collect()))
+    }
+
+    /// Waits for the answer of the last server, after the others took `usual`. `None` if the writer should leave it.
+    async fn last<T>(
+        &self,
+        nth: usize,
+        usual: Duration,
+        answer: impl Future<Output = T>,
+    ) -> Option<T> {
+        let left = self.0.lock().get(nth).copied().flatten();
+        let Some(left) = left.filter(|_| crate::guard!(WRITER_WAITS_FOR_SLOW_SERVER, true)) else {
+            return Some(answer.await);
+        };
+        let (began, free) = (seam::now(), HOLDS_UP_BY.max(usual * (HOLDS_UP_FACTOR - 1)));
+        let answer = tokio::time::timeout(free + left, answer).await.ok()?;
+        let over = seam::now().since(began).saturating_sub(free);
+        let mut all = self.0.lock();
+        all.iter_mut().flatten().for_each(|left| *left = PATIENCE);
+        all[nth] = Some(if over.is_zero() { PATIENCE } else { left.saturating_sub(over) });
+        Some(answer)
+    }
+}
+
+/// A writer avoids a server that it has left for this long.
+pub const AVOIDED_FOR: Duration = Duration::from_secs(30);
+/// Meanwhile it has no new findings. So each report counts so many late calls, if at least three in a row were late.
+const REPEATED_CALLS: u64 = 5;
+const LATE_IN_ROW: u64 = 3;
+
+/// The calls in a row to one server that were late.
+#[derive(Debug, Default)]
+struct Row {
+    calls: u64,
+    late_us: u64,
+    avoided_until: Mono,
+}
+
+/// What the writers of a mount have found.
+#[derive(Debug, Default)]
+pub struct Waits {
+    /// Since the last report, by server and by whether the calls sync.
+    findings: Mutex<BTreeMap<(u64, bool), pb::ServerWait>>,
+    rows: Mutex<BTreeMap<u64, Row>>,
+}
 
 impl Waits {
-    /// Makes one call for each of these servers at once, and compares their times.
+    /// Makes one call for each of these servers at once, and compares their times. Fails with a server that the writer should
+    /// leave.
     pub async fn of<F: Future>(
         &self,
-        homes: &[Home],
+        (homes, patience): (&[Home], &Patience),
         sync: bool,
         calls: impl Iterator<Item = F>,
-    ) -> Vec<F::Output> {
+    ) -> Result<Vec<F::Output>, ServerId> {
         let began = seam::now();
-        let timed = calls.map(|call| call.map(move |reply| (reply, seam::now().since(began))));
-        let (replies, times): (Vec<_>, Vec<Duration>) = join_all(timed).await.into_iter().unzip();
-        let mut all = self.0.lock();
-        for (home, time) in homes.iter().zip(&times) {
+        let mut replies: Vec<Option<F::Output>> = homes.iter().map(|_| None).collect();
+        let mut times = vec![Duration::MAX; homes.len()];
+        let numbered = calls.enumerate().map(|(nth, call)| call.map(move |reply| (nth, reply)));
+        let mut calls: FuturesUnordered<_> = numbered.collect();
+        while let Some(last) = replies.iter().position(Option::is_none) {
+            let answer = if calls.len() == 1 && homes.len() > 1 {
+                patience.last(last, seam::now().since(began), calls.next()).await.flatten()
+            } else {
+                calls.next().await
+            };
+            times[answer.as_ref().map_or(last, |(nth, _)| *nth)] = seam::now().since(began);
+            let Some((nth, reply)) = answer else { break };
+            replies[nth] = Some(reply);
+        }
+        self.compare(homes, sync, &times);
+        let left = |home: &Home| {
+            let until = seam::now() + AVOIDED_FOR;
+            self.rows.lock().entry(home.server.get()).or_default().avoided_until = until;
+            home.server
+        };
+        replies
+            .into_iter()
+            .zip(homes)
+            .map(|(reply, home)| reply.ok_or_else(|| left(home)))
+            .collect()
+    }
+
+    fn compare(&self, homes: &[Home], sync: bool, times: &[Duration]) {
+        let (mut all, mut rows) = (self.findings.lock(), self.rows.lock());
+        for (home, time) in homes.iter().zip(times) {
             // A server in another region is slower by its distance.
             let is_peer = |other: &Home| other.server != home.server && other.region == home.region;
-            let peers = homes.iter().zip(&times).filter(|(other, _)| is_peer(other));
+            let peers = homes.iter().zip(times).filter(|(other, _)| is_peer(other));
             let (count, sum) =
                 peers.fold((0, Duration::ZERO), |(count, sum), (_, time)| (count + 1, sum + *time));
             let Some(usual) = sum.checked_div(count) else { continue };
@@ -42,15 +130,24 @@ impl Waits {
             });
             wait.calls += 1;
             if *time >= usual + usual.max(LATE_BY) {
-                wait.late += 1;
-                wait.late_us += (*time - usual).as_micros() as u64;
+                let (late_us, row) =
+                    ((*time - usual).as_micros() as u64, rows.entry(server).or_default());
+                (wait.late, wait.late_us) = (wait.late + 1, wait.late_us + late_us);
+                (row.calls, row.late_us) = (row.calls + 1, row.late_us + late_us);
+            } else {
+                rows.remove(&server);
             }
         }
-        replies
     }
 
     /// Takes the findings for a report.
     pub fn take(&self) -> Vec<pb::ServerWait> {
-        std::mem::take(&mut *self.0.lock()).into_values().collect()
+        let (findings, rows) = (std::mem::take(&mut *self.findings.lock()), self.rows.lock());
+        let avoided = rows.iter().filter(|(_, row)| seam::now() < row.avoided_until);
+        let repeated = avoided.filter(|(_, row)| row.calls >= LATE_IN_ROW).map(|(server, row)| {
+            let (calls, late_us) = (REPEATED_CALLS, row.late_us / row.calls * REPEATED_CALLS);
+            pb::ServerWait { server: *server, sync: true, calls, late: calls, late_us }
+        });
+        findings.into_values().chain(repeated).collect()
     }
 }

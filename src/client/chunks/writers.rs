@@ -12,7 +12,8 @@
 //! it fails as soon as the masters answer that no server has room.
 
 use super::encode::{Packer, Rope, stripes};
-use super::open_chunk::{NotAppended, OpenChunk, named};
+use super::open_chunk::{ChunkFailed, NotAppended, OpenChunk, named};
+use super::waits::{AVOIDED_FOR, Patience};
 use crate::client::masters::{MasterError, Masters, jitter};
 use crate::client::session::{Current, Operation, Session};
 use crate::erasure::{Codec, Layout};
@@ -343,7 +344,7 @@ impl Writers {
                 Appended::Full
             }
             Err(NotAppended::Failed(failed)) => {
-                self.lost(chunk, &failed.bad);
+                self.failed(chunk, &failed);
                 self.put_back(key, taken);
                 Appended::Failed
             }
@@ -373,7 +374,7 @@ impl Writers {
             let mut packer = Packer::new(start, limit);
             while let Some(segment) = waiting.front_mut() {
                 let mut rest = segment.rope.clone();
-                let Some((at, part)) = packer.pack(&mut rest) else { break };
+                let Some((at, part)) = packer.pack(&mut rest, segment.off) else { break };
                 take_front(waiting, part, at, &mut taken);
             }
             drop(groups);
@@ -563,6 +564,7 @@ impl Writers {
         let opened = info.and_then(|info| OpenChunk::new(info, current.nth, &self.limits));
         let mut opened = opened.ok_or(OpenError::Errno(Errno::EIO))?;
         let time = Duration::from_millis(reply.seal_after_ms.into());
+        opened.patience = Patience::new(opened.homes(), &request.avoid);
         opened.seal_at = (!time.is_zero()).then(|| seam::now() + time);
         Ok(Arc::new(opened))
     }
@@ -593,6 +595,12 @@ impl Writers {
         let mut avoid = self.avoid.lock();
         avoid.retain(|_, until| now < *until);
         avoid.keys().map(|server| server.get()).collect()
+    }
+
+    fn failed(self: &Arc<Writers>, chunk: &Arc<OpenChunk>, failed: &ChunkFailed) {
+        crate::maybe!(failed.slow.is_some(), "writer left a slow server");
+        self.avoid(&failed.slow, AVOIDED_FOR);
+        self.lost(chunk, &failed.bad);
     }
 
     /// Gives a chunk up, because the servers `bad` have failed or because the masters have sealed it. Reports that to
@@ -644,7 +652,7 @@ impl Writers {
                 true
             }
             Err(failed) => {
-                self.lost(chunk, &failed.bad);
+                self.failed(chunk, &failed);
                 false
             }
         }

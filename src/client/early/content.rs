@@ -46,6 +46,9 @@ impl Early {
         if !state.is_changed_alone() || lease.session != written_in || self.session.is_busy() {
             return None;
         }
+        if !self.session.promise(state) {
+            return None;
+        }
         let commit = commit_op(inode, inline_extents(&pieces));
         let op = CommitOp { mtime_ns, keep_mtime, kill_priv, ..commit };
         let extents = op.extents.clone();

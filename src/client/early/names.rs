@@ -68,7 +68,13 @@ impl InodeState {
     }
 
     /// Records that the file has lost a name. Returns the number of its uncommitted bytes that are not needed any more.
-    pub(super) fn lose_name(&mut self, victim: Victim, place: u64, when: &When) -> usize {
+    pub(super) fn lose_name(
+        &mut self,
+        victim: Victim,
+        lease: &Lease,
+        place: u64,
+        when: &When,
+    ) -> usize {
         if let Some(mut attr) = self.attr.filter(|_| victim.exact) {
             effects::name_removed(&mut attr, when.moment);
             self.set_attr(attr, &when.valid);
@@ -88,7 +94,9 @@ impl InodeState {
                 file.opens.request_pin();
                 0
             }
-            Some(file) if victim.last => file.uncommitted.discard_dirty(),
+            Some(file) if victim.last && !lease.stores_removed(file) => {
+                file.uncommitted.discard_dirty()
+            }
             _ => 0,
         }
     }
@@ -126,6 +134,9 @@ impl Early {
         }
         let mut op = pb::CreateOp { hold: true, ..create_op(parent, name, new, target, false) };
         let mut attr = effects::new_inode(&dir_attr, &op, when.moment).ok()?.attr?;
+        if !self.session.may_add(&lease, dir_attr.volume, [0, 1]) {
+            return None;
+        }
         op.inode = self.session.take_id(lease.session)?;
         attr.inode = op.inode;
         let inode = self.cache.table.get_or_new(InodeId(attr.inode));
@@ -166,12 +177,13 @@ impl Early {
             parent: parent.get(),
             name: Bytes::copy_from_slice(name),
             pin: victim.is_some_and(|victim| victim.open),
+            writer: self.masters.writers.of_caller(),
         };
         let changed = changes(std::iter::once(&dir).chain(&inode));
         let place = self.session.submit_early(&lease, Op::Unlink(op), when.at_ns, changed)?;
         names.change_names(&[(name, None)], 0, place, when);
         let dropped = match (&mut state, victim) {
-            (Some(state), Some(victim)) => state.lose_name(victim, place, when),
+            (Some(state), Some(victim)) => state.lose_name(victim, &lease, place, when),
             _ => 0,
         };
         drop((state, names));
@@ -195,7 +207,11 @@ impl Early {
         if !state.dir().is_empty() || attr.volume == attr.inode {
             return None;
         }
-        let op = pb::RmdirOp { parent: parent.get(), name: Bytes::copy_from_slice(name) };
+        let op = pb::RmdirOp {
+            parent: parent.get(),
+            name: Bytes::copy_from_slice(name),
+            writer: self.masters.writers.of_caller(),
+        };
         let changed = changes([&dir, &inode]);
         let place = self.session.submit_early(&lease, Op::Rmdir(op), when.at_ns, changed)?;
         names.change_names(&[(name, None)], -1, place, when);

@@ -167,6 +167,9 @@ impl Early {
         if target.is_some() && self.is_known_elsewhere(over, victim_state.as_deref(), when.now) {
             return None;
         }
+        if moved_state.as_mut().is_some_and(|state| !self.session.promise(state)) {
+            return None;
+        }
         let op = rename_op(old, new, replaces, loss_known.is_some_and(|victim| victim.open));
         let (unwritten, written) = match move_known {
             Some(known) if known.unwritten => (moved.clone(), None),
@@ -188,7 +191,7 @@ impl Early {
             state.move_to(new.0, known, place, when);
         }
         let dropped = match (&mut victim_state, loss_known) {
-            (Some(state), Some(known)) => state.lose_name(known, place, when),
+            (Some(state), Some(known)) => state.lose_name(known, &lease, place, when),
             _ => 0,
         };
         drop((victim_state, moved_state, new_names, names));

@@ -119,7 +119,11 @@ impl Frontend {
         loop {
             let before = match self.begin_read(call.ino) {
                 Some(before) => before,
-                None => self.reload(call, off).await?,
+                None => tokio::select! {
+                    biased;
+                    () = self.blocks_record(call, &bytes), if uses_pages => return Err(self.failed(call, Errno::EINTR)),
+                    before = self.reload(call, off) => before?,
+                },
             };
             let pages = tokio::select! {
                 biased;

@@ -104,7 +104,7 @@ pub struct Races {
     /// that page fail, because the writer would always come first.
     contended: (u64, Mono),
     /// Where the kernel goes on with an append that it has split at a page, and the threads whose reads have made way.
-    continued: (u64, Vec<u32>),
+    continued: (u64, Vec<(u32, u64)>),
     waiting: Vec<Waiting>,
     waited: u64,
     /// A write that arrives before this time may have lost the pages into which the kernel had copied it.
@@ -397,11 +397,13 @@ impl Races {
         self.continued.0 > 0
     }
 
-    /// Whether a read must fail because it has locked the page for the rest of an append. The kernel repeats it only once.
+    /// Whether a read must fail because it may have locked a page for the rest of an append, whose length is not known. The kernel
+    /// repeats a read only once. But a record must not tear, so the repetition fails too if it asks for a later page.
     pub fn makes_way(&mut self, bytes: &Range<u64>, thread: u32) -> bool {
         let (off, refused) = &mut self.continued;
-        let is_first = bytes.contains(off) && !refused.contains(&thread);
-        refused.extend(is_first.then_some(thread));
+        let read = (thread, bytes.start.max(*off));
+        let is_first = bytes.end > *off && !refused.contains(&read);
+        refused.extend(is_first.then_some(read));
         is_first
     }
 

@@ -35,6 +35,7 @@ enum Name {
     Convert,
     Classes,
     Extents(u64),
+    Computed,
     /// Any other name that begins with `mooseng.`.
     Unknown,
     /// A POSIX ACL.
@@ -65,6 +66,11 @@ fn parse(name: &[u8]) -> Option<Name> {
         _ if name == STATS.as_bytes() => Some(Name::Stats),
         _ if name == DROP_CACHES.as_bytes() => Some(Name::DropCaches),
         _ if name == SYNC.as_bytes() => Some(Name::Sync),
+        _ if name == crate::posix::SUMS.as_bytes()
+            || name.starts_with(crate::posix::SNAPSHOT_BEFORE.as_bytes()) =>
+        {
+            Some(Name::Computed)
+        }
         _ if name.starts_with(b"mooseng.") => Some(Name::Unknown),
         _ if crate::posix::acl::is_acl(name) => Some(Name::Acl),
         _ if name.starts_with(REFUSED.as_bytes()) => Some(Name::Refused),
@@ -104,6 +110,8 @@ pub enum Get {
     Classes,
     /// See [`EXTENTS`]; with the offset.
     Extents(u64),
+    /// From the masters, which compute it.
+    Computed,
 }
 
 /// The error that a program gets if the file has no attribute of the name.
@@ -139,6 +147,7 @@ pub fn to_get(name: &[u8]) -> Result<Get, Errno> {
         Some(Name::Sync) => Ok(Get::Sync),
         Some(Name::Classes) => Ok(Get::Classes),
         Some(Name::Extents(from)) => Ok(Get::Extents(from)),
+        Some(Name::Computed) => Ok(Get::Computed),
         other => stored(other).map(Get::Stored),
     }
 }

@@ -2,7 +2,8 @@
 
 use super::Masters;
 use crate::pb::op::Op;
-use crate::posix::rights::{Guarded, User, may_search};
+use crate::posix::rights::{Guarded, User, may_enter};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The thread that makes a system call.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +43,42 @@ fn is_in(gid: u32) -> Option<bool> {
     Some(groups_of(caller)?.contains(&gid))
 }
 
+/// A thread counts as a writer for this long after it has created, written or synced a file.
+const WRITER_FOR_S: u64 = 60;
+
+/// The threads that have lately written files. What these remove is mostly their own journal, lock or temporary file (rule X7).
+/// Each slot has a thread's id and the second of its last write. Threads with the same slot displace each other.
+pub struct Writers(Box<[AtomicU64]>);
+
+impl Default for Writers {
+    fn default() -> Writers {
+        Writers((0..4096).map(|_| AtomicU64::new(0)).collect())
+    }
+}
+
+impl Writers {
+    fn slot(&self, thread: u32) -> (&AtomicU64, u64) {
+        (
+            &self.0[thread as usize % self.0.len()],
+            (crate::seam::now().0 / 1_000_000_000) & u64::from(u32::MAX),
+        )
+    }
+
+    /// The thread creates, writes or syncs a file now.
+    pub fn note(&self, thread: u32) {
+        let (slot, second) = self.slot(thread);
+        slot.store(second << 32 | u64::from(thread), Ordering::Relaxed);
+    }
+
+    /// The thread that the present task works for, if it is a writer; otherwise 0.
+    pub fn of_caller(&self) -> u32 {
+        let thread = CALLER.try_with(|(caller, _)| caller.thread).unwrap_or(0);
+        let (slot, second) = self.slot(thread);
+        let noted = slot.load(Ordering::Relaxed);
+        if noted as u32 == thread && second <= (noted >> 32) + WRITER_FOR_S { thread } else { 0 }
+    }
+}
+
 impl Masters {
     /// Whether the present task works for root, and the export squashes root.
     pub fn is_squashed_root(&self) -> bool {
@@ -57,8 +94,8 @@ impl Masters {
         })
     }
 
-    /// Whether the present task may look names up in these directories, which the kernel does not know.
-    pub fn may_search(&self, dirs: &[Guarded]) -> bool {
+    /// Whether the present task may search these directories, and has the `wanted` permissions there. The kernel does not know them.
+    pub fn may_enter(&self, dirs: &[Guarded], wanted: u32) -> bool {
         let Ok((caller, groups_of)) = CALLER.try_with(|found| *found) else { return true };
         let (uid, groups) = match self.grant().user(caller.user == 0) {
             _ if dirs.is_empty() => return true,
@@ -66,7 +103,7 @@ impl Masters {
             None if caller.user == 0 => return true,
             None => (caller.user, groups_of(caller).unwrap_or_default()),
         };
-        dirs.iter().all(|dir| may_search(dir, uid, &groups))
+        dirs.iter().all(|dir| may_enter(dir, uid, &groups, wanted))
     }
 
     /// Whether the export certainly allows the operation, so that the client may answer it early.

@@ -14,8 +14,8 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 /// So many bits of an id are part of the number. The others are part of the view.
-const LOW_BITS: u32 = 40;
-const LOW: u64 = (1 << LOW_BITS) - 1;
+const LOW_BITS: u32 = LOW.count_ones();
+const LOW: u64 = InodeId::KEPT_IN_PAST;
 /// Most views. The kernel does not tell when it needs one no more, so they stay until the unmount.
 const VIEWS_MAX: usize = 1 << 20;
 

@@ -59,7 +59,18 @@ impl Client {
 
     /// Space and inode counts of the cluster.
     pub async fn statfs(&self) -> Result<pb::StatfsResult, Errno> {
-        match self.queries.ask(Query::Statfs(pb::StatfsQuery {})).await?.result.result {
+        self.statfs_of(InodeId(0)).await
+    }
+
+    /// [`Client::statfs`] for the volume that has this inode.
+    pub async fn statfs_of(&self, ino: InodeId) -> Result<pb::StatfsResult, Errno> {
+        match self
+            .queries
+            .ask(Query::Statfs(pb::StatfsQuery { inode: ino.get() }))
+            .await?
+            .result
+            .result
+        {
             Some(Found::Statfs(found)) => Ok(found),
             _ => Err(Errno::EIO),
         }

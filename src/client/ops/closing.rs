@@ -22,7 +22,8 @@ impl Client {
         if self.sync_close.load(Ordering::Relaxed) {
             return false;
         }
-        inode.lock().may_close_early()
+        let mut state = inode.lock();
+        state.may_close_early() && self.session.promise(&mut state)
     }
 
     /// Begins to write back everything that was written to the file so far.
@@ -75,7 +76,7 @@ impl Client {
         }
         inode.lock().forget_cut();
         let unlinked = inode.lock().attr.is_some_and(|attr| attr.nlink == 0);
-        if unlinked {
+        if unlinked && !self.session.leases.current().stores_removed(inode.lock().file()) {
             crate::mark!("unlinked file closed");
             self.drop_unlinked(inode).await;
         } else if self.closes_early(inode) || was_closed_early(inode) {

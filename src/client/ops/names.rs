@@ -234,7 +234,12 @@ impl Client {
         }
         let (pin, removal) = self.prepare_removal(parent, name);
         let name = Bytes::copy_from_slice(name);
-        let op = Op::Unlink(pb::UnlinkOp { parent: parent.get(), name, pin });
+        let op = Op::Unlink(pb::UnlinkOp {
+            parent: parent.get(),
+            name,
+            pin,
+            writer: self.masters.writers.of_caller(),
+        });
         let result = self.session.run(op).await?;
         drop(removal);
         let victim = result.victim.or(result.attr);
@@ -249,7 +254,11 @@ impl Client {
             return Ok(());
         }
         let name = Bytes::copy_from_slice(name);
-        let op = Op::Rmdir(pb::RmdirOp { parent: parent.get(), name });
+        let op = Op::Rmdir(pb::RmdirOp {
+            parent: parent.get(),
+            name,
+            writer: self.masters.writers.of_caller(),
+        });
         self.session.run(op).await.map(|_| ())
     }
 

@@ -35,7 +35,10 @@ impl Client {
         let current = inode.lock().current_content(seam::now());
         let loaded = match current {
             Some(attr) => Ok(attr),
-            None => self.loader.load_extents(&inode, 0, self.cache.aged.open_age()).await,
+            None => {
+                self.load_neighbours(ino);
+                self.loader.load_extents(&inode, 0, self.cache.aged.open_age()).await
+            }
         };
         let attr = match loaded {
             Ok(attr) => attr,

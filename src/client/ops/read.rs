@@ -1,6 +1,8 @@
 //! Reading. The extents of a file refer to its committed bytes. Where this mount has uncommitted bytes, reads return
 //! these instead.
 
+mod neighbours;
+
 use crate::client::Client;
 use crate::client::cache::inode::Inode;
 use crate::client::cache::parts::{Part, plan};
@@ -19,6 +21,8 @@ use std::time::Duration;
 const ATTEMPTS_MAX: usize = 32;
 /// The client reads at most so many pieces ahead (rule N2): on a slow link about five seconds.
 const PIECES_AHEAD_MAX: u64 = 32;
+/// A read of at most this length mostly needs few extents.
+const SHORT_BYTES: u64 = 64 << 10;
 /// Longest piece in which zeros are returned.
 const ZEROS_BYTES: usize = 1 << 20;
 
@@ -83,16 +87,18 @@ impl Client {
         len: u64,
     ) -> Result<Vec<Bytes>, Errno> {
         let mut age = self.limits.follower_age();
-        for _ in 0..ATTEMPTS_MAX {
+        for attempt in 0..ATTEMPTS_MAX {
             let parts = plan(&mut inode.lock(), off, len);
             let unknown = parts.iter().find_map(|part| match part {
                 Part::Unknown(at) => Some(*at),
                 _ => None,
             });
             if let Some(at) = unknown {
-                self.loader.load_extents(inode, at, age).await?;
+                let is_short = attempt == 0 && len <= SHORT_BYTES;
+                self.loader.load_gap(inode, (at, is_short), age).await?;
                 continue;
             }
+            self.read_neighbours(inode, &parts);
             match self.gather(parts).await {
                 Ok(found) => return Ok(found),
                 Err((chunk, ReadError::Stale)) => {
@@ -204,7 +210,7 @@ impl Client {
     /// Starts reading what a sequential reader will need next.
     pub(super) fn read_ahead(&self, open: &Arc<OpenFile>, off: u64, len: usize) {
         let window = self.limits.readahead_bytes.min(self.limits.data_cache_bytes / 4) as u64;
-        let window = window.min(self.fetcher.piece() * PIECES_AHEAD_MAX);
+        let window = window.min(self.fetcher.replicas.piece() * PIECES_AHEAD_MAX);
         let next = {
             let mut ahead = open.ahead.lock();
             ahead.read(off, len as u64, window, &self.fetcher.readers)

@@ -58,7 +58,7 @@ impl Client {
 
     /// fallocate(2): makes the file at least `off + len` bytes long, or leaves its size alone with `keep_size`
     /// (`FALLOC_FL_KEEP_SIZE`). Reserves no space, but fails with ENOSPC if the cluster has not that much free space
-    /// now.
+    /// now, and with EDQUOT if the quota has not.
     pub async fn allocate(
         &self,
         handle: Handle,
@@ -79,7 +79,11 @@ impl Client {
         if missing == 0 {
             return Ok(());
         }
-        if self.statfs().await?.free_bytes < missing {
+        let space = self.statfs_of(inode.id).await?;
+        if space.quota_bytes.is_some_and(|room| room < missing) {
+            return Err(Errno::EDQUOT);
+        }
+        if space.free_bytes.saturating_add(space.trash_bytes) < missing {
             return Err(Errno::ENOSPC);
         }
         if keep_size { Ok(()) } else { self.grow(inode, end).await }

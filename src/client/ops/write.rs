@@ -208,6 +208,10 @@ impl Client {
         }
         let enough = {
             let mut state = open.inode.lock();
+            // Refused bytes are dropped, so a writer above its quota would never wait for room and learn of the error there.
+            if state.file().failures.after(0) == Some(Errno::EDQUOT) {
+                open.failure(&state, Reporter::SyncOrWrite)?;
+            }
             let uncommitted = &state.file().uncommitted;
             let continued = uncommitted.placing().filter(|_| uncommitted.is_unfinished());
             let (off, placing) = if manner.appends {

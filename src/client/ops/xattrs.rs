@@ -26,6 +26,16 @@ impl Client {
         self.stored_xattr(ino, name).await
     }
 
+    /// An extended attribute that the masters compute: [`SUMS`](crate::posix::SUMS), or
+    /// [`SNAPSHOT_BEFORE`](crate::posix::SNAPSHOT_BEFORE) with a time. `ENODATA` if the inode or the masters have none.
+    pub async fn computed_xattr(&self, ino: InodeId, name: &[u8]) -> Result<Bytes, Errno> {
+        if ino.is_past() && !self.queries.views.lists_snapshots(ino) {
+            return Err(Errno::ENODATA);
+        }
+        let query = pb::GetxattrQuery { inode: ino.get(), name: Bytes::copy_from_slice(name) };
+        self.loader.ask_nearest(Query::Getxattr(query)).await.and_then(data)
+    }
+
     /// The value as the masters have it.
     pub(super) async fn stored_xattr(&self, ino: InodeId, name: &[u8]) -> Result<Bytes, Errno> {
         if let Some(known) = self.stored_xattr_cached(ino, name) {

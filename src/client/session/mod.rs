@@ -15,13 +15,16 @@ pub mod local_locks;
 mod notices;
 pub mod queue;
 pub mod renewal;
+mod reserving;
 mod settling;
 pub mod waiting_renames;
 pub mod watch;
 
+pub use queue::Operation;
+
 use crate::client::cache::inode::Inode;
 use crate::client::cache::leases::{Lease, Leases};
-use crate::client::cache::pending::{Changes, WaitingRename};
+use crate::client::cache::pending::Changes;
 use crate::client::cache::shares::Revoked;
 use crate::client::cache::{Cache, kept_by};
 use crate::client::masters::query::Basis;
@@ -59,30 +62,6 @@ pub enum Lost {
 impl From<Lost> for Errno {
     fn from(lost: Lost) -> Errno {
         if lost == Lost::Denied { Errno::EACCES } else { Errno::EIO }
-    }
-}
-
-/// An operation, and the session that it belongs to if it must not be executed in a later one.
-#[derive(Clone, Debug)]
-pub struct Operation {
-    pub op: op::Op,
-    pub session: Option<NthSession>,
-    /// The rename that waits for the data which this operation commits.
-    pub rename: Option<WaitingRename>,
-    /// No program waits for it, so it may be gathered with others.
-    pub patient: bool,
-}
-
-impl Operation {
-    /// An operation that is executed in the session with this number or not at all.
-    pub fn of(session: NthSession, op: op::Op) -> Operation {
-        Operation { op, session: Some(session), rename: None, patient: false }
-    }
-}
-
-impl From<op::Op> for Operation {
-    fn from(op: op::Op) -> Operation {
-        Operation { op, session: None, rename: None, patient: false }
     }
 }
 
@@ -270,8 +249,16 @@ impl Session {
     ) -> Result<pb::OpResult, Lost> {
         let mut op: Operation = op.into();
         op.session = op.session.or_else(|| self.unapplied());
+        let mut has_made_room = false;
         loop {
             let result = self.attempt(op.clone()).await?;
+            // The write-back repeats its commits itself, in their order.
+            let is_refused =
+                result.errno == Errno::EDQUOT.get() && !matches!(op.op, op::Op::Commit(_));
+            if is_refused && !std::mem::replace(&mut has_made_room, true) {
+                Box::pin(self.return_allowances()).await;
+                continue;
+            }
             if result.held == 0 {
                 return Ok(result);
             }
@@ -343,6 +330,7 @@ impl Session {
             op::Op::Rename(op) => [op.parent, op.new_parent],
             op::Op::Setattr(_)
             | op::Op::Commit(_)
+            | op::Op::Rewrite(_)
             | op::Op::Clone(_)
             | op::Op::Setxattr(_)
             | op::Op::Removexattr(_)
@@ -350,6 +338,7 @@ impl Session {
             | op::Op::Pin(_)
             | op::Op::Unpin(_)
             | op::Op::AllocInodes(_)
+            | op::Op::Reserve(_)
             | op::Op::SealOwn(_)
             | op::Op::Refused(_)
             | op::Op::Lock(_)

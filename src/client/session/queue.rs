@@ -1,6 +1,6 @@
 //! The operations of a session that wait to be sent, in their order, and the inode ids for creates.
 
-use super::{Current, Lost, Operation};
+use super::{Current, Lost};
 use crate::client::cache::pending::{Changes, WaitingRename};
 use crate::ids::{NthSession, SessionId};
 use crate::pb::{self, op};
@@ -12,6 +12,30 @@ use tokio::sync::oneshot;
 
 /// Takes the outcome of an operation to its caller.
 pub type Done = oneshot::Sender<Result<pb::OpResult, Lost>>;
+
+/// An operation, and the session that it belongs to if it must not be executed in a later one.
+#[derive(Clone, Debug)]
+pub struct Operation {
+    pub op: op::Op,
+    pub session: Option<NthSession>,
+    /// The rename that waits for the data which this operation commits.
+    pub rename: Option<WaitingRename>,
+    /// No program waits for it, so it may be gathered with others.
+    pub patient: bool,
+}
+
+impl Operation {
+    /// An operation that is executed in the session with this number or not at all.
+    pub fn of(session: NthSession, op: op::Op) -> Operation {
+        Operation { op, session: Some(session), rename: None, patient: false }
+    }
+}
+
+impl From<op::Op> for Operation {
+    fn from(op: op::Op) -> Operation {
+        Operation { op, session: None, rename: None, patient: false }
+    }
+}
 
 /// An operation in the stream.
 #[derive(Debug)]
@@ -372,6 +396,7 @@ pub fn finish(done: Option<Done>, outcome: Result<pb::OpResult, Lost>) -> bool {
 pub fn op_len(op: &op::Op) -> usize {
     match op {
         op::Op::Commit(commit) => commit.encoded_len(),
+        op::Op::Rewrite(rewrite) => rewrite.encoded_len(),
         op::Op::Setxattr(set) => set.encoded_len(),
         op::Op::SetAcl(set) => set.encoded_len(),
         op::Op::Create(create) => create.encoded_len(),

@@ -27,7 +27,7 @@ pub(super) struct Settling(Mutex<(u64, Option<Open>)>);
 /// Whether the program that makes the operation waits for the settling. Write-backs do not, but fsync and close.
 pub(super) fn waits(op: &Op) -> bool {
     let changes = touched(op).any(|(_, touch)| touch != Touch::Uses);
-    (changes && !matches!(op, Op::Commit(_))) || matches!(op, Op::Unlock(_))
+    (changes && !matches!(op, Op::Commit(_) | Op::Rewrite(_))) || matches!(op, Op::Unlock(_))
 }
 
 impl Session {

@@ -295,6 +295,8 @@ impl Watcher {
                 self.session.was_alive(seam::now().min(began + wait));
                 if lease.session == session.nth {
                     lease.renewed(began);
+                    lease.allowances.set_needed(reply.limited);
+                    lease.has_trash.store(reply.trash, std::sync::atomic::Ordering::Relaxed);
                     lease.set_has_space(reply.roomy);
                 }
                 *self.masters.restoring.lock() = reply.restoring;
@@ -333,6 +335,7 @@ impl Watcher {
             shares,
             flush_heard: self.flush_heard,
             flushed: self.flushed,
+            reserves: true,
         }
     }
 

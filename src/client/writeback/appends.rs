@@ -78,10 +78,8 @@ impl WriteBack {
         };
         let mut pieces = moved.pieces.clone();
         pieces.extend(lined_up(flight, moved.end));
-        let stored = Flight { pieces: Arc::new(pieces), ..flight.clone() };
         loop {
-            let all = runs(&stored.pieces);
-            let placed = self.place_durably(inode, &stored, all, (urgent, until)).await?;
+            let placed = self.place_durably(inode, &pieces, runs(&pieces), (urgent, until)).await?;
             let commit = append_op(inode, &placed, &moved);
             let outcome = self.commit_appends(inode, flight, commit, until).await;
             let is_refused = outcome == Err(Errno::ECANCELED);

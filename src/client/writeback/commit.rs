@@ -44,6 +44,9 @@ impl WriteBack {
         if flight.floats {
             return self.store_appends(inode, flight, (urgent, until)).await;
         }
+        if urgent && self.commit_logged(inode, flight).await? {
+            return Ok(());
+        }
         if self.fits_inline(inode, flight).await {
             self.wait_for_turn(inode, flight).await?;
             let commit = commit_op(inode, inline_extents(&flight.pieces));
@@ -75,7 +78,9 @@ impl WriteBack {
                 }
             }
         }
-        self.store_in_chunks(inode, flight, None, (urgent, until)).await
+        self.store_in_chunks(inode, flight, None, (urgent, until)).await?;
+        self.note_short_runs(inode, flight);
+        Ok(())
     }
 
     /// Stores everything in chunks and commits it. No append begins after `until`. With `change` the commit fails with
@@ -89,7 +94,7 @@ impl WriteBack {
     ) -> Result<(), Errno> {
         let mut left = runs(&flight.pieces);
         while !left.is_empty() {
-            let durable = self.place_durably(inode, flight, left, (urgent, until)).await?;
+            let durable = self.place_durably(inode, &flight.pieces, left, (urgent, until)).await?;
             if crate::fault!("client: commit late") {
                 tokio::time::sleep(self.limits.retry_pause * 2).await;
             }
@@ -98,7 +103,7 @@ impl WriteBack {
                 return Err(errno);
             }
             let refused = self.commit_placed(inode, flight, durable, change).await?;
-            left = self.take_back(flight, refused);
+            left = self.take_back(&flight.pieces, refused);
             left.sort_by_key(|run| run.off);
             crate::maybe!(!left.is_empty(), "bytes placed again elsewhere");
         }
@@ -109,8 +114,8 @@ impl WriteBack {
     /// are placed in another one.
     pub(super) async fn place_durably(
         &self,
-        inode: &Arc<Inode>,
-        flight: &Flight,
+        inode: &Inode,
+        pieces: &BTreeMap<u64, Bytes>,
         mut left: Vec<Run>,
         (urgent, until): (bool, Mono),
     ) -> Result<Vec<Placed>, Errno> {
@@ -126,7 +131,7 @@ impl WriteBack {
             })?;
             let (durable, lost) = self.make_durable(placed).await;
             ready.extend(durable);
-            left = self.take_back(flight, lost);
+            left = self.take_back(pieces, lost);
             crate::maybe!(!left.is_empty(), "bytes placed again elsewhere");
         }
         Ok(ready)
@@ -279,12 +284,12 @@ impl WriteBack {
     }
 
     /// Releases placements that will not be committed. Returns their bytes, which the caller must place again.
-    fn take_back(&self, flight: &Flight, placed: Vec<Placed>) -> Vec<Run> {
+    fn take_back(&self, pieces: &BTreeMap<u64, Bytes>, placed: Vec<Placed>) -> Vec<Run> {
         placed
             .iter()
             .map(|part| {
                 self.writers.release(part);
-                let parts = slices(&flight.pieces, part.off, part.len);
+                let parts = slices(pieces, part.off, part.len);
                 Run { off: part.off, parts, len: part.len }
             })
             .collect()
@@ -377,6 +382,36 @@ impl WriteBack {
     /// Sends one commit, and waits for its result. `is_all` tells whether it has everything of the flight that is not
     /// committed yet.
     pub(super) async fn commit(
+        &self,
+        inode: &Inode,
+        flight: &Flight,
+        commit: CommitOp,
+        is_all: bool,
+    ) -> Result<(), Errno> {
+        if !self.session.leases.current().allowances.are_needed() {
+            return self
+                .send_commit(
+                    inode,
+                    flight,
+                    CommitOp { promised: flight.bytes as u64, ..commit },
+                    is_all,
+                )
+                .await;
+        }
+        let promised = inode.lock().file().uncommitted.promised();
+        let commit = CommitOp { promised: promised.min(flight.bytes as u64), ..commit };
+        match self.send_commit(inode, flight, commit.clone(), is_all).await {
+            // This mount's own allowance may have taken the room. A request for it would wait behind a rename.
+            Err(Errno::EDQUOT) if !inode.lock().file().uncommitted.is_awaited() => {
+                self.session.return_allowances().await;
+                self.wait_for_turn(inode, flight).await?;
+                self.send_commit(inode, flight, commit, is_all).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn send_commit(
         &self,
         inode: &Inode,
         flight: &Flight,

@@ -173,8 +173,8 @@ impl WriteBack {
             let after = state.file().uncommitted.dirty_bytes();
             self.cache.dirty.changed(before, after);
         }
-        if matches!(outcome, Err(Errno::ESTALE | Errno::EFBIG | Errno::EINVAL)) {
-            // The inode is gone, or can never hold these bytes: another attempt would fail as well.
+        if matches!(outcome, Err(Errno::ESTALE | Errno::EFBIG | Errno::EINVAL | Errno::EDQUOT)) {
+            // The inode is gone, or cannot hold these bytes. They must not keep the room from other files.
             self.cache.drop_dirty(state);
         }
         self.give_up_closed(state, outcome.is_err());

@@ -4,6 +4,9 @@ mod appends;
 pub mod closed;
 pub mod commit;
 pub mod flights;
+mod logged;
+mod rewrite;
+mod untidy;
 
 use crate::client::cache::Cache;
 use crate::client::cache::inode::Inode;
@@ -34,6 +37,7 @@ pub struct WriteBack {
     writers: Arc<Writers>,
     classes: Arc<Classes>,
     loader: Arc<Loader>,
+    untidy: Mutex<untidy::Untidy>,
     /// See [`WriteBack::inline_accepted`].
     inline_accepted: AtomicU64,
     /// Files that were closed or renamed a moment ago, and whose write-back begins soon.
@@ -61,6 +65,7 @@ impl WriteBack {
             writers,
             classes,
             loader,
+            untidy: Mutex::default(),
             inline_accepted: AtomicU64::new(0),
             gathered: Mutex::default(),
         }

@@ -149,7 +149,7 @@ pub(super) async fn remove_volume(
     if !crate::namespace::snapshots_of(&view, attr.inode).map_err(broken)?.is_empty() {
         return refused(format!("volume /{what} has snapshots: delete them first"));
     }
-    let rmdir = pb::RmdirOp { parent: row.parent, name: Bytes::copy_from_slice(name) };
+    let rmdir = pb::RmdirOp { parent: row.parent, name: Bytes::copy_from_slice(name), writer: 0 };
     files::one_operation(shared, Op::Rmdir(rmdir), &what).await?;
     Ok(AccessReply { volumes: vec![volume], ..Default::default() })
 }

@@ -17,6 +17,7 @@ mod masters;
 pub(super) mod monitor;
 mod mounts;
 mod ops;
+mod quotas;
 mod regions;
 mod service;
 mod snapshots;

@@ -3,7 +3,7 @@
 use super::failure::Failure;
 use super::{
     access, admission, chunkservers, classes, files, linearizable_view, masters, monitor, mounts,
-    regions, snapshots, status, unreadable, upkeep,
+    quotas, regions, snapshots, status, unreadable, upkeep,
 };
 use crate::ids::{NodeId, ServerId, SessionId, Uuid};
 use crate::master::Shared;
@@ -86,6 +86,7 @@ fn describe(call: &Call) -> Option<String> {
         },
         Call::FinishRestore(it) => it.confirmed.then(|| "finished the restore".to_owned())?,
         Call::Snapshot(it) => snapshots::describe(it)?,
+        Call::Quota(it) => quotas::describe(it)?,
         Call::SetClass(_) | Call::Enrol(_) | Call::Backup(_) => return None,
         Call::Status(_) | Call::ListClasses(_) | Call::FileInfo(_) | Call::ListLocks(_) => {
             return None;
@@ -141,6 +142,7 @@ async fn dispatch(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
         Call::Snapshot(request) => {
             Answer::Snapshots(Box::pin(snapshots::carry_out(shared, request)).await?)
         }
+        Call::Quota(request) => Answer::Quota(Box::pin(quotas::carry_out(shared, request)).await?),
         Call::OrderRegions(request) => done(regions::order(shared, request).await?),
         Call::LimitRegion(request) => done(regions::limit(shared, request).await?),
         Call::Access(request) => {

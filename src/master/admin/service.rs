@@ -82,6 +82,7 @@ service! {
     set_upkeep: SetUpkeep(UpkeepCmd) -> Done(AdminReply);
     finish_restore: FinishRestore(FinishRestoreRequest) -> Finished(FinishRestoreReply);
     snapshot: Snapshot(SnapshotRequest) -> Snapshots(SnapshotReply);
+    quota: Quota(QuotaRequest) -> Quota(QuotaStatus);
 }
 
 /// The methods that do more than forward their call.

@@ -1,4 +1,4 @@
-//! The administrator's call about snapshots.
+//! The administrator's call about snapshots and the trash.
 
 use super::failure::Failure;
 use super::{files, vet_rules};
@@ -9,9 +9,9 @@ use crate::master::jobs::snapshots;
 use crate::master::leadership::is_restoring;
 use crate::master::mounts::space;
 use crate::namespace::tables::{Counters, Schedules, Volumes};
-use crate::namespace::{SNAPSHOTS_MAX, snapshots_of};
+use crate::namespace::{SNAPSHOTS_MAX, history_of, snapshots_of};
 use crate::pb::{self, snapshot_cmd::Kind};
-use crate::posix::RULES_SNAPSHOTS;
+use crate::posix::{RULES_SNAPSHOTS, RULES_TRASH, trash};
 use crate::tables::{Read, TableError, View};
 use tonic::Code;
 
@@ -23,7 +23,9 @@ pub(super) fn describe(request: &pb::SnapshotRequest) -> Option<String> {
         Kind::Take(new) => format!("taken the snapshot {} of /{path}", text(&new.name)),
         Kind::Delete(name) => format!("deleted the snapshot {} of /{path}", text(name)),
         Kind::Schedule(_) => format!("changed the schedule of snapshots of /{path}"),
-        Kind::Purge(_) => return None,
+        Kind::History(_) => format!("changed the history that /{path} keeps"),
+        Kind::EmptyTrash(_) => "emptied the trash".to_owned(),
+        Kind::Purge(_) | Kind::Mark(_) | Kind::Expire(_) => return None,
     })
 }
 
@@ -40,7 +42,16 @@ pub(super) async fn carry_out(
     if is_restoring(shared) {
         return refused("the cluster is being restored: run `mooseng restore finish` first");
     }
+    if matches!(kind, Kind::History(_) | Kind::EmptyTrash(_)) {
+        vet_rules(shared, RULES_TRASH)?;
+    }
     let (name, (outcome, silent)) = match kind {
+        Kind::Take(new) if new.name == trash::NAME => {
+            return refused("`trash` is the name of the trash in .snapshots: choose another one");
+        }
+        Kind::EmptyTrash(_) if volume != 0 => {
+            return refused("the cluster has one trash for all volumes: name / to empty it");
+        }
         Kind::Take(_) if space::vet_growth(shared).is_err() => {
             return refused(
                 "the leader's disk is nearly full: delete snapshots, or make room there",
@@ -64,12 +75,15 @@ pub(super) async fn carry_out(
 }
 
 fn listed(view: &View, volume: u64) -> Result<pb::SnapshotReply, TableError> {
+    let counters = view.get::<Counters>(&0)?.unwrap_or_default();
     Ok(pb::SnapshotReply {
         volume: view.get::<Volumes>(&InodeId(volume))?.map_or("/".into(), |row| row.path),
         snapshots: snapshots_of(view, volume)?,
         schedule: view.get::<Schedules>(&volume)?,
         silent: Vec::new(),
-        past_bytes: view.get::<Counters>(&0)?.unwrap_or_default().past_bytes,
+        past_bytes: counters.past_bytes,
+        history: history_of(view, volume)?.into(),
+        trash_bytes: counters.trash_bytes,
     })
 }
 

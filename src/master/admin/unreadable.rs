@@ -201,9 +201,11 @@ async fn paths(view: &View, files: &BTreeSet<InodeId>) -> Result<pb::LoseRegionR
     let mut unreadable: Vec<Bytes> = named.values().map(path).take_while(fits).collect();
     let complete = unreadable.len() == named.len();
     // The references of snapshots name inode 0.
-    unreadable.extend(
-        files.contains(&InodeId(0)).then(|| format!("/{}", crate::posix::SNAPSHOTS_DIR).into()),
-    );
+    let mut has_past = files.contains(&InodeId(0));
+    for file in files.iter().filter(|file| !named.contains_key(file)) {
+        has_past |= view.get::<Inodes>(file)?.is_some_and(|row| row.trashed > 0);
+    }
+    unreadable.extend(has_past.then(|| format!("/{}", crate::posix::SNAPSHOTS_DIR).into()));
     unreadable.sort();
     Ok(pb::LoseRegionReply { complete, unreadable })
 }

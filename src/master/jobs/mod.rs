@@ -5,6 +5,7 @@ pub(super) mod audit;
 pub(super) mod balance;
 mod delay;
 pub(super) mod garbage;
+pub(super) mod history;
 mod leader_region;
 pub(super) mod moves;
 pub(super) mod pace;
@@ -13,6 +14,7 @@ pub(super) mod repair;
 pub(super) mod scan;
 pub(super) mod snapshots;
 pub(super) mod transfer;
+pub(super) mod usage;
 
 use crate::errno::Errno;
 use crate::master::Shared;
@@ -42,7 +44,7 @@ struct Job {
 }
 
 /// The jobs, in the order in which a round takes their steps.
-const JOBS: [Job; 8] = [
+const JOBS: [Job; 10] = [
     Job { name: "dead servers", step: |shared| Box::pin(chunkservers::declare_dead(shared)) },
     Job { name: "silent sessions", step: |shared| Box::pin(sessions::expire(shared)) },
     Job {
@@ -52,6 +54,8 @@ const JOBS: [Job; 8] = [
         },
     },
     Job { name: "repair", step: |shared| Box::pin(repair::step(shared)) },
+    Job { name: "history", step: |shared| Box::pin(history::step(shared)) },
+    Job { name: "usage", step: |shared| Box::pin(usage::step(shared)) },
     Job { name: "snapshots", step: |shared| Box::pin(snapshots::step(shared)) },
     Job { name: "garbage", step: |shared| Box::pin(garbage::step(shared)) },
     Job { name: "holes", step: |shared| Box::pin(punch::step(shared)) },
@@ -171,6 +175,7 @@ async fn found_cluster(shared: &Shared) -> Result<(), Refusal> {
         cluster: member.cluster.clone(),
         default_layout: member.default_layout,
         cluster_epoch: 0,
+        history: if shared.limits.trash_time.is_zero() { 0 } else { pb::History::Removals.into() },
         limits: Some(namespace::apply_limits(&shared.limits)),
     });
     // The master may have stopped between the two commands. Then only the second one is missing.

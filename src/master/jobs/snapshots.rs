@@ -22,7 +22,7 @@ const FLUSH_CHECKED_EVERY: Duration = Duration::from_millis(2);
 /// How often the leader compares the snapshots with their schedules.
 const SCHEDULED_EVERY: Duration = Duration::from_secs(10);
 /// For how long one round purges.
-const PURGE_TIME: Duration = Duration::from_millis(200);
+pub(super) const PURGE_TIME: Duration = Duration::from_millis(200);
 
 /// What the leader's work on snapshots shares.
 #[derive(Default)]
@@ -53,6 +53,12 @@ pub(crate) async fn take(
     volume: u64,
     new: pb::SnapshotRow,
 ) -> Result<(Result<u64, Errno>, Vec<String>), Refusal> {
+    let silent = flush_mounts(shared, volume).await?;
+    Ok((commit(shared, volume, Kind::Take(new)).await?, silent))
+}
+
+/// Has the mounts that may change the volume commit their changes. Returns the hosts of those that have not in time.
+pub(crate) async fn flush_mounts(shared: &Shared, volume: u64) -> Result<Vec<String>, Refusal> {
     let _alone = shared.taking.flushing.lock().await;
     let (term, number) = (shared.raft.term(), seam::rng::random_u64() | 1);
     let mut waiting = writers(shared, volume).map_err(|error| shared.broken(&error))?;
@@ -67,8 +73,7 @@ pub(crate) async fn take(
     if shared.raft.term() != term {
         return Err(Refusal::new(RefusalCode::Busy, "the leader has changed"));
     }
-    let silent = waiting.into_iter().map(|(_, host)| host).collect();
-    Ok((commit(shared, volume, Kind::Take(new)).await?, silent))
+    Ok(waiting.into_iter().map(|(_, host)| host).collect())
 }
 
 /// The sessions that may change the volume or one inside it, with their hosts.
@@ -156,12 +161,13 @@ async fn follow(shared: &Shared, volume: u64, period: Period, kept: usize) -> Re
 }
 
 /// The name of the period that has this time, in UTC. A week is named by its Monday.
-fn name_at(period: Period, time_ns: u64) -> String {
+pub(super) fn name_at(period: Period, time_ns: u64) -> String {
     let at =
         UtcDateTime::from_unix_timestamp_nanos(time_ns.into()).unwrap_or(UtcDateTime::UNIX_EPOCH);
     let monday = at.date() - time::Duration::days(at.weekday().number_days_from_monday().into());
     match period {
         Period::Hourly | Period::Unspecified => format!("hourly-{}T{:02}Z", at.date(), at.hour()),
+        Period::Automatic => format!("@{}T{:02}.{:02}Z", at.date(), at.hour(), at.minute()),
         Period::Daily => format!("daily-{}", at.date()),
         Period::Weekly => format!("weekly-{monday}"),
         Period::Monthly => format!("monthly-{}-{:02}", at.year(), at.month() as u8),

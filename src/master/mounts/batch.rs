@@ -1,6 +1,6 @@
 //! The call SubmitBatch: proposes a session's operations, and does what their results ask of the leader.
 
-use super::{directory_readers, lock_waits, recall, sessions, settle, space};
+use super::{directory_readers, lock_waits, logged, recall, sessions, settle, space};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, SessionId};
 use crate::master::Shared;
@@ -25,6 +25,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
     space::refuse_growth(shared, &mut batch);
     refuse_unknown(shared, &mut batch);
     refuse_changes(shared, &mut batch);
+    logged::refuse_surplus(shared, &mut batch);
     let (session, settles) = (SessionId(batch.session), std::mem::take(&mut batch.settles));
     let sealing: Vec<ChunkId> = batch.ops.iter().filter_map(sealed_by).collect();
     seals::expect_seals(shared, &sealing);

@@ -4,6 +4,7 @@ pub(super) mod batch;
 pub(super) mod directory_readers;
 pub(super) mod loads;
 pub(super) mod lock_waits;
+pub(super) mod logged;
 pub(super) mod open_chunk;
 pub(super) mod queries;
 pub(super) mod recall;

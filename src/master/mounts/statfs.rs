@@ -3,7 +3,7 @@
 use crate::ids::ServerId;
 use crate::master::Shared;
 use crate::master::chunkservers;
-use crate::namespace::tables::{Classes, Counters};
+use crate::namespace::tables::Classes;
 use crate::pb;
 use crate::placement::{self, Candidate};
 use crate::seam;
@@ -39,17 +39,16 @@ fn heard_all(shared: &Shared) -> Result<bool, Refusal> {
     Ok(leader.term == shared.raft.term() && (all || silent))
 }
 
-/// Fills in the space. Free are the bytes that would fit in new files of the default class. The total is that and the
-/// bytes of all files.
+/// Fills in the space. Free are the bytes that would fit in new files of the default class, and in the quotas.
 pub(super) fn fill(
     shared: &Shared,
     view: &View,
     result: &mut pb::QueryResult,
 ) -> Result<(), Refusal> {
     let Some(pb::query_result::Result::Statfs(found)) = &mut result.result else { return Ok(()) };
-    let counters = view.get::<Counters>(&0).map_err(|error| shared.broken(&error))?;
-    found.free_bytes = fitting(shared, view, placement::writable)?;
-    found.total_bytes = found.free_bytes.saturating_add(counters.unwrap_or_default().bytes);
+    found.free_bytes =
+        fitting(shared, view, placement::writable)?.min(found.quota_bytes.unwrap_or(u64::MAX));
+    found.total_bytes = found.total_bytes.saturating_add(found.free_bytes);
     Ok(())
 }
 

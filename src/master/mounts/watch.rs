@@ -306,6 +306,10 @@ pub(crate) async fn watch(
     }
     let granted = shared.watches.unheard(session);
     crate::maybe!(!granted.is_empty(), "client told of a granted lock");
+    // The flush is read first: a client that has carried it out must know the quota for which it was asked.
+    let flush = shared.watches.flush(session);
+    let (limited, trash) =
+        space::terms_of(shared, session).map_err(|error| shared.broken(&error))?;
     let reply = pb::WatchReply {
         errno,
         ttl_ms: sessions::ttl_ms(shared),
@@ -313,9 +317,11 @@ pub(crate) async fn watch(
         since: since.get(),
         granted,
         recalled: recall::to_tell(shared, session)?,
-        roomy: space::has_space(shared)?,
+        roomy: space::has_space(shared)? && (request.reserves || !limited),
+        limited,
+        trash,
         restoring: is_restoring(shared),
-        flush: shared.watches.flush(session),
+        flush,
         roster_version: shared.pool.trust().credential().roster().version,
         shares: if errno == 0 { settle::news(shared, &request, arrived)? } else { None },
     };

@@ -46,7 +46,7 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
         tally.due(EXTENT, id, inode.row.extents);
         tally.due(CUT, id, inode.row.cuts.into());
         tally.due(XATTR, id, inode.row.xattrs.into());
-        tally.due(ORPHAN, id, (inode.is_orphan() || !cuts.is_empty()).into());
+        tally.due(ORPHAN, id, (inode.awaits_purge() || !cuts.is_empty()).into());
         (count, bytes) = (count + 1, bytes.saturating_add(inode.attr.allocated));
     }
     for row in next.map(Ok).into_iter().chain(extents) {

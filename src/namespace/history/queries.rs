@@ -1,5 +1,6 @@
 //! Answers queries about snapshots, with the permissions of their time (rule X5). No lease concerns them.
 
+use super::removed;
 use super::snapshots::snapshots_of;
 use super::then::{Then, inode_then};
 use crate::errno::Errno;
@@ -12,6 +13,7 @@ use crate::pb::{
     self, Attr, Grant, QueryResult, SnapshotRow, query::Query, query_result::Result as Found,
 };
 use crate::posix::rights::{is_searchable, subject};
+use crate::posix::{SNAPSHOT_BEFORE, trash};
 use crate::tables::{Read, TableError};
 use std::collections::BTreeSet;
 
@@ -28,6 +30,7 @@ pub fn query_past(
 ) -> Result<QueryResult, TableError> {
     let answer = match query.snapshot() {
         0 => of_snapshots(grant, read, query),
+        trash::SNAPSHOT if grant.read_only => Err(Errno::ESTALE.into()),
         id => in_snapshot(grant, &Then::new(read, id), query),
     };
     let result = settle(answer)?
@@ -36,17 +39,22 @@ pub fn query_past(
 }
 
 fn in_snapshot(grant: &Grant, then: &Then<'_>, query: &pb::Query) -> Outcome<QueryResult> {
-    let id = match query.query.as_ref().ok_or(Errno::EINVAL)? {
+    let kind = query.query.as_ref().ok_or(Errno::EINVAL)?;
+    let id = match kind {
         // The directory above may lie outside of the snapshot.
         Query::Lookup(lookup) if lookup.name == ".." => return Err(Errno::ESTALE.into()),
         Query::Lock(_) => None,
         other => subject(other),
     };
-    inode_then(then, id.ok_or(Errno::EINVAL)?)?;
+    let (inode, _) = inode_then(then, id.ok_or(Errno::EINVAL)?)?;
+    if query.snapshot() == trash::SNAPSHOT && matches!(kind, Query::Lookup(_) | Query::Readdir(_)) {
+        return removed::names(grant, then, inode, (kind, query.by_root));
+    }
     Ok(query_within(grant, SessionId(0), then, query)?)
 }
 
-/// Answers a query about the directory `.snapshots`, which exists while its volume or one around it has a snapshot.
+/// Answers a query about the directory `.snapshots`, which exists while its volume or one around it has a snapshot, or
+/// while the trash has names of its directory.
 fn of_snapshots(grant: &Grant, read: &impl Read, query: &pb::Query) -> Outcome<QueryResult> {
     let kind = query.query.as_ref().ok_or(Errno::EINVAL)?;
     let id = subject(kind).ok_or(Errno::EINVAL)?;
@@ -58,40 +66,69 @@ fn of_snapshots(grant: &Grant, read: &impl Read, query: &pb::Query) -> Outcome<Q
         &pb::Query { by_root: query.by_root, ..itself.into() },
     )?;
     Errno::check(found.errno)?;
-    let volumes = [outwards(read, found.dir.unwrap_or_default().volume)?, vec![0]].concat();
-    let attr = attributes(read, id, &volumes)?;
+    let present = found.dir.unwrap_or_default();
+    let volumes = [outwards(read, present.volume)?, vec![0]].concat();
+    let trash = removed::newest(grant, read, id)?.map(|time_ns| SnapshotRow {
+        id: trash::SNAPSHOT,
+        name: trash::NAME.into(),
+        time_ns: time_ns.cast_signed(),
+        ..Default::default()
+    });
+    let attr = attributes(read, &present, &volumes, trash.as_ref())?;
+    let visible = |trash| visible(read, &volumes, trash);
     let (mut result, dir) = (QueryResult::default(), Some(attr));
     result.result = Some(match kind {
         Query::Getattr(_) => Found::Attr(attr),
         Query::Lookup(lookup) => {
-            let named = visible(read, &volumes)?.into_iter().find(|one| one.name == lookup.name);
+            let named = visible(trash)?.into_iter().find(|one| one.name == lookup.name);
             let snapshot = named.ok_or(Errno::ENOENT)?.id;
             let then = Then::new(read, snapshot);
             let (inode, top) = settle(inode_then(&then, id))?.map_err(|_| Errno::ENOENT)?;
             (result.dir, result.snapshot) = (dir, Some(snapshot));
-            result.above = closed_above(&then, &inode, [top, grant.volume, ROOT.get()])?;
-            Found::Attr(inode.attr)
+            let Inode { attr, row, .. } = &inode;
+            result.above = match snapshot {
+                trash::SNAPSHOT => vec![pb::InodeRow {
+                    attr: Some(*attr),
+                    acl: row.acl.clone(),
+                    ..Default::default()
+                }],
+                _ => closed_above(&then, &inode, [top, grant.volume, ROOT.get()])?,
+            };
+            Found::Attr(*attr)
         }
         Query::Readdir(page) => {
             result.dir = dir;
-            Found::Readdir(list(read, visible(read, &volumes)?, page)?)
+            Found::Readdir(list(read, visible(trash)?, page)?)
         }
         Query::Listxattr(_) => Found::Names(Default::default()),
-        Query::Getxattr(_) => return Err(Errno::ENODATA.into()),
+        Query::Getxattr(asked) => {
+            let time = asked.name.strip_prefix(SNAPSHOT_BEFORE.as_bytes());
+            let time: i64 = time
+                .and_then(|time| str::from_utf8(time).ok()?.parse().ok())
+                .ok_or(Errno::ENODATA)?;
+            let newest = visible(None)?.into_iter().rfind(|one| one.time_ns <= time);
+            Found::Data(newest.ok_or(Errno::ENODATA)?.name)
+        }
         _ => return Err(Errno::EINVAL.into()),
     });
     Ok(result)
 }
 
-fn attributes(read: &impl Read, dir: InodeId, volumes: &[u64]) -> Outcome<Attr> {
-    let mut newest = None;
+fn attributes(
+    read: &impl Read,
+    dir: &Attr,
+    volumes: &[u64],
+    trash: Option<&SnapshotRow>,
+) -> Outcome<Attr> {
+    let (mut newest, counters) =
+        (trash.map(|it| it.time_ns), read.get::<Counters>(&0)?.unwrap_or_default());
     for volume in volumes {
         let last = read.last_before::<Snapshots>(&(*volume, u64::MAX))?;
         newest = newest.max(last.filter(|(key, _)| key.0 == *volume).map(|(_, row)| row.time_ns));
     }
     let at = newest.ok_or(Errno::ESTALE)?;
     Ok(Attr {
-        inode: dir.get(),
+        inode: dir.inode,
         kind: pb::FileKind::Directory.into(),
         mode: 0o555,
         // Programs then know that the link count does not count subdirectories.
@@ -99,19 +136,24 @@ fn attributes(read: &impl Read, dir: InodeId, volumes: &[u64]) -> Outcome<Attr> 
         atime_ns: at,
         mtime_ns: at,
         ctime_ns: at,
-        change: read.get::<Counters>(&0)?.unwrap_or_default().snapshot_changes,
+        change: counters.snapshot_changes + counters.trash_expired + dir.change,
         ..Attr::default()
     })
 }
 
-/// The snapshots of these volumes, oldest first. That of an inner volume hides an outer one of the same name.
-fn visible(read: &impl Read, volumes: &[u64]) -> Result<Vec<SnapshotRow>, TableError> {
+/// The snapshots of these volumes, oldest first, and the trash. That of an inner volume hides an outer one of the same name.
+fn visible(
+    read: &impl Read,
+    volumes: &[u64],
+    trash: Option<SnapshotRow>,
+) -> Result<Vec<SnapshotRow>, TableError> {
     let (mut all, mut names) = (Vec::new(), BTreeSet::new());
     for volume in volumes {
         all.extend(
             snapshots_of(read, *volume)?.into_iter().filter(|one| names.insert(one.name.clone())),
         );
     }
+    all.extend(trash.filter(|it| !names.contains(&it.name)));
     all.sort_by_key(|one| one.id);
     Ok(all)
 }
@@ -154,7 +196,7 @@ fn closed_above(then: &Then<'_>, dir: &Inode, tops: [u64; 3]) -> Outcome<Vec<pb:
         if tops.contains(&at) {
             return Ok(closed);
         }
-        let (Inode { attr, row }, _) = inode_then(then, InodeId(parent))?;
+        let (Inode { attr, row, .. }, _) = inode_then(then, InodeId(parent))?;
         (at, parent) = (parent, row.parent);
         if !is_searchable(&attr) {
             closed.push(pb::InodeRow { attr: Some(attr), acl: row.acl, ..Default::default() });

@@ -7,7 +7,7 @@ use crate::ids::InodeId;
 use crate::namespace::state::{Inode, Outcome, State, vet_name};
 use crate::namespace::tables::{Kept, Past, Purging, Schedules, Snapshots, Volumes};
 use crate::pb::{self, SnapshotRow, snapshot_cmd::Kind};
-use crate::posix::RULES_SNAPSHOTS;
+use crate::posix::{RULES_SNAPSHOTS, RULES_TRASH};
 use crate::tables::{Read, TableError};
 
 /// Most snapshots of one volume.
@@ -31,6 +31,15 @@ impl State<'_> {
             Kind::Take(new) => self.take(cmd.volume, new),
             Kind::Delete(name) => self.delete(cmd.volume, name),
             Kind::Purge(id) => self.purge(*id),
+            Kind::History(_) | Kind::Mark(_) | Kind::EmptyTrash(_) | Kind::Expire(_)
+                if self.rules < RULES_TRASH =>
+            {
+                Err(Errno::EINVAL.into())
+            }
+            Kind::History(history) => self.set_history(cmd.volume, *history),
+            Kind::Mark(_) => self.mark(false),
+            Kind::EmptyTrash(_) => self.mark(true),
+            Kind::Expire(bytes) => self.expire(*bytes),
             Kind::Schedule(kept) if *kept == pb::ScheduleRow::default() => {
                 Ok(self.db.delete::<Schedules>(&cmd.volume).map(|()| 0)?)
             }
@@ -78,8 +87,7 @@ impl State<'_> {
     fn purge(&mut self, id: u64) -> Outcome<u64> {
         self.db.get::<Purging>(&id)?.ok_or(Errno::ENOENT)?;
         let most = self.limits.purge_extents.max(1) as usize;
-        let rows = self.db.range::<Kept>(&(id, 0), Some(&(id, u64::MAX))).take(most);
-        let rows = rows.collect::<Result<Vec<_>, _>>()?;
+        let rows = self.db.first_rows::<Kept>(&(id, 0), Some(&(id, u64::MAX)), most)?;
         if rows.len() < most {
             self.db.delete::<Purging>(&id)?;
         }
@@ -99,12 +107,22 @@ impl State<'_> {
         Ok(id)
     }
 
-    /// Refuses the removal of a volume that has snapshots (EBUSY), because no path would lead to them any more.
+    /// Refuses the removal of a volume that has snapshots (EBUSY), because no path would lead to them any more. Automatic ones go
+    /// with it.
     pub(in crate::namespace) fn vet_removal(&self, inode: &Inode) -> Outcome<()> {
         let volume = inode.attr.volume;
-        if volume == inode.attr.inode && !snapshots_of(self.db, volume)?.is_empty() {
+        let stays = |one: &SnapshotRow| one.period() != pb::Period::Automatic;
+        if volume == inode.attr.inode && snapshots_of(self.db, volume)?.iter().any(stays) {
             return Err(Errno::EBUSY.into());
         }
         Ok(())
+    }
+
+    /// Ends the history of a volume that is being removed.
+    pub(in crate::namespace) fn end_history(&mut self, volume: u64) -> Outcome<()> {
+        for one in snapshots_of(self.db, volume)? {
+            self.delete(volume, &one.name)?;
+        }
+        Ok(self.db.delete::<Schedules>(&volume)?)
     }
 }

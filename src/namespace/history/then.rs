@@ -7,6 +7,7 @@ use crate::ids::InodeId;
 use crate::namespace::state::{Inode, Outcome, inode};
 use crate::namespace::tables::{Cookies, Cuts, Dentries, Extents, Inodes, Past, Snapshots, Xattrs};
 use crate::namespace::volumes::outwards;
+use crate::posix::trash;
 use crate::tables::{Key, KeyRow, Read, Scan, Table, TableError, View, decode_row, malformed};
 use std::iter::Peekable;
 
@@ -17,14 +18,13 @@ pub(in crate::namespace) struct Then<'a> {
     snapshot: u64,
 }
 
-fn has_versions<T: Table>() -> bool {
-    [Inodes::ID, Dentries::ID, Cookies::ID, Extents::ID, Cuts::ID, Xattrs::ID].contains(&T::ID)
-}
-
 /// An inode that had a name when the snapshot was taken, and the volume of that snapshot. ESTALE if the snapshot is deleted,
 /// or does not show the inode.
 pub(in crate::namespace) fn inode_then(then: &Then<'_>, id: InodeId) -> Outcome<(Inode, u64)> {
     let found = inode(then, id)?;
+    if then.snapshot == trash::SNAPSHOT {
+        return Ok((found, 0));
+    }
     for volume in outwards(then.now, found.attr.volume)?.into_iter().chain([0]) {
         if found.attr.nlink > 0 && then.now.contains::<Snapshots>(&(volume, then.snapshot))? {
             return Ok((found, volume));
@@ -36,6 +36,13 @@ pub(in crate::namespace) fn inode_then(then: &Then<'_>, id: InodeId) -> Outcome<
 impl<'a> Then<'a> {
     pub fn new(now: &'a impl Read, snapshot: u64) -> Then<'a> {
         Then { now: now.levels(), snapshot }
+    }
+
+    /// The trash has no versions: its inodes keep their rows.
+    fn has_versions<T: Table>(&self) -> bool {
+        self.snapshot != trash::SNAPSHOT
+            && [Inodes::ID, Dentries::ID, Cookies::ID, Extents::ID, Cuts::ID, Xattrs::ID]
+                .contains(&T::ID)
     }
 
     fn is_after(&self, since: u64) -> bool {
@@ -84,7 +91,15 @@ impl Read for Then<'_> {
     }
 
     fn get<T: Table>(&self, key: &T::Key) -> Result<Option<T::Row>, TableError> {
-        if !has_versions::<T>() {
+        if self.snapshot == trash::SNAPSHOT && T::ID == Inodes::ID {
+            let raw = prefix::<T>(key);
+            let row =
+                super::removed::row_of(self.now, InodeId::decode(&raw[1..]).unwrap_or_default())?;
+            return row
+                .map(|row| decode_row::<T>(&raw, &prost::Message::encode_to_vec(&row)))
+                .transpose();
+        }
+        if !self.has_versions::<T>() {
             return self.now.get::<T>(key);
         }
         if let Some(found) =
@@ -104,7 +119,7 @@ impl Read for Then<'_> {
     }
 
     fn range<T: Table>(&self, from: &T::Key, to: Option<&T::Key>) -> Scan<'_, T> {
-        if !has_versions::<T>() {
+        if !self.has_versions::<T>() {
             return self.now.range::<T>(from, to);
         }
         let end = to.map_or_else(|| vec![T::ID + 1], prefix::<T>);
@@ -115,7 +130,7 @@ impl Read for Then<'_> {
 
     /// Searches only the rows of the key's inode, because a snapshot may show none of a million rows before them.
     fn last_before<T: Table>(&self, key: &T::Key) -> Result<Option<KeyRow<T>>, TableError> {
-        if !has_versions::<T>() {
+        if !self.has_versions::<T>() {
             return self.now.last_before::<T>(key);
         }
         let of_inode = prefix::<T>(key)[..1 + size_of::<InodeId>()].to_vec();

@@ -102,8 +102,9 @@ fn rmdir_refuses_a_directory_with_entries() {
     let mut rig = Rig::production();
     let dir = rig.mkdir(ROOT, "d");
     rig.file(dir, "f");
-    let rmdir =
-        |parent, name: &str| Op::Rmdir(pb::RmdirOp { parent, name: name.to_owned().into() });
+    let rmdir = |parent, name: &str| {
+        Op::Rmdir(pb::RmdirOp { parent, name: name.to_owned().into(), writer: 0 })
+    };
     assert_eq!(rig.op(rmdir(ROOT, "d")).unwrap_err(), Errno::ENOTEMPTY);
     assert_eq!(rig.op(rmdir(dir, "f")).unwrap_err(), Errno::ENOTDIR);
     rig.unlink(dir, "f", false).unwrap();

@@ -100,7 +100,7 @@ fn chmod(inode: u64) -> Op {
 }
 
 fn rmdir(name: &str) -> Op {
-    Op::Rmdir(pb::RmdirOp { parent: ROOT, name: name.to_owned().into() })
+    Op::Rmdir(pb::RmdirOp { parent: ROOT, name: name.to_owned().into(), writer: 0 })
 }
 
 fn rename(from: (u64, &str), to: (u64, &str)) -> Op {

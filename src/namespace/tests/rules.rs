@@ -67,7 +67,7 @@ fn nothing_lingers_while_the_leaders_disk_is_nearly_full() {
     let mut rig = Rig::with_rules_1();
     let f = rig.file(ROOT, "f");
     let name = b"f".to_vec().into();
-    let op = Op::Unlink(pb::UnlinkOp { parent: ROOT, name, pin: false });
+    let op = Op::Unlink(pb::UnlinkOp { parent: ROOT, name, pin: false, writer: 0 });
     rig.seq += 1;
     let ops = vec![pb::Op { op: Some(op), ..pb::Op::default() }];
     let batch =
@@ -85,7 +85,7 @@ fn nothing_lingers_while_the_leaders_disk_is_nearly_full() {
 fn a_removed_directory_lingers_empty() {
     let mut rig = Rig::with_rules_1();
     let d = rig.mkdir(ROOT, "d");
-    rig.op(Op::Rmdir(pb::RmdirOp { parent: ROOT, name: b"d".to_vec().into() })).unwrap();
+    rig.op(Op::Rmdir(pb::RmdirOp { parent: ROOT, name: b"d".to_vec().into(), writer: 0 })).unwrap();
     assert!(rig.readdir(d, 0, 9).entries.is_empty());
     assert_eq!(rig.purge_one(d, true), 0);
 }

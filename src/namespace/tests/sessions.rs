@@ -162,7 +162,7 @@ fn a_removed_directory_that_is_open_stays_empty() {
     let mut rig = Rig::production();
     let dir = rig.mkdir(ROOT, "d");
     rig.op(Op::Pin(pb::PinOp { inode: dir })).unwrap();
-    rig.op(Op::Rmdir(pb::RmdirOp { parent: ROOT, name: "d".into() })).unwrap();
+    rig.op(Op::Rmdir(pb::RmdirOp { parent: ROOT, name: "d".into(), writer: 0 })).unwrap();
     assert_eq!(rig.attr(dir).unwrap().nlink, 0);
     assert_eq!(rig.make(dir, "x", FileKind::Regular), Err(Errno::ENOENT));
     assert!(rig.readdir(dir, 0, 10).end);

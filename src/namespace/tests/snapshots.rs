@@ -36,7 +36,8 @@ impl Rig {
     }
 
     fn rmdir(&mut self, parent: u64, name: &str) -> Result<(), Errno> {
-        self.op(Op::Rmdir(pb::RmdirOp { parent, name: name.to_owned().into() })).map(drop)
+        self.op(Op::Rmdir(pb::RmdirOp { parent, name: name.to_owned().into(), writer: 0 }))
+            .map(drop)
     }
 
     fn free(&mut self, inode: u64) {

@@ -95,6 +95,10 @@ fn a_chunkserver_that_is_newer_than_the_backup_brings_its_replicas() {
         command
     };
     let late = cluster.run_beside("late", &mut command(&cluster, &[]));
+    // The count comes with heartbeats, and is 0 before the first one after the write too.
+    until("the first server reports its replica", 30, || {
+        (cluster.status()["servers"][0]["replicas"] == 1).then_some(())
+    });
     until("the first server is drained", 30, || {
         cluster.tool("chunkserver drain s1").status.success().then_some(())?;
         (cluster.status()["servers"][0]["replicas"] == 0).then_some(())

@@ -4,8 +4,10 @@ mod backups;
 mod commands;
 mod faults;
 mod moves;
+mod quotas;
 mod serving;
 mod snapshots;
+mod trash;
 
 use crate::common::cluster::Cluster;
 use crate::common::{Daemon, text, until};

@@ -8,7 +8,8 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 /// What a line of shell prints in a mount for this user, with its errors.
-fn said(mount: &Mount, uid: u32, line: &str) -> String {
+pub(super) fn said(mount: &Mount, uid: u32, line: &str) -> String {
+    let line = line.replace("$M", crate::common::program("mooseng").to_str().unwrap());
     let mut sh = Command::new("sh");
     sh.args(["-c", &format!("exec 2>&1; cd \"$0\"; {line}")]).arg(&mount.dir).env("LC_ALL", "C");
     text(&sh.uid(uid).gid(uid).current_dir("/").output().unwrap().stdout)
@@ -18,7 +19,7 @@ fn said(mount: &Mount, uid: u32, line: &str) -> String {
 fn a_removed_tree_is_read_and_cloned_from_its_snapshot() {
     let _turn = turn();
     need_fuse();
-    let cluster = Cluster::start("snapshots", Options::new(1, 2));
+    let cluster = Cluster::start("snapshots", Options::new(1, 2).limit("trash_time_ms", 0));
     let (here, there) = (cluster.mount("here"), cluster.mount("there"));
     assert!(!here.path(".snapshots").exists());
     fs::create_dir(here.path("tree")).unwrap();
@@ -108,13 +109,7 @@ fn diff_names_each_change_and_undo_takes_it_back() {
     need_fuse();
     let cluster = Cluster::start("undo", Options::new(1, 2));
     let (here, there) = (cluster.mount("here"), cluster.mount("there"));
-    let run = |line: &str| {
-        said(
-            &here,
-            0,
-            &line.replace("mooseng", crate::common::program("mooseng").to_str().unwrap()),
-        )
-    };
+    let run = |line: &str| said(&here, 0, &line.replace("mooseng", "$M"));
     let make = "mkdir -p t/gone t/kind; cd t; for f in same mode hidden gone/a; do head -c 50000 /dev/urandom > $f; done; \
         ln gone/a hard; ln -s same soft; truncate -s 9M hard; setfacl -m u:7:r hard; setfacl -dm u:8:r .; cp -a . ../kept";
     assert_eq!(run(make), "");
@@ -146,6 +141,11 @@ fn diff_names_each_change_and_undo_takes_it_back() {
     }
     assert_eq!(stored(), before, "no byte was copied");
     assert_eq!(run("mooseng undo t --to s"), "t: 0 names with 0 B are back\n");
+    assert_eq!(
+        run("rm t/same; mooseng undo t --to now"),
+        "t: 1 name with 48.8 KiB is back from snapshot s\n"
+    );
+    assert!(run("mooseng undo t --to 'yesterday 14:00'").contains("none up to that time"));
     // Equal files that have been linked or parted since are not as they were.
     assert_eq!(run("cp -a t/same t/twin; cp -a t/same kept/twin; touch -r t kept"), "");
     cluster.admin("snapshot create / twins");

@@ -266,7 +266,9 @@ fn is_refusal(asked: &Act, done: &Act) -> bool {
         _ => false,
     };
     let is_new = matches!(asked, Op::Lock(_) | Op::Unlock(_) | Op::Hold(_) | Op::Release(_));
+    let is_logged = matches!(asked, Op::Commit(op) if op.logged);
     let may_be = (needs_space && refused.errno == Errno::ENOSPC.get())
+        || (is_logged && refused.errno == Errno::EBUSY.get())
         || (is_new && refused.errno == Errno::EOPNOTSUPP.get());
     may_be && at == done_at
 }
@@ -439,7 +441,7 @@ impl Effects {
 fn may_be_refused(op: &pb::Op, result: &pb::OpResult, refuses: bool) -> bool {
     use pb::op::Op;
     let is_canceled = result.errno == Errno::ECANCELED.get();
-    let brings_content = matches!(op.op, Some(Op::Commit(_) | Op::Create(_)));
+    let brings_content = matches!(op.op, Some(Op::Commit(_) | Op::Rewrite(_) | Op::Create(_)));
     is_canceled == refuses || (is_canceled && brings_content)
 }
 

@@ -166,7 +166,7 @@ impl Replay {
                 self.locked.insert((op.inode, session));
                 return Ok(());
             }
-            Op::SealOwn(_) | Op::Unlock(_) => return Ok(()),
+            Op::SealOwn(_) | Op::Rewrite(_) | Op::Unlock(_) => return Ok(()),
             // O15 knows whether the other session still has its locks.
             Op::Hold(op)
                 if seen.iter().any(|result| result.errno == Errno::EBUSY.get())
@@ -276,7 +276,8 @@ impl Replay {
                 unreachable!("scenarios with clones or ACLs have models of their own")
             }
             Op::MakeVolume(_) => unreachable!("scenarios with volumes are judged by O17"),
-            Op::AllocInodes(_) | Op::SealOwn(_) => Err(Errno::EINVAL),
+            Op::Reserve(_) => unreachable!("scenarios with quotas are judged by O22"),
+            Op::AllocInodes(_) | Op::SealOwn(_) | Op::Rewrite(_) => Err(Errno::EINVAL),
             Op::Lock(_) | Op::Unlock(_) | Op::SetLocks(_) => Err(Errno::EINVAL),
         }
     }

@@ -285,7 +285,12 @@ impl Client {
                 let at = self.rng.index(session.files.len());
                 let name = session.files.swap_remove(at).into_bytes();
                 self.note(&name, None);
-                op::Op::Unlink(pb::UnlinkOp { parent: ROOT.0, name: name.into(), pin: false })
+                op::Op::Unlink(pb::UnlinkOp {
+                    parent: ROOT.0,
+                    name: name.into(),
+                    pin: false,
+                    writer: 0,
+                })
             } else if let Some(inode) = session.inodes.next() {
                 session.names += 1;
                 let name = format!("{}-{}-{}", self.context.name, session.id, session.names);

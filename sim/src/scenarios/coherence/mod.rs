@@ -39,6 +39,7 @@ pub(super) static SUBJECT: Subject = Subject {
         holder_cut_off::SCENARIO,
         exact_caches::SCENARIO,
         share_races::SCENARIO,
+        share_races::EMPTIED_LOG,
         locks::SPREAD,
         leases::SPREAD,
     ],

@@ -181,7 +181,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "open files keep their pages on a mount that reaches no master";
     PAGES_FILLED_WITHOUT_SHARE in [share_races 8]:
         "a mount whose shares have lapsed fills pages that no notice will end";
-    APPEND_UNCOVERS_ZEROS in [share_races 8]:
+    APPEND_UNCOVERS_ZEROS in [emptied_log 8]:
         "an append raises the kernel's size over the zeros of a read that it has waited for";
     REREAD_PAGE_MISSES_WRITE in [share_races 8]:
         "a page keeps what was read into it between a drop and the arrival of a write";

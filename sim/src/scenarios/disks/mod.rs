@@ -3,8 +3,10 @@
 mod drained_disk;
 mod hung_disk;
 mod hung_disk_repaired;
+mod local_cache;
 mod master_disk_damage;
 mod moved_disks;
+mod mutants;
 mod rotten_and_absent_shard;
 mod single_fault;
 mod slow_server_start;
@@ -23,7 +25,8 @@ pub(super) static SUBJECT: Subject = Subject {
         drained_disk::SCENARIO,
         too_many_disks_lost::SCENARIO,
         master_disk_damage::SCENARIO,
+        local_cache::SCENARIO,
     ],
-    planted: &[],
+    planted: mutants::ALL,
     shares: &[],
 };

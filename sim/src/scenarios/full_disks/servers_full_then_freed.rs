@@ -24,7 +24,7 @@ use std::time::Duration;
 pub const SCENARIO: Scenario = Scenario {
     name: "servers_full_then_freed",
     about: "small chunkservers are full: writers soon get ENOSPC, and removing files helps",
-    seeds: 2,
+    seeds: 4,
     limit: Duration::from_secs(300),
     must_count: &["files that fit", "writers refused", "written after the removal"],
     run: |seed| Box::pin(run(seed)),
@@ -46,7 +46,11 @@ async fn run(seed: u64) {
     // Files have copies, or stripes whose last part is stored as copies.
     let (data, chunkservers) = if seed.is_multiple_of(2) { (1, 3) } else { (2, 4) };
     let calm = CalmDay::new(seed).chunkservers(chunkservers).layout(data, 1);
-    let day = calm.production_limits().begin().await;
+    // In half of the runs the removed files are in the trash, and in some of these also in automatic snapshots.
+    let day = calm.production_limits().trash_s(seed / 2 % 2 * 86_400).begin().await;
+    if seed % 8 >= 6 {
+        crate::scenarios::upkeep::set_history(&day, mooseng::pb::History::All).await;
+    }
     let writers = day.program(1, fill_twice);
     writers.ends(Duration::from_secs(200), "the writers do not end").await;
     day.cluster.converge(&day.world).await;
@@ -82,7 +86,9 @@ async fn fill_and_remove(machine: &Machine, mounts: &[Arc<Client>; 2], round: us
 
 /// Other programs take all space of the chunkservers' disks except this much.
 fn leave_free(world: &World, bytes: u64) {
-    for name in world.names(Role::Chunkserver) {
+    // One empty server lets the cluster as a whole look roomy, so that only the writers show that history must give way.
+    let spared = usize::from(world.options.trash_s > 0 && world.options.seed % 8 < 4);
+    for name in world.names(Role::Chunkserver).into_iter().skip(spared) {
         world.disks(&name).iter().for_each(|disk| disk.leave_free(bytes, ""));
     }
 }

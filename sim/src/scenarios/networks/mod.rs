@@ -3,7 +3,9 @@
 mod address_changes;
 mod cloned_machines;
 mod doubled_frames;
+mod mutants;
 mod slow_links;
+mod slow_server;
 mod wrong_addresses;
 mod wrong_mtu;
 
@@ -17,8 +19,9 @@ pub(super) static SUBJECT: Subject = Subject {
         wrong_addresses::SCENARIO,
         slow_links::MOUNTS,
         slow_links::SERVERS,
+        slow_server::SCENARIO,
         wrong_mtu::SCENARIO,
     ],
-    planted: &[],
+    planted: mutants::ALL,
     shares: &[],
 };

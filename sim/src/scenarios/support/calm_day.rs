@@ -79,6 +79,12 @@ impl CalmDay {
         self
     }
 
+    /// The cluster has a trash that keeps names for so many seconds.
+    pub fn trash_s(mut self, trash_s: u64) -> CalmDay {
+        self.options.trash_s = trash_s;
+        self
+    }
+
     /// Limits are those of production.
     pub fn production_limits(mut self) -> CalmDay {
         self.options.tiny = false;

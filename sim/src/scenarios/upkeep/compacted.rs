@@ -67,7 +67,9 @@ async fn run(seed: u64) {
     chunks::check(world, cluster).await;
 }
 
-async fn wastes_space(machine: Machine) -> impl Sized {
+async fn wastes_space(mut machine: Machine) -> impl Sized {
+    // The mount would merge the image by itself.
+    std::sync::Arc::make_mut(&mut machine.config.limits).compact_after = PATIENCE * 10;
     let (client, mut rng, mut files) = (machine.mount().await, machine.rng("waste"), Files::new());
     load::write(&client, &mut files, "image", 0, bytes(&mut rng, IMAGE_BLOCKS * BLOCK_BYTES)).await;
     for pair in 0..IMAGE_BLOCKS / 2 {

@@ -7,10 +7,12 @@ mod delayed_freeing;
 mod load;
 mod mover_chaos;
 mod mutants;
+mod quotas;
 mod rebalanced;
 mod restored;
 mod scale;
 mod snapshots;
+mod trashed;
 
 use super::Subject;
 use super::support::calm_day::Day;
@@ -33,6 +35,8 @@ pub(super) static SUBJECT: Subject = Subject {
         mover_chaos::SCENARIO,
         cloned::SCENARIO,
         snapshots::SCENARIO,
+        trashed::SCENARIO,
+        quotas::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],
@@ -56,6 +60,11 @@ async fn insist(day: &Day, call: Call) -> Answer {
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
+}
+
+/// Sets what the whole filesystem keeps without being asked.
+pub(super) async fn set_history(day: &Day, history: pb::History) {
+    insist(day, snapshots::call(pb::snapshot_cmd::Kind::History(history.into()))).await;
 }
 
 async fn set(day: &Day, kind: Kind) {

@@ -1,4 +1,5 @@
-//! `cluster_chaos` with movers, in a class that converts all data to another layout after a second or two.
+//! `cluster_chaos` with movers, in a class that converts all data to another layout after a second or two. Half of the
+//! runs have a trash.
 //!
 //! Checked: all that `cluster_chaos` checks, so that no mount notices a move under any of its faults.
 
@@ -28,7 +29,9 @@ async fn run(seed: u64) {
     // Both layouts survive the same losses, for which the faults have their budget.
     let later = pb::Layout { data: if drawn.data == 1 { 2 } else { 1 }, parity: drawn.parity };
     let chunkservers = drawn.chunkservers.max(later.data + later.parity + 1);
-    let options = Options { chunkservers, tiny: true, chaos_ms: drawn.chaos_ms * 2, ..drawn };
+    let trash_s = if seed.is_multiple_of(2) { 3 } else { 0 };
+    let options =
+        Options { chunkservers, trash_s, tiny: true, chaos_ms: drawn.chaos_ms * 2, ..drawn };
     cluster_chaos::work_with(options, |world, cluster| {
         cluster.start_movers();
         tokio::spawn(let_data_age(world.clone(), cluster.clone(), later));

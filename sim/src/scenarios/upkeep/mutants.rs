@@ -59,4 +59,20 @@ pub(super) const ALL: &[Planted] = planted! {
         "a snapshot is taken before the mounts have committed their changes";
     MOVE_HIDES_EXTENT_FROM_SNAPSHOTS in [snapshots 10]:
         "a moved extent counts as written after all snapshots";
+    TRASHED_FILE_IS_PURGED in [trashed 1]:
+        "a file is freed although the trash has its name";
+    TRASH_KEEPS_ONLY_LAST_NAME in [trashed 2]:
+        "a name of a file that has other names does not go into the trash";
+    TRASH_LACKS_CLOSED_BYTES in [trashed 4]:
+        "a mount drops the bytes of a file that is removed just after its close";
+    HISTORY_IGNORES_WRITERS in [servers_full_then_freed 4]:
+        "the trash stays although a writer finds the servers full";
+    MOVED_DIRECTORY_LEAVES_SUM in [quotas 4]:
+        "a directory that moves leaves its sum in its old parent";
+    PROMISED_ROOM_IS_FREE in [quotas 8]:
+        "a commit takes the room that another mount's allowance has";
+    EARLY_ANSWER_WITHOUT_ALLOWANCE in [quotas 2]:
+        "a mount answers creates and closes early although a quota may refuse them";
+    NEW_QUOTA_BREAKS_PROMISES in [quotas 8]:
+        "a new quota refuses what mounts have answered before they knew of it";
 };

@@ -1,5 +1,6 @@
 //! Two backups are made under load. Leaders fail, replicas move, and then all masters lose their directories. The newer
 //! backup is restored, in some runs after the older one. In some runs the delay of freeing is long over by then.
+//! Some have a trash and a quota.
 //!
 //! Checked: each file is as at the backup, and only after the delay may files give EIO, exactly the listed ones (O3); the
 //! restore is refused while a master answers; mounts can only read until it is finished; it cannot be finished without
@@ -52,13 +53,22 @@ async fn run(seed: u64) {
     let (is_identified, (data, parity)) =
         ((seed + seed / 4) % 2 == 1, [(1, 1), (2, 1), (1, 2)][(seed % 3) as usize]);
     let plan = CalmDay::new(seed).masters(3).chunkservers(5).layout(data, parity);
-    let day = plan.clocks_off_ms(50).patience(PATIENCE).prepare();
+    let has_trash = seed % 5 == 2;
+    let day =
+        plan.trash_s(if has_trash { 5 } else { 0 }).clocks_off_ms(50).patience(PATIENCE).prepare();
     if is_identified {
         Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
     }
     day.form().await;
     masters_know_rules(&day).await;
     set(&day, Kind::KeepMs(if is_old { 2_000 } else { 600_000 })).await;
+    if has_trash {
+        super::insist(
+            &day,
+            Call::Quota(pb::QuotaRequest { bytes: Some(1 << 30), ..Default::default() }),
+        )
+        .await;
+    }
     let (older, newer) = work_and_burn(&day).await;
     let mut epoch = None;
     if errs {

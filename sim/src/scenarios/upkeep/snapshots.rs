@@ -86,7 +86,7 @@ async fn run(seed: u64) {
     chunks::check(world, cluster).await;
 }
 
-fn call(kind: Kind) -> Call {
+pub(super) fn call(kind: Kind) -> Call {
     let command = Some(pb::SnapshotCmd { volume: 0, kind: Some(kind) });
     Call::Snapshot(pb::SnapshotRequest { command, ..Default::default() })
 }

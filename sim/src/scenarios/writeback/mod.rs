@@ -4,6 +4,7 @@ mod error_reporting;
 mod fewer_copies;
 mod late_truncate;
 mod mutants;
+mod overwritten;
 mod rewrite_failed_bytes;
 mod sealed_short;
 mod servers_fail;
@@ -26,6 +27,7 @@ pub(super) static SUBJECT: Subject = Subject {
         synced_log::APPENDED,
         rewrite_failed_bytes::SCENARIO,
         sealed_short::SCENARIO,
+        overwritten::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

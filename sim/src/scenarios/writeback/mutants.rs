@@ -21,6 +21,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "an inline piece is moved to a chunk over newer content";
     APPEND_MOVES_OUTDATED_PIECES in [appended_log 20]:
         "an append moves inline pieces to a chunk over newer content";
+    REWRITE_REPLACES_NEWER_DATA in [overwritten 4]:
+        "a rewrite puts its copy in the place of bytes that were written since";
+    LOGGED_BYTES_STOP_WRITERS in [overwritten 4]:
+        "a file with logged pieces refuses bytes in chunks with EFBIG";
     FAILED_BYTES_REPLACE_NEWER in [rewrite_failed_bytes 4]:
         "bytes of a failed write-back replace newer ones";
     SHORT_REPLICA_NOT_REPLACED in [sealed_short 4]:

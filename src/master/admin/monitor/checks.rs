@@ -56,6 +56,8 @@ checks! {
     server_slow, Warning, "A chunkserver makes most writes take twice as long as the others do.";
     wrong_clock, Warning, "The clock of a master or chunkserver is far from those of the others.";
     space_low, Warning, "Less than a tenth of the chunkservers' disks is free.";
+    history_gives_way, Warning, "Disks are so full that the trash and automatic snapshots are being deleted.";
+    quota_nearly_used, Warning, "A volume has used nine tenths of its quota.";
     one_rack, Warning, "All chunkservers have the same label rack=.";
     chunks_under_replicated, Warning, "Readable chunks lack replicas.";
     chunks_below_policy, Warning, "Chunks crowd a failure domain, or lie in the wrong region.";
@@ -580,6 +582,31 @@ fn backup_lacks_bytes(status: &StatusReply, _: &Limits) -> Vec<Found> {
         "nearly full disks have freed bytes that the newest backup needs".to_owned(),
         "make a new backup, and add space or shorten `mooseng backup keep`",
     )
+}
+
+fn history_gives_way(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    whole(
+        status.history.is_some_and(|history| history.gives_way),
+        "the trash and automatic snapshots give way to nearly full disks, so `mooseng undo` may find nothing".to_owned(),
+        "remove files, delete snapshots, or add space",
+    )
+}
+
+fn quota_nearly_used(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let found = |quota: &pb::QuotaStatus| {
+        let (percent, of) = quota.percents().into_iter().zip(["bytes", "inodes"]).max()?;
+        let (volume, percent) = (
+            String::from_utf8_lossy(&quota.volume),
+            percent.filter(|it| *it >= 100 - LOW_PERCENT)?,
+        );
+        let text = format!("volume {volume} has used {percent}% of its quota of {of}");
+        Some([
+            volume.into_owned(),
+            text,
+            "remove files, or raise it with `mooseng quota`".to_owned(),
+        ])
+    };
+    status.quotas.iter().filter_map(found).collect()
 }
 
 fn not_counted(status: &StatusReply, _: &Limits) -> Vec<Found> {

@@ -4,7 +4,7 @@ use super::{census, checks};
 use crate::ids::{ChunkId, InodeId, NodeId, ServerId, SessionId};
 use crate::master::Shared;
 use crate::master::admin::failure::Failure;
-use crate::master::admin::{access, linearizable_view, upkeep};
+use crate::master::admin::{access, linearizable_view, quotas, upkeep};
 use crate::master::chunkservers;
 use crate::master::mounts::statfs;
 use crate::master::node::survey;
@@ -44,6 +44,8 @@ pub(in crate::master::admin) async fn of_cluster(
         census.lag.of(&region).bytes_per_second = limit;
     }
     status.upkeep = Some(upkeep::status(shared, census.deleting_bytes));
+    status.history = Some(crate::master::jobs::history::status(shared, &view).map_err(broken)?);
+    status.quotas = quotas::all(&view).map_err(broken)?;
     status.regions = census.lag.regions();
     status.servers = servers(shared, &view, true).map_err(broken)?;
     status.mounts = mounts(shared, &view).map_err(broken)?;

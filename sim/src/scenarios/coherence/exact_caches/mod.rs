@@ -452,6 +452,8 @@ async fn use_files(machine: Machine, shared: Arc<Shared>) -> Arc<Mount> {
     join_all(programs.map(|number| Program::new(&mount, rng.fork(&format!("{number}"))).run()))
         .await;
     let mut program = Program::new(&mount, rng.fork("last looks"));
+    // The mount may ask for extents when it moves the pieces that it has logged.
+    sleep(Duration::from_secs(2)).await;
     // The first looks make the mounts give back their leases. The second ones fill the caches.
     for _ in 0..2 {
         shared.all_mounts.wait().await;

@@ -29,7 +29,16 @@ pub const SCENARIO: Scenario = Scenario {
     seeds: 6,
     limit: Duration::from_secs(600),
     must_count: &["O20 stories played"],
-    run: |seed| Box::pin(run(seed)),
+    run: |seed| Box::pin(run(seed, false)),
+};
+
+/// One of these stories, whose race is so rare that it is played for much longer.
+pub const EMPTIED_LOG: Scenario = Scenario {
+    name: "emptied_log",
+    about: "one mount keeps emptying a log that another one appends to and reads",
+    seeds: 2,
+    run: |seed| Box::pin(run(seed, true)),
+    ..SCENARIO
 };
 
 /// The machines of the two mounts, and that of the master.
@@ -37,13 +46,13 @@ const A: &str = "c1";
 const B: &str = "c2";
 const MASTER: &str = "m1";
 
-async fn run(seed: u64) {
+async fn run(seed: u64, empties_log: bool) {
     let day = CalmDay::new(seed).clients(2).shares(true).production_limits().begin().await;
     masters_know_rules(&day).await;
     let turns = Arc::new(Barrier::new(2));
     let programs = [1, 2].map(|number| {
         let turns = turns.clone();
-        day.program(number, move |machine| plays(machine, turns.clone()))
+        day.program(number, move |machine| plays(machine, turns.clone(), empties_log))
     });
     for program in programs {
         program.ends(Duration::from_secs(400), "the stories do not end").await;
@@ -52,7 +61,7 @@ async fn run(seed: u64) {
 }
 
 /// Both machines run the same stories, and each does its own part.
-async fn plays(machine: Machine, turns: Arc<Barrier>) -> Arc<Client> {
+async fn plays(machine: Machine, turns: Arc<Barrier>, empties_log: bool) -> Arc<Client> {
     let limits = Limits { inodes_held_max: 1_000, ..(*machine.config.limits).clone() };
     let config = ClientConfig { limits: Arc::new(limits), ..machine.config.clone() };
     let client = connect(&machine.context, &config).await;
@@ -61,8 +70,12 @@ async fn plays(machine: Machine, turns: Arc<Barrier>) -> Arc<Client> {
     let (p, q, world) = (kernel.process(), kernel.process(), machine.world());
     let mount = Mount { p, q, is_old: kernel.is_old(), world, rng, story: "" };
     let mut stage = Stage { is_a: machine.context.name == A, turns, mount };
-    Box::pin(pages::play(&mut stage)).await;
-    Box::pin(names::play(&mut stage, &machine)).await;
+    if empties_log {
+        Box::pin(pages::emptied_beside_appends(&mut stage)).await;
+    } else {
+        Box::pin(pages::play(&mut stage)).await;
+        Box::pin(names::play(&mut stage, &machine)).await;
+    }
     client
 }
 

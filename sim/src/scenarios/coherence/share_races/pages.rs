@@ -13,7 +13,6 @@ const TIMES: u8 = 12;
 
 pub(super) async fn play(s: &mut Stage) {
     resized_beside_writes(s).await;
-    emptied_beside_appends(s).await;
     written_without_share(s).await;
     written_beside_reads(s).await;
     read_slowly(s).await;
@@ -59,10 +58,10 @@ async fn resized_beside_writes(s: &mut Stage) {
 }
 
 /// A empties a log that B appends to and reads. Each append adds to the old size in B's kernel.
-async fn emptied_beside_appends(s: &mut Stage) {
+pub(super) async fn emptied_beside_appends(s: &mut Stage) {
     let (p, q) = s.begin_with_file("emptied beside appends", 3_000).await;
     let empties = async |a: &mut Mount| {
-        for _ in 0..TIMES {
+        for _ in 0..10 * TIMES {
             pause(a.rng.range(100, 300)).await;
             calm(a.p.ftruncate(p, 0).await);
         }
@@ -78,7 +77,7 @@ async fn emptied_beside_appends(s: &mut Stage) {
             reads().await;
             b.sees(calm(b.q.pread(q, 0, 1 << 16).await).contains(&0), false);
         };
-        tokio::join!(beside(pause(3_000), appends), beside(pause(3_000), reads_all));
+        tokio::join!(beside(pause(24_000), appends), beside(pause(24_000), reads_all));
     };
     s.both(empties, appends).await;
 }

@@ -1,0 +1,67 @@
+//! Quotas and `mooseng du` on real mounts.
+
+use super::snapshots::said;
+use crate::common::cluster::{Cluster, Options};
+use crate::common::{need_fuse, turn, until};
+
+#[test]
+fn a_volume_takes_no_more_than_its_quota() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("quotas", Options::new(1, 2));
+    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    cluster.admin("volume create /home");
+    cluster.admin("volume create /home/ann");
+    for (words, why) in [
+        ("--bytes -1", "is no limit"),
+        ("--bytes 0", "is no limit"),
+        ("--inodes 5GB", "is no limit"),
+    ] {
+        assert!(cluster.refusal(&format!("quota /home {words}")).contains(why), "{words}");
+    }
+    cluster.admin("quota /home --bytes 20M --inodes 100");
+    let run = |line: &str| said(&here, 0, line);
+    assert_eq!(
+        run(
+            "head -c 19M /dev/zero > home/ann/f; sync home/ann/f; df --output=size,used,itotal,iused -m home | tail -1 | xargs"
+        ),
+        "20 19 100 3\n"
+    );
+    for line in [
+        "head -c 2M /dev/zero > home/g",
+        "timeout 60 cat /dev/zero > home/g",
+        "cp home/ann/f home/ann/g",
+        "fallocate -l 2M home/g",
+    ] {
+        assert!(said(&there, 0, line).contains("Disk quota exceeded"), "{line}");
+    }
+    assert_eq!(
+        run(
+            "head -c 30M /dev/zero > outside; dd if=/dev/zero of=home/ann/f bs=1M count=19 conv=notrunc,fsync status=none"
+        ),
+        ""
+    );
+    let problems = cluster.status()["problems"].to_string();
+    assert!(problems.contains("volume /home has used 95% of its quota of bytes"), "{problems}");
+    assert_eq!(run("rm home/ann/f; head -c 20M /dev/zero > home/g"), "");
+    assert!(run("$M undo home/ann/f").contains("Disk quota exceeded"));
+    assert!(run("rm home/g; $M undo home/ann/f; ls -A home/ann").ends_with("is back\nf\ng\n"));
+    assert_eq!(run("cd home; seq 200 | xargs touch 2>&1 | grep -c 'quota exceeded'"), "104\n");
+    // What has filled the quota fits again, although the mount has an allowance for its creates.
+    let refill = "rm home/[0-9]*; mkdir home/d; head -c 1M /dev/zero | split -b 64K - home/d/; rm -r home/d; $M undo home/d; rm -r home/d";
+    assert_eq!(run(refill), "home/d: 17 names with 1.0 MiB are back\n");
+    assert_eq!(cluster.admin("quota /home --inodes none")["bytes_max"], 20 << 20);
+    assert_eq!(
+        run(
+            "cd home; seq 200 | xargs touch; ln ann/f ann/link; truncate -s 1G 1; mkdir -p a/b; mv 1 a/b; mv a/b ."
+        ),
+        ""
+    );
+    let wanted = run("for how in '-b' --inodes; do du -s $how home | cut -f1; done");
+    until("the sums are those of du", 10, || {
+        let sum: serde_json::Value =
+            serde_json::from_str(&said(&there, 0, "$M --json du home")).unwrap();
+        (format!("{}\n{}\n", sum[0]["size"], sum[0]["inodes"]) == wanted).then_some(())
+    });
+    assert_eq!(cluster.admin("check")["violations"].as_array().map(Vec::len), Some(0));
+}

@@ -1,0 +1,10 @@
+//! The planted bugs that are hunted first in a scenario of this folder.
+
+use crate::harness::Planted;
+
+pub(super) const ALL: &[Planted] = planted! {
+    READ_WAITS_FOR_SLOW_SERVER in [slow_server 4]:
+        "a read waits for a slow server although another one has the bytes";
+    WRITER_WAITS_FOR_SLOW_SERVER in [slow_server 4]:
+        "a writer keeps a chunk whose server holds it up";
+};

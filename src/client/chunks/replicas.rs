@@ -1,0 +1,590 @@
+//! Reads blocks from the chunkservers that have them.
+//!
+//! Every block is checked against its CRC, which covers chunk, shard and block number, before it is used. If a
+//! replica fails, is too short or does not match its CRCs, the client reads another one; a damaged one is also reported
+//! for repair. Of a k+m chunk the data shards are read directly, and a lost one is computed from any k others. If a server
+//! takes much longer than reads usually do, the client asks the others meanwhile (rule N3).
+
+use super::open_chunk::{Home, homes, named};
+use crate::checksum::{block_crc, hole_crc};
+use crate::client::masters::Masters;
+use crate::erasure::{Codec, Layout};
+use crate::ids::{ChunkId, ServerId};
+use crate::limits::{BLOCK_BYTES, Limits};
+use crate::pb;
+use crate::seam::{self, Mono, Mutex};
+use crate::wire::{CallError, FIRST_PIECE_BYTES, RefusalCode, Way, calls};
+use bytes::Bytes;
+use futures_util::future::{Either, join_all, select};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+const BLOCK: u64 = BLOCK_BYTES as u64;
+/// Most pieces under way of ranges that are too long for one call on their link (rule N2).
+const PIECES_MAX: usize = 8;
+/// A read is hedged when it takes so many times as long as those of the chunk's quickest server, and at least this long.
+const HEDGE_FACTOR: u32 = 4;
+const HEDGE_AFTER_MIN: Duration = Duration::from_millis(50);
+/// The same while no server of the chunk has answered a read.
+const HEDGE_AFTER_FIRST: Duration = Duration::from_millis(300);
+
+/// How reading one replica failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Bad {
+    /// The range is a hole, so the reader's extents are out of date (rule A6).
+    Hole,
+    /// The server does not have the replica.
+    Gone,
+    /// Bytes do not match their CRCs, or are missing.
+    Corrupt,
+    /// The server reports that it cannot read the replica. A disk error may pass, and damage may be repaired.
+    Unreadable,
+    /// The server did not answer, is busy, or wants a newer ticket.
+    Silent,
+}
+
+/// A chunk's layout and where its replicas are.
+#[derive(Debug)]
+pub(super) struct Info {
+    layout: Layout,
+    homes: Vec<Home>,
+    /// Servers that the masters reported as not alive.
+    dead: Vec<ServerId>,
+    /// Every replica has the bytes up to here, unless they are a hole.
+    pub committed_len: u64,
+    /// When the chunk was opened, nanoseconds since 1970.
+    pub opened_ns: u64,
+}
+
+impl Info {
+    /// From an answer of the masters; `None` if it is malformed.
+    pub fn read(info: &pb::ChunkInfo) -> Option<(ChunkId, Arc<Info>)> {
+        let chunk = info.chunk.as_ref()?;
+        let layout = Layout::try_from(chunk.layout.as_ref()?).ok()?;
+        let dead = info.servers.iter().filter(|server| !server.alive);
+        let dead = dead.map(|server| ServerId(server.server)).collect();
+        let pb::Chunk { id, committed_len, opened_ns, .. } = *chunk;
+        let homes = homes(info, chunk.stored());
+        Some((ChunkId(id), Arc::new(Info { layout, homes, dead, committed_len, opened_ns })))
+    }
+}
+
+/// Counters of reads from chunkservers.
+#[derive(Debug, Default)]
+pub struct Counts {
+    /// Read calls answered.
+    pub reads: AtomicU64,
+    /// Bytes received.
+    pub bytes: AtomicU64,
+    /// Replies that failed verification.
+    pub corrupt: AtomicU64,
+    /// Bytes computed from other shards.
+    pub degraded: AtomicU64,
+}
+
+/// Chooses the servers for each read.
+pub struct Replicas {
+    masters: Arc<Masters>,
+    limits: Arc<Limits>,
+    /// One permit for each piece of a longer range that may be under way.
+    pieces: Semaphore,
+    /// The piece that suited the link of the last read, bytes.
+    piece: AtomicU64,
+    /// Servers that did not answer. They are asked last until the given time.
+    slow: Mutex<BTreeMap<ServerId, Mono>>,
+    /// How long the slowest recent reads of each server took.
+    times: Mutex<BTreeMap<ServerId, Duration>>,
+    /// The one permit to hedge a read from a server that is not known to be slow.
+    probe: Semaphore,
+    pub counts: Counts,
+}
+
+impl Replicas {
+    pub(super) fn new(masters: Arc<Masters>) -> Replicas {
+        Replicas {
+            limits: masters.limits.clone(),
+            masters,
+            pieces: Semaphore::new(PIECES_MAX),
+            piece: AtomicU64::new(FIRST_PIECE_BYTES as u64),
+            slow: Mutex::default(),
+            times: Mutex::default(),
+            probe: Semaphore::new(1),
+            counts: Counts::default(),
+        }
+    }
+
+    /// How many bytes the link of the last read carries in a moment (rule N2).
+    pub fn piece(&self) -> u64 {
+        self.piece.load(Ordering::Relaxed)
+    }
+
+    /// Reads and verifies the whole blocks `[low, high)`. Returns them in their order, each part with its offset.
+    pub(super) async fn blocks(
+        &self,
+        chunk: ChunkId,
+        info: &Info,
+        low: u64,
+        high: u64,
+    ) -> Result<Vec<(u64, Bytes)>, Bad> {
+        if info.layout.is_copies() {
+            self.copy(chunk, info, low, high - low).await.map(|data| vec![(low, data)])
+        } else {
+            self.striped(chunk, info, low, high).await
+        }
+    }
+
+    /// Reads blocks of a chunk of copies from the first replica that has them.
+    async fn copy(&self, chunk: ChunkId, info: &Info, off: u64, len: u64) -> Result<Bytes, Bad> {
+        let order = self.order(chunk, info);
+        let Some((first, rest)) = order.split_first() else { return Err(Bad::Silent) };
+        let others = || self.any_of(chunk, info, rest, (off, len));
+        self.hedged(chunk, info, first, (off, len), others).await
+    }
+
+    /// Reads from these replicas in turn until one has the blocks.
+    async fn any_of(
+        &self,
+        chunk: ChunkId,
+        info: &Info,
+        homes: &[&Home],
+        (off, len): (u64, u64),
+    ) -> Result<Bytes, Bad> {
+        let mut worst = Bad::Gone;
+        for home in homes {
+            match self.read(chunk, info.layout, home, off, len).await {
+                Ok(data) => return Ok(data),
+                Err(bad) => worst = worse(worst, bad),
+            }
+        }
+        Err(worst)
+    }
+
+    /// Reads from one replica. Begins `otherwise` if that fails, or beside it if it takes long. The first bytes count.
+    async fn hedged<F: Future<Output = Result<Bytes, Bad>>>(
+        &self,
+        chunk: ChunkId,
+        info: &Info,
+        home: &Home,
+        (off, len): (u64, u64),
+        otherwise: impl FnOnce() -> F,
+    ) -> Result<Bytes, Bad> {
+        let began = seam::now();
+        let mut first = std::pin::pin!(self.read(chunk, info.layout, home, off, len));
+        // The boxes keep the future of every read small.
+        let _probe = tokio::select! {
+            biased;
+            outcome = &mut first => {
+                let Err(bad) = outcome else { return outcome };
+                return Box::pin(otherwise()).await.map_err(|next| worse(bad, next));
+            }
+            probe = self.is_overdue(info, home, len) => probe,
+        };
+        crate::mark!("read hedged");
+        let hedged = seam::now();
+        let (outcome, other) = match select(first, Box::pin(otherwise())).await {
+            Either::Left((outcome, other)) => (outcome, Either::Left(other)),
+            Either::Right((outcome, other)) => (outcome, Either::Right(other)),
+        };
+        let (now, is_overtaken) = (seam::now(), matches!(other, Either::Right(_)));
+        if outcome.is_ok() && is_overtaken && now.since(hedged) < hedged.since(began) {
+            self.slow.lock().insert(home.server, now + self.limits.server_suspect);
+        } else if outcome.is_ok() && !self.is_slow(home) {
+            // The others were no quicker, so the delay may be that of this machine's own link.
+            info.homes.iter().for_each(|home| self.took(home, now.since(began)));
+        }
+        match outcome {
+            Ok(data) => Ok(data),
+            Err(bad) => other.await.map_err(|next| worse(bad, next)),
+        }
+    }
+
+    /// Returns when a read that begins now should be hedged. One read at a time probes whether that helps; the others follow if
+    /// it shows that their server is slow.
+    async fn is_overdue(&self, info: &Info, home: &Home, len: u64) -> Option<SemaphorePermit<'_>> {
+        let began = seam::now();
+        while let Some(patience) = self.patience(info, home, len) {
+            let left = seam::now().until(began + patience);
+            let probe = left.is_zero().then(|| self.probe.try_acquire().ok()).flatten();
+            if probe.is_some() || (left.is_zero() && self.is_slow(home)) {
+                return probe;
+            }
+            tokio::time::sleep(left.max(HEDGE_AFTER_MIN / 5)).await;
+        }
+        std::future::pending().await
+    }
+
+    fn is_slow(&self, home: &Home) -> bool {
+        self.slow.lock().get(&home.server).is_some_and(|until| seam::now() < *until)
+    }
+
+    /// Records the time of a read from this replica.
+    fn took(&self, home: &Home, time: Duration) {
+        let slowest = |known: &mut Duration| *known = time.max(*known * 7 / 8);
+        self.times.lock().entry(home.server).and_modify(slowest).or_insert(time);
+    }
+
+    /// After how long a read from this replica is hedged. `None` if no other server of its region would be quicker: a second
+    /// read would only crowd a slow link.
+    fn patience(&self, info: &Info, home: &Home, len: u64) -> Option<Duration> {
+        let near = || info.homes.iter().filter(|other| other.region == home.region);
+        let is_quick = |home: &Home| len <= self.masters.pool.piece(&home.address, Way::In) as u64;
+        let can_hedge = near().count() > info.layout.data() && near().any(is_quick);
+        let times = self.times.lock();
+        let usual = near().filter_map(|other| times.get(&other.server)).min();
+        let patience =
+            usual.map_or(HEDGE_AFTER_FIRST, |it| HEDGE_AFTER_MIN.max(*it * HEDGE_FACTOR));
+        crate::guard!(READ_WAITS_FOR_SLOW_SERVER, can_hedge).then_some(patience)
+    }
+
+    /// Replicas in the order in which to ask them. Slow and dead servers come last, and far ones before them. Which of
+    /// the others is first depends on the chunk, so that the load is spread.
+    fn order<'a>(&self, chunk: ChunkId, info: &'a Info) -> Vec<&'a Home> {
+        let now = seam::now();
+        let mut slow = self.slow.lock();
+        slow.retain(|_, until| now < *until);
+        let count = info.homes.len().max(1);
+        let region = self.masters.nearest.region();
+        let mut order: Vec<(bool, usize, &Home)> = info
+            .homes
+            .iter()
+            .enumerate()
+            .map(|(i, home)| {
+                let last = slow.contains_key(&home.server) || info.dead.contains(&home.server);
+                (last, (i + count - chunk.get() as usize % count) % count, home)
+            })
+            .collect();
+        order.sort_by_key(|(last, turn, home)| (*last, *home.region != *region, *turn));
+        if crate::fault!("client: copies asked in another order") {
+            order.reverse();
+        }
+        order.into_iter().map(|(_, _, home)| home).collect()
+    }
+
+    /// Reads blocks from one replica and verifies them: with one call, or piece by piece if the link is too slow.
+    async fn read(
+        &self,
+        chunk: ChunkId,
+        layout: Layout,
+        home: &Home,
+        offset: u64,
+        len: u64,
+    ) -> Result<Bytes, Bad> {
+        if len <= self.piece_of(home) {
+            return self.read_piece(chunk, layout, home, offset, len).await;
+        }
+        // The box keeps the future of every read small.
+        Box::pin(self.read_in_pieces(chunk, layout, home, offset..offset + len)).await
+    }
+
+    /// Most bytes that one call should ask of this replica.
+    fn piece_of(&self, home: &Home) -> u64 {
+        let piece = self.masters.pool.piece(&home.address, Way::In) as u64 / BLOCK * BLOCK;
+        self.piece.store(piece, Ordering::Relaxed);
+        piece
+    }
+
+    async fn read_in_pieces(
+        &self,
+        chunk: ChunkId,
+        layout: Layout,
+        home: &Home,
+        range: std::ops::Range<u64>,
+    ) -> Result<Bytes, Bad> {
+        let (offset, len) = (range.start, range.end - range.start);
+        let failed_until = || self.slow.lock().get(&home.server).copied();
+        let (mut all, failed_before) = (Vec::with_capacity(len as usize), failed_until());
+        while (all.len() as u64) < len {
+            let _turn = self.pieces.acquire().await;
+            if failed_until() > failed_before {
+                // The server has failed another read meanwhile. This one need not wait for a deadline of its own.
+                return Err(Bad::Silent);
+            }
+            let done = all.len() as u64;
+            let piece = self.piece_of(home).min(len - done);
+            let next = self.read_piece(chunk, layout, home, offset + done, piece);
+            all.extend_from_slice(&next.await?);
+        }
+        Ok(all.into())
+    }
+
+    /// Reads blocks from one replica with one call, and verifies them.
+    async fn read_piece(
+        &self,
+        chunk: ChunkId,
+        layout: Layout,
+        home: &Home,
+        offset: u64,
+        len: u64,
+    ) -> Result<Bytes, Bad> {
+        let request = pb::ReadRequest {
+            replica: Some(home.replica),
+            offset,
+            len,
+            ticket: home.ticket.clone(),
+        };
+        let deadline = self.limits.chunk_read_deadline;
+        let (pool, began) = (&self.masters.pool, seam::now());
+        let answer = pool.call::<calls::Read>(&home.address, &request, Vec::new(), deadline).await;
+        let (reply, payload) = match answer {
+            Ok(answer) => answer,
+            Err(error) => return Err(self.failed(chunk, home, &error)),
+        };
+        self.took(home, seam::now().since(began));
+        self.counts.reads.fetch_add(1, Ordering::Relaxed);
+        self.counts.bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
+        let shard = layout.crc_shard(home.replica.shard as usize);
+        let (server, length) = (home.server, reply.length);
+        if reply.offset != offset || (payload.len() as u64) < len {
+            tracing::warn!(%chunk, %server, length, "replica is too short; reported for repair");
+            self.report(chunk, home);
+            return Err(Bad::Corrupt);
+        }
+        let data = payload.slice(..len as usize);
+        if crate::guard!(BLOCK_CRC_NOT_CHECKED, !verifies(chunk, shard, offset, &data, &reply.crcs))
+        {
+            if has_hole(chunk, shard, offset, &data, &reply.crcs) {
+                return Err(Bad::Hole);
+            }
+            tracing::warn!(%chunk, %server, offset, "replica is corrupt; reported for repair");
+            self.report(chunk, home);
+            return Err(Bad::Corrupt);
+        }
+        Ok(data)
+    }
+
+    /// What a failed call says about the replica. Reports a damaged one, and remembers a server that did not answer.
+    fn failed(&self, chunk: ChunkId, home: &Home, error: &CallError) -> Bad {
+        tracing::debug!(%chunk, server = %home.server, %error, "cannot read a replica");
+        let code = match error {
+            CallError::Refused(refusal) => Some(refusal.code),
+            _ => None,
+        };
+        match code {
+            Some(RefusalCode::NoSuchReplica) => Bad::Gone,
+            Some(RefusalCode::Corrupt) => {
+                self.report(chunk, home);
+                Bad::Unreadable
+            }
+            Some(RefusalCode::Busy | RefusalCode::Unproven) => Bad::Silent,
+            _ => {
+                crate::mark!("replica did not answer a read");
+                let until = seam::now() + self.limits.server_suspect;
+                let is_news = self.slow.lock().insert(home.server, until).is_none();
+                if is_news && matches!(error, CallError::NotSent(_)) {
+                    let server = home.server;
+                    tracing::warn!(%server, %error, "cannot reach a chunkserver; reading from others, or again");
+                }
+                Bad::Silent
+            }
+        }
+    }
+
+    /// Reports a damaged replica to the masters, which have it verified and repaired.
+    fn report(&self, chunk: ChunkId, home: &Home) {
+        self.counts.corrupt.fetch_add(1, Ordering::Relaxed);
+        let request = pb::ReportChunkRequest {
+            session: 0,
+            chunk: chunk.get(),
+            bad: vec![named(home)],
+            writing: false,
+        };
+        let masters = self.masters.clone();
+        let until = seam::now() + Duration::from_secs(10);
+        seam::spawn(async move {
+            if let Err(error) = masters.call::<calls::ReportChunk>(&request, until).await {
+                tracing::debug!(%error, "cannot report a damaged replica to the masters");
+            }
+        });
+    }
+
+    // ---- k+m ----
+
+    /// Reads blocks of a chunk of k+m shards: the needed range of each data shard, all at once.
+    async fn striped(
+        &self,
+        chunk: ChunkId,
+        info: &Info,
+        low: u64,
+        high: u64,
+    ) -> Result<Vec<(u64, Bytes)>, Bad> {
+        let mut wanted: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
+        for piece in info.layout.pieces(low, high - low) {
+            let range = wanted.entry(piece.shard).or_insert((piece.shard_off, 0));
+            range.1 = piece.shard_off + piece.len;
+        }
+        let reads = wanted.iter().map(|(shard, (from, to))| async move {
+            (*shard, self.shard(chunk, info, *shard, *from, to - from).await)
+        });
+        let mut shards = BTreeMap::new();
+        for (shard, data) in join_all(reads).await {
+            shards.insert(shard, data?);
+        }
+        let cut = |piece: crate::erasure::Piece| {
+            let from = (piece.shard_off - wanted[&piece.shard].0) as usize;
+            (piece.logical_off, shards[&piece.shard].slice(from..from + piece.len as usize))
+        };
+        Ok(info.layout.pieces(low, high - low).map(cut).collect())
+    }
+
+    /// Reads a range of one data shard, or computes it from k others.
+    async fn shard(
+        &self,
+        chunk: ChunkId,
+        info: &Info,
+        shard: usize,
+        off: u64,
+        len: u64,
+    ) -> Result<Bytes, Bad> {
+        let holds = |home: &&Home| home.replica.shard as usize == shard;
+        let is_doubtful = |home: &&Home| self.is_slow(home) || info.dead.contains(&home.server);
+        // The servers of the shard and of its copies, nearest first.
+        let mut holders: Vec<&Home> = info.homes.iter().filter(holds).collect();
+        if holders.len() > 1 {
+            let region = self.masters.nearest.region();
+            holders.sort_by_key(|home| *home.region != *region);
+        }
+        let (doubtful, good): (Vec<&Home>, Vec<&Home>) = holders.into_iter().partition(is_doubtful);
+        let range = (off, len);
+        let otherwise = || async {
+            let copies = self.any_of(chunk, info, good.get(1..).unwrap_or_default(), range).await;
+            let Err(first) = copies else { return copies };
+            let computed = self.degraded(chunk, info, shard, range).await;
+            let Err(second) = computed else { return computed };
+            // Fewer than k other shards could be read, so the servers are asked that were passed over as slow or dead.
+            let last = self.any_of(chunk, info, &doubtful, range).await;
+            last.map_err(|third| worse(worse(first, second), third))
+        };
+        match good.first() {
+            Some(home) => self.hedged(chunk, info, home, range, otherwise).await,
+            None => Box::pin(otherwise()).await,
+        }
+    }
+
+    /// Computes a range of a data shard from k others.
+    async fn degraded(
+        &self,
+        chunk: ChunkId,
+        info: &Info,
+        shard: usize,
+        (off, len): (u64, u64),
+    ) -> Result<Bytes, Bad> {
+        crate::mark!("degraded read");
+        let mut worst = Bad::Gone;
+        let k = info.layout.data();
+        let mut sources: Vec<(usize, Bytes)> = Vec::new();
+        let mut others = self.order(chunk, info);
+        while sources.len() < k {
+            let mut known: BTreeSet<usize> = sources.iter().map(|(other, _)| *other).collect();
+            known.insert(shard);
+            let is_new = |home: &mut &Home| known.insert(home.replica.shard as usize);
+            let next: Vec<&Home> = others.extract_if(.., is_new).take(k - sources.len()).collect();
+            if next.is_empty() {
+                return Err(worst);
+            }
+            let reads = next.iter().map(|home| async move {
+                let data = self.read(chunk, info.layout, home, off, len).await;
+                (home.replica.shard as usize, data)
+            });
+            for (other, data) in join_all(reads).await {
+                match data {
+                    Ok(data) => sources.push((other, data)),
+                    Err(bad) => worst = worse(worst, bad),
+                }
+            }
+        }
+        self.counts.degraded.fetch_add(len, Ordering::Relaxed);
+        rebuild(info.layout, &sources, shard, len as usize).ok_or(Bad::Corrupt)
+    }
+}
+
+/// Which of two replicas' failures decides what the reader does. A hole is certain, and ends the read. After a silent
+/// server or a disk error the reader tries again, because these may pass, even if another replica is damaged for good.
+/// The chunk is gone only if every replica is.
+fn worse(a: Bad, b: Bad) -> Bad {
+    match (a, b) {
+        (Bad::Hole, _) | (_, Bad::Hole) => Bad::Hole,
+        (Bad::Silent, _) | (_, Bad::Silent) => Bad::Silent,
+        (Bad::Unreadable, _) | (_, Bad::Unreadable) => Bad::Unreadable,
+        (Bad::Corrupt, _) | (_, Bad::Corrupt) => Bad::Corrupt,
+        _ => Bad::Gone,
+    }
+}
+
+fn verifies(chunk: ChunkId, shard: u8, offset: u64, data: &[u8], crcs: &[u32]) -> bool {
+    let first = (offset / BLOCK) as u32;
+    let blocks = data.len().div_ceil(BLOCK_BYTES);
+    crcs.len() >= blocks
+        && (first..)
+            .zip(data.chunks(BLOCK_BYTES).zip(crcs))
+            .all(|(block, (data, crc))| block_crc(chunk, shard, block, data) == *crc)
+}
+
+/// Whether one of the blocks is a hole of the replica.
+fn has_hole(chunk: ChunkId, shard: u8, offset: u64, data: &[u8], crcs: &[u32]) -> bool {
+    let first = (offset / BLOCK) as u32;
+    let asked = crcs.iter().take(data.len().div_ceil(BLOCK_BYTES));
+    (first..).zip(asked).any(|(block, crc)| hole_crc(chunk, shard, block) == *crc)
+}
+
+fn rebuild(layout: Layout, sources: &[(usize, Bytes)], target: usize, len: usize) -> Option<Bytes> {
+    let (shards, data): (Vec<usize>, Vec<&[u8]>) =
+        sources.iter().map(|(shard, data)| (*shard, &data[..])).unzip();
+    let combination = Codec::new(layout).combination(&shards, target).ok()?;
+    let mut out = vec![0; len];
+    combination.apply(&data, &mut out);
+    Some(out.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_verify_only_where_they_belong() {
+        let chunk = ChunkId(5);
+        let data = vec![7u8; 2 * BLOCK_BYTES + 100];
+        let crcs: Vec<u32> = (3..)
+            .zip(data.chunks(BLOCK_BYTES))
+            .map(|(block, data)| block_crc(chunk, 0, block, data))
+            .collect();
+        assert!(verifies(chunk, 0, 3 * BLOCK, &data, &crcs));
+        assert!(!verifies(chunk, 0, 4 * BLOCK, &data, &crcs), "misdirected");
+        assert!(!verifies(chunk, 1, 3 * BLOCK, &data, &crcs), "another shard");
+        assert!(!verifies(ChunkId(6), 0, 3 * BLOCK, &data, &crcs), "another chunk");
+        assert!(!verifies(chunk, 0, 3 * BLOCK, &data, &crcs[..2]), "a CRC is missing");
+        let mut flipped = data.clone();
+        flipped[BLOCK_BYTES + 1] ^= 1;
+        assert!(!verifies(chunk, 0, 3 * BLOCK, &flipped, &crcs));
+        let mut punched = crcs.clone();
+        punched[1] = hole_crc(chunk, 0, 4);
+        assert!(!verifies(chunk, 0, 3 * BLOCK, &data, &punched));
+        assert!(has_hole(chunk, 0, 3 * BLOCK, &data, &punched));
+        assert!(!has_hole(chunk, 0, 3 * BLOCK, &data[..BLOCK_BYTES], &punched), "not asked for");
+        assert!(!has_hole(chunk, 0, 3 * BLOCK, &data, &crcs));
+    }
+
+    #[test]
+    fn a_lost_shard_is_computed_from_any_k() {
+        let layout = Layout::new(3, 2).unwrap();
+        let cells: Vec<Vec<u8>> = (0..3u8).map(|i| vec![i * 31 + 1; 5000]).collect();
+        let slices: Vec<&[u8]> = cells.iter().map(Vec::as_slice).collect();
+        let parity = Codec::new(layout).encode(&slices);
+        let all: Vec<Bytes> = cells.into_iter().chain(parity).map(Bytes::from).collect();
+        let sources = [(4, all[4].clone()), (0, all[0].clone()), (3, all[3].clone())];
+        assert_eq!(rebuild(layout, &sources, 1, 5000).unwrap(), all[1]);
+        assert_eq!(rebuild(layout, &sources, 2, 5000).unwrap(), all[2]);
+        assert!(rebuild(layout, &sources[..2], 1, 5000).is_none());
+    }
+
+    #[test]
+    fn the_failure_that_may_pass_decides() {
+        assert_eq!(worse(Bad::Gone, Bad::Gone), Bad::Gone);
+        assert_eq!(worse(Bad::Corrupt, Bad::Gone), Bad::Corrupt);
+        assert_eq!(worse(Bad::Corrupt, Bad::Unreadable), Bad::Unreadable);
+        assert_eq!(worse(Bad::Unreadable, Bad::Silent), Bad::Silent);
+        assert_eq!(worse(Bad::Silent, Bad::Hole), Bad::Hole);
+    }
+}

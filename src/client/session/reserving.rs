@@ -1,0 +1,106 @@
+//! Requests allowances from the masters, and gives them back (rule Q2).
+
+use super::{Operation, Session};
+use crate::client::cache::inode::InodeState;
+use crate::client::cache::leases::Lease;
+use crate::pb::{self, Amount, op::Op};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// An allowance that no program has used for this long goes back.
+const IDLE: Duration = Duration::from_secs(1);
+/// Pause after a request that got less than it wanted, because the quota is nearly used up.
+const SCARCE_PAUSE: Duration = Duration::from_millis(50);
+
+impl Session {
+    /// Whether an operation that adds so many bytes and inodes to the volume may be answered early. Takes them from the allowance.
+    pub fn may_add(self: &Arc<Session>, lease: &Arc<Lease>, volume: u64, need: [u64; 2]) -> bool {
+        let begin = |runs_low| {
+            self.runtime.spawn(keep_allowance(
+                Arc::downgrade(self),
+                lease.clone(),
+                volume,
+                runs_low,
+            ));
+        };
+        !crate::guard!(EARLY_ANSWER_WITHOUT_ALLOWANCE, lease.allowances.are_needed())
+            || lease.allowances.take(volume, need, begin)
+    }
+
+    /// Whether no quota can refuse the bytes that the file has uncommitted now.
+    pub fn promise(self: &Arc<Session>, state: &mut InodeState) -> bool {
+        let (lease, volume) = (self.leases.current(), state.attr.map_or(0, |attr| attr.volume));
+        let Some(file) = &mut state.file else { return true };
+        let (bytes, promised) =
+            (file.uncommitted.dirty_bytes() as u64, file.uncommitted.promised());
+        // The commit of a flight may be on its way without the promise.
+        let is_late = lease.allowances.are_needed() && !file.uncommitted.flights().is_empty();
+        let may =
+            bytes == promised || (!is_late && self.may_add(&lease, volume, [bytes - promised, 0]));
+        if may {
+            file.uncommitted.set_promised(bytes);
+        }
+        may
+    }
+
+    /// Gives back all allowances except what was promised, because they may have taken the room of a refused operation.
+    pub async fn return_allowances(self: &Arc<Session>) {
+        let lease = self.leases.current();
+        for volume in lease.allowances.volumes() {
+            self.reserve(&lease, volume, true).await;
+        }
+    }
+
+    /// Makes one request for the volume's allowance. With `returns` it keeps only what was promised. Returns the request, and
+    /// whether it has got all that it wanted.
+    async fn reserve(
+        self: &Arc<Session>,
+        lease: &Lease,
+        volume: u64,
+        returns: bool,
+    ) -> (pb::ReserveOp, bool) {
+        let _alone = lease.allowances.requesting.lock().await;
+        let ([mut bytes, inodes], want) = lease.allowances.trim(volume, returns);
+        for inode in self.cache.dirty.all() {
+            let state = inode.lock();
+            if state.attr.is_none_or(|attr| attr.volume == volume) {
+                bytes += state.file.as_ref().map_or(0, |file| file.uncommitted.promised());
+            }
+        }
+        // Another thread may have taken an inode for a create that is not in the stream yet.
+        let keep = Some(Amount { bytes, inodes: inodes + u64::from(want != [0; 2] || returns) });
+        let op = pb::ReserveOp { volume, keep, want: Some(Amount::of(|nth| want[nth])) };
+        let asked = self.attempt(Operation::of(lease.session, Op::Reserve(op)));
+        let result = self.masters.pool.clock().timeout(self.limits.operation_deadline, asked).await;
+        let allowed = result
+            .and_then(Result::ok)
+            .and_then(|result| result.allowed)
+            .unwrap_or_default()
+            .parts();
+        lease.allowances.add(volume, allowed);
+        (op, allowed == want)
+    }
+}
+
+/// Keeps the allowance ahead of the programs, until they have stopped and all that was promised is committed.
+async fn keep_allowance(
+    session: std::sync::Weak<Session>,
+    lease: Arc<Lease>,
+    volume: u64,
+    runs_low: Arc<Notify>,
+) {
+    loop {
+        let _ = tokio::time::timeout(IDLE, runs_low.notified()).await;
+        let Some(session) = session.upgrade() else { return };
+        let (op, is_enough) = session.reserve(&lease, volume, false).await;
+        let is_idle = op.keep == op.want && op.keep == Some(Amount::default());
+        if session.is_over(lease.session) || (is_idle && lease.allowances.end(volume)) {
+            return;
+        }
+        drop(session);
+        if !is_enough {
+            tokio::time::sleep(SCARCE_PAUSE).await;
+        }
+    }
+}

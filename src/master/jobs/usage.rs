@@ -1,0 +1,47 @@
+//! Counts the names of an upgraded cluster, and sums up what lies below directories (rules Q1 and Q4).
+
+use super::snapshots::PURGE_TIME;
+use crate::master::Shared;
+use crate::master::leadership::{is_restoring, refusal};
+use crate::namespace::tables::{Counters, Unsummed};
+use crate::pb::{self, usage_cmd::Kind};
+use crate::seam::{self, Mono};
+use crate::tables::Read;
+use crate::wire::Refusal;
+use std::time::Duration;
+
+/// The sums of directories are brought up to date this often.
+const SUMMED_EVERY: Duration = Duration::from_secs(1);
+
+/// When the sums were last complete.
+#[derive(Default)]
+pub(crate) struct Summed(Mono);
+
+pub(crate) async fn commit(shared: &Shared, kind: Kind) -> Result<pb::Outcome, Refusal> {
+    let command = pb::proposal::Kind::Usage(pb::UsageCmd { kind: Some(kind) });
+    Ok(shared.propose(command).await.map_err(refusal)?.2)
+}
+
+pub(super) async fn step(shared: &Shared) -> Result<(), Refusal> {
+    let (began, broken) = (seam::now(), |error| shared.broken(&error));
+    let may_work = || {
+        seam::now() < began + PURGE_TIME / 2
+            && shared.raft.rules() >= crate::posix::RULES_QUOTAS
+            && !shared.raft.space_is_low()
+            && !is_restoring(shared)
+    };
+    let is_due = began.since(shared.leader_state().summed.0) >= SUMMED_EVERY;
+    let has_work = shared.raft.view().range::<Unsummed>(&Default::default(), None).next().is_some();
+    while is_due && has_work && may_work() {
+        if commit(shared, Kind::SumUp(true)).await?.kind != Some(pb::outcome::Kind::Id(1)) {
+            shared.leader_state().summed = Summed(began);
+            break;
+        }
+    }
+    while may_work()
+        && !shared.raft.view().get::<Counters>(&0).map_err(broken)?.unwrap_or_default().counted
+    {
+        commit(shared, Kind::Count(true)).await?;
+    }
+    Ok(())
+}

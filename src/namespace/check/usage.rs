@@ -1,0 +1,108 @@
+//! Counts anew what volumes and directories hold, and checks the trash.
+
+use super::{Tally, Verdict, all, each, hold};
+use crate::ids::InodeId;
+use crate::namespace::state::Inode;
+use crate::namespace::tables::{
+    Accounts, Allowances, Counters, Dentries, Inodes, Links, Removals, Sessions, Sums, Trash,
+    Unsummed, Volumes,
+};
+use crate::namespace::usage::is_counted;
+use crate::namespace::volumes::outwards;
+use crate::pb::{Amount, SumRow};
+use crate::tables::{Read, TableError};
+use std::collections::BTreeMap;
+
+const NAME: &str = "counted names (inode, directory)";
+const TRASHED: &str = "names in the trash of the inode";
+const REMOVAL: &str = "removals (directory, time)";
+
+pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
+    let counters = read.get::<Counters>(&0)?.unwrap_or_default();
+    let (mut used, mut trash_bytes) = (BTreeMap::<u64, Amount>::new(), 0_i64);
+    for row in each::<Inodes>(read)? {
+        let inode = Inode::from_row(row?.1);
+        let (id, weight) = (inode.id(), inode.weight());
+        tally.due(TRASHED, id, inode.row.trashed.into());
+        trash_bytes = trash_bytes.wrapping_add(if weight.is_trash { weight.own.bytes } else { 0 });
+        if let Some(volume) = weight.volume {
+            used.entry(volume).or_default().add([weight.own.bytes, 1]);
+        }
+        if weight.home != 0 {
+            let below = if inode.is_dir() { read.get::<Sums>(&id)? } else { None };
+            tally.due(NAME, (id, InodeId(weight.home)), 1);
+            sum(tally, InodeId(weight.home), weight.own.plus(below.unwrap_or_default()), 1);
+        }
+    }
+    for row in each::<Sums>(read)?.chain(each::<Unsummed>(read)?) {
+        row.map(|(dir, stored)| sum(tally, dir, stored, -1))?;
+    }
+    each::<Links>(read)?
+        .try_for_each(|row| row.map(|(key, row)| tally.due(NAME, key, row.names.into())))?;
+    for row in each::<Dentries>(read)? {
+        let ((dir, name), entry) = row?;
+        if is_counted(read, &counters, (dir, &name))? {
+            tally.stored(NAME, (InodeId(entry.inode), dir));
+        }
+    }
+    for row in each::<Trash>(read)? {
+        let (key, row) = row?;
+        tally.stored(TRASHED, InodeId(row.inode));
+        tally.due(REMOVAL, key, 1);
+    }
+    each::<Removals>(read)?.try_for_each(|row| {
+        row.map(|(time, dir)| tally.stored(REMOVAL, (InodeId(dir.id), time)))
+    })?;
+    let counted = counters.trash_bytes.cast_signed();
+    hold!(counted == trash_bytes, "{counted} bytes of the trash counted, there are {trash_bytes}");
+    accounts(read, used, counters.quotas)
+}
+
+fn sum(tally: &mut Tally, dir: InodeId, sum: SumRow, sign: i64) {
+    for (what, part) in
+        [("size below", sum.size), ("bytes below", sum.bytes), ("inodes below", sum.inodes)]
+    {
+        tally.due(what, dir, part.wrapping_mul(sign).cast_unsigned());
+    }
+}
+
+fn accounts(read: &impl Read, used: BTreeMap<u64, Amount>, quotas: u64) -> Verdict {
+    let (rows, allowances) = (all::<Accounts>(read)?, all::<Allowances>(read)?);
+    for (session, _) in allowances.keys() {
+        hold!(
+            read.get::<Sessions>(session)?.is_some_and(|row| !row.ended),
+            "{session} has ended, and has an allowance"
+        );
+    }
+    let used = with_inner(read, used)?;
+    let promised =
+        with_inner(read, allowances.into_iter().map(|((_, volume), row)| (volume, row)))?;
+    for volume in rows.keys().map(|key| &key.0).chain(used.keys()).chain(promised.keys()) {
+        let row = rows.get(&(*volume, 0)).copied().unwrap_or_default();
+        let stored = [row.used, row.promised].map(Option::unwrap_or_default);
+        let due = [&used, &promised].map(|all| all.get(volume).copied().unwrap_or_default());
+        hold!(
+            stored == due,
+            "volume {volume} counts {stored:?} as used and promised, there are {due:?}"
+        );
+    }
+    let limited = rows.values().filter(|row| row.has_limit()).count() as u64;
+    hold!(quotas == limited, "{quotas} quotas counted, there are {limited}");
+    Ok(())
+}
+
+/// Adds each amount to its volume and to those around it, unless the volume was removed.
+fn with_inner(
+    read: &impl Read,
+    own: impl IntoIterator<Item = (u64, Amount)>,
+) -> Result<BTreeMap<u64, Amount>, TableError> {
+    let mut all = BTreeMap::<u64, Amount>::new();
+    for (volume, amount) in own {
+        if volume == 0 || read.contains::<Volumes>(&InodeId(volume))? {
+            for volume in outwards(read, volume)?.into_iter().chain([0]) {
+                all.entry(volume).or_default().add(amount.parts().map(u64::cast_signed));
+            }
+        }
+    }
+    Ok(all)
+}

@@ -1,0 +1,54 @@
+//! How mounts show the trash (rule X7): `DIR/.snapshots/trash` has an [`Entry`] for each name that was removed from `DIR`.
+
+use time::{Date, Month, Time, UtcDateTime};
+
+/// The name in `.snapshots`.
+pub const NAME: &str = "trash";
+/// Stands for the trash where a query or a clone names a snapshot.
+pub const SNAPSHOT: u64 = (1 << 62) - 1;
+/// `mooseng undo` takes the removals of so many nanoseconds for one mistake, unless it is given another time.
+pub const MISTAKE_NS: u64 = 600_000_000_000;
+
+/// Length of `TIME-`.
+const PREFIX: usize = 31;
+
+/// A removed name. Its text is `TIME-NAME`, or `TIME~NAME` for a routine removal, and may be longer than other names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Entry<'a> {
+    /// Of the removal, nanoseconds since 1970.
+    pub time_ns: u64,
+    /// A program that was writing files has removed it. A journal or a lock file must not come back with the files around it.
+    pub is_routine: bool,
+    /// The name that it had.
+    pub name: &'a [u8],
+}
+
+impl Entry<'_> {
+    /// Its name in the trash.
+    pub fn text(&self) -> Vec<u8> {
+        let at = UtcDateTime::from_unix_timestamp_nanos(self.time_ns.into())
+            .unwrap_or(UtcDateTime::UNIX_EPOCH);
+        let ((hour, minute, second, ns), mark) =
+            (at.as_hms_nano(), if self.is_routine { '~' } else { '-' });
+        [
+            format!("{}T{hour:02}.{minute:02}.{second:02}.{ns:09}Z{mark}", at.date()).as_bytes(),
+            self.name,
+        ]
+        .concat()
+    }
+
+    /// The entry with this text; `None` if there is none.
+    pub fn parse(text: &[u8]) -> Option<Entry<'_>> {
+        let (prefix, name) = text.split_at_checked(PREFIX)?;
+        let mut numbers = str::from_utf8(prefix).ok()?.split(['-', 'T', '.', 'Z']);
+        let year = numbers.next()?.parse().ok()?;
+        let [month, day, hour, minute, second] =
+            [(); 5].map(|()| numbers.next()?.parse::<u8>().ok());
+        let date = Date::from_calendar_date(year, Month::try_from(month?).ok()?, day?).ok()?;
+        let time =
+            Time::from_hms_nano(hour?, minute?, second?, numbers.next()?.parse().ok()?).ok()?;
+        let time_ns = UtcDateTime::new(date, time).unix_timestamp_nanos().try_into().ok()?;
+        Some(Entry { time_ns, is_routine: prefix.ends_with(b"~"), name })
+            .filter(|entry| entry.text() == text)
+    }
+}
