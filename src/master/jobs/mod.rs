@@ -21,7 +21,7 @@ use crate::master::Shared;
 use crate::master::access::authority;
 use crate::master::chunkservers::{self, reports};
 use crate::master::leadership::{confirm_lead, noticed_stall, refusal, restart_clocks};
-use crate::master::mounts::sessions;
+use crate::master::mounts::{sessions, settle};
 use crate::master::node::alone;
 use crate::namespace;
 use crate::namespace::tables::Masters;
@@ -84,6 +84,7 @@ async fn rounds(shared: Arc<Shared>) {
     let mut noted_members = None;
     loop {
         tokio::time::sleep(ROUND).await;
+        settle::note_election(&shared);
         if let Err(error) = shared.superblock.note_rules(shared.raft.rules()).await {
             tracing::debug!(
                 "rules not recorded in the superblock, next round tries again: {error}"

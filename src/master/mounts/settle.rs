@@ -77,6 +77,15 @@ fn with<T>(
     }
 }
 
+/// Notes when this master has become the leader.
+pub(crate) fn note_election(shared: &Shared) {
+    // The term is read first: a later one may not be won yet.
+    let term = shared.raft.term();
+    if shared.raft.is_leader() {
+        shared.sharing.shares.lock().elected(term, seam::now());
+    }
+}
+
 /// Forgets the shares of silent sessions. The first call of a term also notes the sessions of earlier leaders, so it
 /// should come before this leader opens one.
 pub(crate) fn expire(shared: &Shared) -> Result<(), Refusal> {

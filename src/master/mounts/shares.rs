@@ -79,8 +79,10 @@ pub(super) type Awaited = BTreeMap<SessionId, (u64, u64)>;
 #[derive(Default)]
 pub(super) struct Shares {
     term: Term,
-    /// When this master first acted in the term.
+    /// A time since which no earlier leader has answered a Watch.
     began: Mono,
+    /// The last term in which this master was seen to lead, and when that was first seen.
+    elected: Option<(Term, Mono)>,
     /// Whether the sessions of earlier leaders are among the sharers.
     has_inherited: bool,
     /// The last applied entry.
@@ -106,8 +108,17 @@ impl Shares {
     pub fn turn(&mut self, term: Term, now: Mono) {
         if self.term < term {
             let (index, generations) = (self.index, seam::rng::random_u64() >> 1);
-            *self = Shares { term, began: now, index, generations, ..Shares::default() };
+            let began = self.elected.filter(|(won, _)| *won == term).map_or(now, |(_, at)| at);
+            *self = Shares { term, began, index, generations, ..Shares::default() };
             self.recent.forget(self.index);
+        }
+    }
+
+    /// This master has won the election of `term`. Between regions its first commit may take a second more, which then
+    /// counts towards the wait of rule S5.
+    pub fn elected(&mut self, term: Term, now: Mono) {
+        if self.elected.is_none_or(|(won, _)| won < term) {
+            self.elected = Some((term, now));
         }
     }
 
