@@ -138,6 +138,8 @@ pub(crate) struct Shared {
     latencies: Latencies,
     backups: admin::Backups,
     taking: jobs::snapshots::Taking,
+    /// Held while a change of the roster is under way.
+    roster_turn: tokio::sync::Mutex<()>,
 }
 
 /// How long this master has taken to answer mounts.
@@ -271,6 +273,7 @@ impl Shared {
             latencies: Latencies::default(),
             backups: Default::default(),
             taking: Default::default(),
+            roster_turn: Default::default(),
         }))
     }
 

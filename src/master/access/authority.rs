@@ -169,6 +169,8 @@ pub(crate) enum Change {
 
 /// Commits the roster that fits the group. Returns `false` if that must wait for a change of the membership.
 pub(crate) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, Refusal> {
+    // The leader's round and an administrator's call may both find the roster out of date. The later one would be refused.
+    let _turn = shared.roster_turn.lock().await;
     let old = read(shared)?.roster.unwrap_or_default();
     let mut new = pb::Roster {
         masters: members(shared)?,
