@@ -36,7 +36,17 @@ pub const SCENARIO: Scenario = Scenario {
         "fault: leader killed",
         "fault: leader cut off and killed",
     ],
-    run: |seed| Box::pin(run(seed)),
+    run: |seed| Box::pin(run(seed, 3)),
+};
+
+/// The same with one master, which is the only kind that goes on leading in its term after a restart.
+pub const ALONE: Scenario = Scenario {
+    name: "only_master_restarts",
+    about: "the only master is killed and comes back at once, while names change",
+    seeds: 2,
+    must_count: &[stats::OPERATIONS, "O1 reads checked", "fault: leader killed"],
+    run: |seed| Box::pin(run(seed, 1)),
+    ..SCENARIO
 };
 
 const NAMES: [&[u8]; 3] = [b"a", b"b", b"c"];
@@ -56,8 +66,8 @@ enum Failure {
     CutOffWithReader,
 }
 
-async fn run(seed: u64) {
-    let calm = CalmDay::new(seed).masters(3).chunkservers(1).copies(1);
+async fn run(seed: u64, masters: u32) {
+    let calm = CalmDay::new(seed).masters(masters).chunkservers(1).copies(1);
     let day = calm.drawn_clients().drawn_limits().prepare();
     let Day { world, cluster, steps } = &day;
     let (oracle, _) = Namespace::watch(world, cluster);
@@ -84,7 +94,9 @@ async fn strike(world: &Arc<World>, cluster: &Cluster, rng: &mut Rng, number: u6
     let (kind, ms) = (rng.range(0, 6), rng.range(800, 2_500));
     let reader = format!("c{}", WRITERS + rng.range(1, u64::from(READERS) + 1) as u32);
     let (failure, what) = match kind {
-        0 | 1 => (Failure::Killed, "fault: leader killed"),
+        _ if kind < 2 || world.names(Role::Master).len() == 1 => {
+            (Failure::Killed, "fault: leader killed")
+        }
         2 => (Failure::CutOffAndKilled, "fault: leader cut off and killed"),
         _ => (Failure::CutOffWithReader, "fault: leader cut off with a reader"),
     };

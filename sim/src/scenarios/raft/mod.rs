@@ -22,6 +22,7 @@ pub(super) static SUBJECT: Subject = Subject {
         small_raft::SCENARIO,
         snapshot_catch_up::SCENARIO,
         deposed_leader::SCENARIO,
+        deposed_leader::ALONE,
         leader_cut_off::SCENARIO,
         founder_dies::SCENARIO,
         membership_half_changed::SCENARIO,

@@ -3,7 +3,7 @@
 use crate::harness::Planted;
 
 pub(super) const ALL: &[Planted] = planted! {
-    READ_BEFORE_LOG_APPLIED in [deposed_leader 20]:
+    READ_BEFORE_LOG_APPLIED in [only_master_restarts 20]:
         "a restarted leader answers reads before it has applied its log";
     WRONG_CLOCK_KEEPS_LEADING in [wrong_clock 0]:
         "a leader whose clock is wrong continues to lead";
