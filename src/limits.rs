@@ -104,7 +104,8 @@ pub struct Limits {
     pub overlay_bytes_checkpoint: usize,
     /// Size of the overlay at which proposals wait for the checkpoint.
     pub overlay_bytes_max: usize,
-    /// Size of redb's page cache.
+    /// Size of the cache of a master's tables. If this is not set, `mooseng-master` takes a sixteenth of its machine's or
+    /// container's memory if that is more, and 4 GiB at most.
     pub redb_cache_bytes: usize,
     /// The table file is written anew when it is larger than four times its rows plus this.
     pub table_slack_bytes: u64,

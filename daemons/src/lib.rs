@@ -30,6 +30,8 @@ pub mod logging;
 #[cfg(not(feature = "sim"))]
 pub mod master;
 #[cfg(not(feature = "sim"))]
+mod memory;
+#[cfg(not(feature = "sim"))]
 mod metrics;
 #[cfg(not(feature = "sim"))]
 pub mod mount;

@@ -1,0 +1,52 @@
+//! The memory that this process may use, for caches that follow it.
+
+use std::path::Path;
+
+/// The tables' cache takes this part of the memory. The kernel's cache has the file's other pages.
+const TABLES_DIVISOR: u64 = 16;
+/// Most bytes of that cache.
+const TABLES_BYTES_MAX: u64 = 4 << 30;
+
+/// The size of a master's cache of tables, bytes: at least `least`.
+pub fn for_tables(least: usize) -> usize {
+    let info = rustix::system::sysinfo();
+    let machine = u64::from(info.mem_unit).saturating_mul(info.totalram as _);
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let usable = limit_of(&groups, Path::new("/sys/fs/cgroup")).unwrap_or(machine).min(machine);
+    usize::try_from((usable / TABLES_DIVISOR).min(TABLES_BYTES_MAX)).unwrap_or(least).max(least)
+}
+
+/// The lowest memory limit of the control groups in `groups`, a text like /proc/self/cgroup, and of their parents, bytes.
+fn limit_of(groups: &str, root: &Path) -> Option<u64> {
+    let files =
+        groups.lines().filter_map(|line| match line.split_once(':')?.1.split_once(":/")? {
+            ("", path) => Some((root.to_owned(), path, "memory.max")),
+            ("memory", path) => Some((root.join("memory"), path, "memory.limit_in_bytes")),
+            _ => None,
+        });
+    let files = files.flat_map(|(root, path, name)| {
+        Path::new(path).ancestors().map(move |group| root.join(group).join(name))
+    });
+    files.filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok()).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_of_a_group_and_its_parents_counts() {
+        let root = tempfile::tempdir().unwrap();
+        let put = |file: &str, text| {
+            let path = root.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        };
+        put("system/master/memory.max", "max\n");
+        assert_eq!(limit_of("0::/system/master\n", root.path()), None);
+        put("system/memory.max", "2048\n");
+        assert_eq!(limit_of("0::/system/master\n", root.path()), Some(2048));
+        put("memory/memory.limit_in_bytes", "512\n");
+        assert_eq!(limit_of("5:cpu:/x\n4:memory:/x\n0::/\n", root.path()), Some(512));
+    }
+}
