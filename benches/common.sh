@@ -59,3 +59,10 @@ master_address() { echo $host:$((9418 + 2 * $1)); }
 
 # mounts NAME...: mounts that cluster on new directories, ten at a time.
 mounts() { mkdir "$@" && printf '%s\n' "$@" | xargs -n 1 -P 10 mooseng-mount $host; }
+
+# passthrough NAME: mounts libfuse's example that hands each call to a local directory on a new directory.
+passthrough() {
+    mkdir "$1" "$1.behind"
+    cc -O2 -w /usr/share/doc/libfuse3-dev/examples/passthrough_ll.c $(pkg-config --cflags --libs fuse3) -o passthrough_ll
+    (ulimit -n "$(ulimit -Hn)" && ./passthrough_ll -o "source=$WORK/$1.behind" "$1")
+}

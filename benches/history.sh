@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Measures the trash, snapshots, clones and quotas. $1 is one of the functions below: million, undo, copy, rates, quota, database.
+# Measures the trash, snapshots, clones and quotas. $1 is one of the functions below: million, undo, copy, rates, quota, refill,
+# thousands, database.
 # Needs root, and Debian's acl, attr, iproute2, jq, postgresql, python3 and rsync.
 . "$(dirname "$0")/common.sh"
 export MOOSENG_CLUSTER__MASTERS=$host
@@ -79,6 +80,26 @@ quota() {
     wait "${writers[@]}" && sleep 3
     echo "$(grep -l 'Disk quota exceeded' m?.err | wc -l) writers got EDQUOT; $(mooseng --json quota / | jq .bytes) of $((1 << 30)) bytes are used"
     echo "$(mooseng --json status | jq .sessions) sessions, of which the newest is number $(mooseng --json mounts | jq 'map(.mount) | max')"
+}
+
+# The trash has the removed files, and must give way.
+refill() {
+    for n in 1 2; do mkdir server$n && mount -t tmpfs -o size=400M none server$n; done
+    local_cluster 2 && mounts mount
+    put() { dd if=/dev/zero of=mount/$1 bs=1M count=16 conv=fsync status=none 2> /dev/null; }
+    for _ in $(seq 10); do
+        for ((n = 0; ; n++)); do put file$n || break; done
+        rm mount/file*
+        timed "$n files filled the disks; the next one after rm" soon "put file"
+    done
+}
+
+thousands() {
+    local_cluster 2 && mounts mount other
+    for ((n = 0; n < 10000; n++)); do echo $n > mount/file && mooseng snapshot create / $n > /dev/null || break; done
+    echo "$n snapshots; another mount lists $(ls other/.snapshots | wc -l), and number 77 has $(cat other/.snapshots/77/file)"
+    timed "list them" mooseng snapshot list /
+    timed "delete one" mooseng snapshot delete / 77
 }
 
 database() {
