@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # What encryption costs. Five clusters of one master and three chunkservers take turns; the arguments go to
-# `mooseng bench`. Needs root and iproute2.
+# `mooseng bench`. With OLD=DIR, only the processor time of TLS is measured, beside the programs in DIR.
+# Needs root and iproute2.
 . "$(dirname "$0")/common.sh"
 
 # cluster NAME LOCAL_SOCKETS [FLAG OF INIT]: with "veth" in the name, the mount has a namespace of its own.
@@ -23,16 +24,22 @@ cluster() {
 # The time that all processors have worked, in hundredths of a second.
 busy() { awk '/^cpu /{ print $2 + $3 + $4 + $7 + $8 }' /proc/stat; }
 
-cluster unix-socket 1
-cluster loopback-clear 0 --without-identity
-cluster loopback-tls 0
-cluster veth-clear 0 --without-identity
 cluster veth-tls 0
-mooseng bench unix-socket --against={loopback,veth}-{clear,tls} "$@"
+if [ -n "${OLD:-}" ]; then
+    PATH=$OLD:$PATH cluster veth-old 0
+    names=(veth-{tls,old})
+else
+    cluster unix-socket 1
+    cluster loopback-clear 0 --without-identity
+    cluster loopback-tls 0
+    cluster veth-clear 0 --without-identity
+    names=(unix-socket {loopback,veth}-{clear,tls})
+    mooseng bench unix-socket --against={loopback,veth}-{clear,tls} "$@"
+fi
 
 echo "processor seconds for each GB, all processes together: written, read"
 for _ in 1 2 3; do
-    for name in unix-socket {loopback,veth}-{clear,tls}; do
+    for name in "${names[@]}"; do
         began=$(busy)
         dd if=/dev/zero of=$name/large bs=1M count=954 conv=fsync status=none
         written=$(busy)

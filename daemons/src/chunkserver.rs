@@ -85,6 +85,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         None => nodes::metrics_address(config.node.metrics.as_deref(), address::METRICS_PORT)?,
         own => nodes::metrics_address(own, address::CHUNKSERVER_METRICS_PORT)?,
     };
+    mooseng::seam::reuse_buffers();
     // The network gets half of the cores, because the threads of the disks need the others. Fewer network threads also
     // pass fewer requests to each other; each such request waits for a core to wake up.
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());

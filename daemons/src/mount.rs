@@ -94,6 +94,7 @@ fn run(cli: &Cli) -> Result<u8, Fail> {
     }
     logging::start(&config.log)?;
     files::raise_limit(0);
+    mooseng::seam::reuse_buffers();
     // The other half of the cores answers the kernel.
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
     let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -15,9 +15,11 @@ pub mod real;
 
 pub use clock::{Mono, now, wall_ns};
 pub use disk::{DIRECT_ALIGN, Disk, DiskFile, DiskLock, OpenMode, Space, is_full, is_out_of_files};
-pub use memory::return_memory;
+pub use memory::{return_memory, reuse_buffers};
 pub use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 pub use pulse::Pulse;
-pub use work::{blocking, blocking_here, concurrently, poll_once, settle, spawn, spawn_eager};
+pub use work::{
+    blocking, blocking_briefly, blocking_here, concurrently, poll_once, settle, spawn, spawn_eager,
+};
 #[cfg(feature = "sim")]
 pub use work::{on_stall, owe, owed};

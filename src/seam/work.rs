@@ -4,6 +4,7 @@ use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 pub use tokio::task::JoinHandle;
 
 /// Starts a task on the calling node's runtime.
@@ -83,6 +84,29 @@ where
         }
     }
     blocking(work).await
+}
+
+/// [`blocking`] for work without which the node must not seem alive. After `patience` the calling thread stands still until
+/// the work has ended, as with an inline call.
+pub async fn blocking_briefly<T, F>(patience: Duration, work: F) -> T
+where
+    F: FnOnce() -> T + Send + 'static,
+    T: Send + 'static,
+{
+    #[cfg(not(feature = "sim"))]
+    {
+        let (done, outcome) = std::sync::mpsc::sync_channel(1);
+        let _ = tokio::time::timeout(patience, blocking(move || done.send(work()).is_ok())).await;
+        outcome.recv().expect("the work does not panic")
+    }
+    #[cfg(feature = "sim")]
+    {
+        let (value, owed) = (work(), sim::take_owed());
+        sim::pay(owed.min(patience)).await;
+        owe(owed.saturating_sub(patience));
+        settle().await;
+        value
+    }
 }
 
 /// Does the same disk work for each item, for up to `most` items at a time, and waits for all of them. Call it
@@ -255,7 +279,6 @@ mod tests {
     #[cfg(feature = "sim")]
     #[test]
     fn the_time_added_is_that_of_the_busiest_worker() {
-        use std::time::Duration;
         owe(Duration::from_millis(5));
         concurrently(2, vec![40, 10, 10, 10, 30], |ms| owe(Duration::from_millis(ms)));
         assert_eq!(sim::take_owed(), Duration::from_millis(5 + 30 + 30));
