@@ -7,12 +7,8 @@ use fuser::{InitFlags, KernelConfig};
 const MAX_WRITE: u32 = 1 << 20;
 /// Most background requests (read-ahead, releases) that the kernel sends at a time.
 const MAX_BACKGROUND: u16 = 64;
-/// Features that the mount requests if the kernel has them. Two features are left out on purpose:
-///
-/// - With FUSE_WRITEBACK_CACHE, the kernel trusts its own size and times of a cached file. So it would not see the
-///   changes of other mounts.
-/// - With FUSE_ASYNC_DIO, the kernel splits a large append into requests that it sends all at once. The mount's threads
-///   would append these parts in any order.
+/// Features that the mount requests if the kernel has them. FUSE_WRITEBACK_CACHE is left out on purpose: with it the
+/// kernel trusts its own size and times of a cached file, and would not see the changes of other mounts.
 const WANTED: [InitFlags; 8] = [
     InitFlags::FUSE_DONT_MASK,
     InitFlags::FUSE_EXPORT_SUPPORT,
@@ -50,6 +46,9 @@ pub(crate) fn negotiate(
     let mut granted = InitFlags::FUSE_ASYNC_READ | InitFlags::FUSE_BIG_WRITES;
     granted |= config.capabilities() & InitFlags::FUSE_MAX_PAGES;
     let chosen = LOCKS.into_iter().filter(|_| locks).chain(checked_reads.then_some(CHECKED_READS));
+    // Older kernels get no descriptors that bypass the pages, and would send the parts of each long direct write at once.
+    let bypasses = config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
+    let chosen = chosen.chain(bypasses.then_some(InitFlags::FUSE_ASYNC_DIO));
     for flag in WANTED.into_iter().chain(chosen).chain(acls.then_some(ACLS)) {
         match config.add_capabilities(flag) {
             Ok(()) => granted |= flag,

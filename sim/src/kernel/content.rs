@@ -8,10 +8,12 @@ use super::opening::{OpenFile, Target};
 use super::requests::Reading;
 use super::{Kernel, O_ACCMODE, O_APPEND, O_DSYNC, O_RDONLY, O_WRONLY};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use mooseng::client::Handle;
 use mooseng::client::kernel::Opened;
 use mooseng::errno::Errno;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Pages that the kernel reads ahead at a time.
 const PAGES_AHEAD: u64 = 8;
@@ -213,6 +215,29 @@ impl Kernel {
         let target = (inode.ino, opened.handle);
         let written = self.ask_write(thread, target, file.flags, off, data).await;
         self.written(inode, off, written)
+    }
+
+    /// An asynchronous append, whose parts the kernel sends all at once (FUSE_ASYNC_DIO). Old kernels send them in turn.
+    pub(super) async fn append_parts(
+        &self,
+        file: &OpenFile,
+        thread: u32,
+        data: &[u8],
+        part_bytes: usize,
+    ) -> Result<u64, Errno> {
+        let Target::File(opened) = file.target else { return Err(Errno::EBADF) };
+        if self.is_old {
+            return self.write(file, thread, 0, data).await;
+        }
+        let _alone = file.inode.lock.write().await;
+        let (off, target) = (file.inode.size(), (file.inode.ino, opened.handle));
+        let parts = data.chunks(part_bytes).zip((off..).step_by(part_bytes));
+        let sent = parts.map(|(part, off)| async move {
+            let taken_after = Duration::from_millis(self.rng.lock().below(10));
+            tokio::time::sleep(taken_after).await;
+            self.ask_write(thread, target, file.flags, off, part).await
+        });
+        self.written(&file.inode, off, join_all(sent).await.into_iter().sum())
     }
 
     async fn write_pages(

@@ -114,6 +114,11 @@ impl Process {
         Ok(())
     }
 
+    /// Appends as io_uring does, and waits for the end. The kernel makes parts of `part_bytes`.
+    pub async fn append_parts(&self, fd: Fd, data: &[u8], part_bytes: usize) -> Result<(), Errno> {
+        self.kernel.append_parts(self.file(fd)?, self.thread, data, part_bytes).await.map(drop)
+    }
+
     pub async fn pwrite(&self, fd: Fd, off: u64, data: &[u8]) -> Result<(), Errno> {
         self.kernel.write(self.file(fd)?, self.thread, off, data).await.map(drop)
     }

@@ -39,6 +39,8 @@ pub struct Writing {
     manner: Manner,
     /// The kernel writes back pages of its cache.
     from_cache: bool,
+    /// The write may be one of several parts of an append, which the kernel sends at once.
+    may_be_part: bool,
     /// The inode, if the write changes its mode.
     changed: Option<InodeId>,
 }
@@ -270,11 +272,21 @@ impl Frontend {
         if !request.from_cache && self.view.has_pages(call.ino) {
             self.pages.fills(call.ino);
         }
-        Writing { call, handle, manner, from_cache: request.from_cache, changed }
+        let is_direct = || {
+            let open = self.client.handles.get(handle);
+            has(libc::O_DIRECT) || open.is_ok_and(|open| open.direct.load(Ordering::Relaxed))
+        };
+        let may_be_part = crate::guard!(APPEND_PARTS_IN_ANY_ORDER, manner.appends)
+            && self.direct_io.load(Ordering::Relaxed)
+            && is_direct();
+        Writing { call, handle, manner, from_cache: request.from_cache, may_be_part, changed }
     }
 
     /// [`Frontend::write`] if it can be done without waiting. Otherwise writes nothing and returns `None`.
     pub fn write_buffered(&self, writing: Writing, off: u64, data: &[u8]) -> Option<Written> {
+        if writing.may_be_part && !self.is_next_part(writing.call.ino, off) {
+            return None;
+        }
         let how = self.how(writing, off, data.len());
         let outcome = self.client.write_part_buffered(writing.handle, off, data, how)?;
         Some(self.written(writing, off, outcome))
@@ -282,8 +294,12 @@ impl Frontend {
 
     /// Writes, and returns the length of `data`.
     pub async fn write(&self, writing: Writing, off: u64, data: Bytes) -> Result<usize, Errno> {
-        let waiting =
-            self.pages.waits(writing.call.ino, off..off + data.len() as u64, !writing.from_cache);
+        let ino = writing.call.ino;
+        let waiting = self.pages.waits(ino, off..off + data.len() as u64, !writing.from_cache);
+        let turn = if writing.may_be_part { Some(self.turn_of_part(ino, off).await) } else { None };
+        if let Some(Err(error)) = turn {
+            return self.written(writing, off, Err(error)).outcome;
+        }
         let how = self.how(writing, off, data.len());
         let outcome = self.client.write_part(writing.handle, off, data, how).await;
         drop(waiting);
@@ -465,6 +481,9 @@ impl Frontend {
 
     fn written(&self, writing: Writing, off: u64, outcome: Result<usize, Errno>) -> Written {
         self.mode_changed(writing.changed);
+        if let (true, Err(errno)) = (writing.may_be_part, outcome) {
+            self.parts.failed(writing.call.ino, off, errno);
+        }
         let (tail, outdated) =
             outcome.map(|len| self.outdated(writing, off, len as u64)).unwrap_or_default();
         let outcome = outcome.map_err(|error| self.failed(writing.call, error));

@@ -15,6 +15,7 @@ mod listing;
 mod locks;
 mod open_pages;
 mod opening;
+mod parts;
 mod promises;
 mod races;
 mod ranges;
@@ -89,6 +90,7 @@ pub struct Frontend {
     pages: Arc<OpenPages>,
     callers: Callers,
     directories: Directories,
+    parts: parts::Parts,
     warned: hazards::Warned,
     cache: Arc<dyn KernelCache>,
     /// How many requests of each kind the kernel has sent.
@@ -111,6 +113,7 @@ impl Frontend {
             revoker,
             callers: Callers::default(),
             directories: Directories::default(),
+            parts: parts::Parts::default(),
             warned: hazards::Warned::default(),
             cache,
             counters: Counters::default(),

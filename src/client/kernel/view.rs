@@ -37,6 +37,8 @@ struct Known {
     updated: u64,
     /// The least and the most that the kernel's size may be, until `races` knows that.
     sizes: Option<(u64, u64)>,
+    /// The size in the latest answer.
+    shown: u64,
     /// Exists once a descriptor was opened that reads through the page cache.
     races: Option<Box<Races>>,
     /// Version of the file at an open or lock. The kernel has no older pages. `None` if there is no such version.
@@ -137,7 +139,7 @@ impl KernelView {
         let known = self.known(&mut shard, ino);
         let (is_late, size) = (known.updated > asked, attr.size);
         let (least, most) = known.sizes.unwrap_or((size, size));
-        known.sizes = Some((least.min(size), most.max(size)));
+        (known.sizes, known.shown) = (Some((least.min(size), most.max(size))), size);
         known.races.iter_mut().for_each(|races| races.answers(size, arrival, is_late, now()));
         if is_late {
             crate::mark!("kernel ignores the attributes of a late answer");
@@ -150,7 +152,7 @@ impl KernelView {
     pub fn answers_change(&self, ino: InodeId, attr: &Attr, thread: u32) {
         let mut shard = self.shard(ino);
         let known = self.known(&mut shard, ino);
-        known.sizes = Some((attr.size, attr.size));
+        (known.sizes, known.shown) = (Some((attr.size, attr.size)), attr.size);
         known.races.iter_mut().for_each(|races| races.answers_change(attr.size, thread, now()));
         self.takes(known, attr);
     }
@@ -168,6 +170,14 @@ impl KernelView {
         let Some(known) = shard.records.get_mut(&ino) else { return false };
         known.sizes = known.sizes.map(|(least, most)| (least.max(size), most.max(size)));
         known.races.as_mut().map(|races| races.extends(size, locks, now())).is_some()
+    }
+
+    /// The least that the kernel's size of a file may be, the size in the latest answer, and the most.
+    pub fn sizes(&self, ino: InodeId) -> Option<(u64, u64, u64)> {
+        let mut shard = self.shard(ino);
+        let known = shard.records.get_mut(&ino)?;
+        let (least, most) = known.races.as_mut().map(|races| races.sizes(now())).or(known.sizes)?;
+        Some((least, known.shown, most))
     }
 
     /// Records that the kernel is told to drop the inode's attributes, so that it ignores the answers under way.

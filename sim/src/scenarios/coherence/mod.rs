@@ -24,6 +24,7 @@ pub(super) static SUBJECT: Subject = Subject {
         append_turns::SCENARIO,
         appends::SCENARIO,
         appends::MEETING,
+        appends::PARTS,
         removed_elsewhere::SCENARIO,
         replaced_under_open::SCENARIO,
         attribute_age::SCENARIO,

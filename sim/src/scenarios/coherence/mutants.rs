@@ -19,6 +19,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a flight of whole stripes ends in the middle of a record";
     APPEND_SPLIT_AT_PAGE in [appends_meet 20]:
         "the two parts into which the kernel has split a record are committed apart";
+    APPEND_PARTS_IN_ANY_ORDER in [appended_parts 4]:
+        "the parts of an asynchronous append are written as they come";
     FLOATING_BYTES_STAY_IN_PAGES in [appends_meet 20]:
         "the kernel keeps an append in its pages, where the masters may not put it";
     READ_ENDS_BEFORE_OWN_APPEND in [appends_meet 4]:

@@ -7,8 +7,10 @@
 //! the faults; what a mount reads after it has lost written bytes, because its kernel may still count these.
 
 mod meeting;
+mod parts;
 
 pub use meeting::SCENARIO as MEETING;
+pub use parts::SCENARIO as PARTS;
 
 use crate::failure::violation;
 use crate::harness::Scenario;

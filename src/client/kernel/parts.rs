@@ -1,0 +1,95 @@
+//! Keeps the parts of an asynchronous append in order (rule K6).
+//!
+//! The kernel splits a long asynchronous write into requests that it sends all at once, and the mount's threads take them
+//! in any order. An append goes to the end of the file whatever its offset. But the offset tells its place among the parts:
+//! the first begins at the size that the kernel has, and each other where its predecessor ends.
+
+use super::Frontend;
+use super::open_pages::TRIED_EVERY;
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::seam::{Mono, Mutex, now};
+use std::time::Duration;
+
+/// Longest wait for a predecessor that a thread has read from the kernel but not begun.
+const BEGUN_WITHIN: Duration = Duration::from_secs(5);
+/// The same if the append may be a first part, because the kernel's size is not known exactly.
+const PERHAPS_BEGUN_WITHIN: Duration = Duration::from_millis(100);
+/// The kernel ends a part after 256 buffers or pages. With buffers of a sector it has this many bytes.
+const PART_BYTES_MIN: u64 = 256 * 512;
+
+/// The appends that may be parts.
+#[derive(Default)]
+pub(super) struct Parts(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// File and offset of those that wait.
+    waiting: Vec<(InodeId, u64)>,
+    /// File and offset of the last one that has failed, with its error and the time.
+    failed: Option<(InodeId, u64, Errno, Mono)>,
+}
+
+/// Holds back the later parts until it is dropped.
+pub(super) struct Turn<'a>(&'a Parts, (InodeId, u64));
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let waiting = &mut self.0.0.lock().waiting;
+        let at = waiting.iter().position(|part| *part == self.1);
+        at.map(|at| waiting.swap_remove(at));
+    }
+}
+
+impl Parts {
+    /// Records that an append at `off` has failed, so that the parts behind it fail too.
+    pub(super) fn failed(&self, ino: InodeId, off: u64, errno: Errno) {
+        self.0.lock().failed = Some((ino, off, errno, now()));
+    }
+
+    fn has_earlier(&self, ino: InodeId, off: u64) -> bool {
+        self.0.lock().waiting.iter().any(|part| part.0 == ino && part.1 < off)
+    }
+
+    fn failure_before(&self, ino: InodeId, off: u64) -> Option<Errno> {
+        let (file, failed, errno, at) = self.0.lock().failed?;
+        (file == ino && failed < off && now().since(at) < BEGUN_WITHIN).then_some(errno)
+    }
+}
+
+impl Frontend {
+    /// How long an append at `off` must wait for a predecessor to begin; `None` if it has none, or if that is written.
+    fn patience_of_part(&self, ino: InodeId, off: u64) -> Option<Duration> {
+        let (least, shown, most) = self.view.sizes(ino)?;
+        let may_follow = off != shown && off >= least.saturating_add(PART_BYTES_MIN);
+        if off > most { Some(BEGUN_WITHIN) } else { may_follow.then_some(PERHAPS_BEGUN_WITHIN) }
+    }
+
+    /// Whether an append at `off` may be written at once.
+    pub(super) fn is_next_part(&self, ino: InodeId, off: u64) -> bool {
+        !self.parts.has_earlier(ino, off) && self.patience_of_part(ino, off).is_none()
+    }
+
+    /// Waits until an append at `off` may be written. Fails with the error of an earlier part.
+    pub(super) async fn turn_of_part(&self, ino: InodeId, off: u64) -> Result<Turn<'_>, Errno> {
+        self.parts.0.lock().waiting.push((ino, off));
+        let (turn, mut since) = (Turn(&self.parts, (ino, off)), now());
+        loop {
+            // A part that ends raises the size before it gives up its turn.
+            if self.parts.has_earlier(ino, off) {
+                since = now();
+            } else {
+                let Some(patience) = self.patience_of_part(ino, off) else { return Ok(turn) };
+                if let Some(errno) = self.parts.failure_before(ino, off) {
+                    return Err(errno);
+                }
+                if now() >= since + patience {
+                    crate::mark!("append waited for an earlier part in vain");
+                    return Ok(turn);
+                }
+            }
+            crate::mark!("append waits for an earlier part");
+            tokio::time::sleep(TRIED_EVERY).await;
+        }
+    }
+}
