@@ -8,6 +8,7 @@
 use crate::client::Client;
 use crate::client::cache::cookies::{Next, last_cookie};
 use crate::client::cache::dirs::{Dir, Listed};
+use crate::client::masters::query::Answer;
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::query::Query;
@@ -15,10 +16,13 @@ use crate::pb::query_result::Result as Found;
 use crate::pb::{self, Attr, FileKind};
 use crate::seam;
 use crate::seam::{Mutex, MutexGuard};
+use futures_util::future::join;
 use std::sync::Arc;
 
 /// `.` and `..` have the offsets 1 and 2. The offset of any other entry is its cookie plus this.
 const DOTS: u64 = 2;
+/// A listing that wants only names reads so many pages at a time after its first.
+const PAGES_AT_ONCE: usize = 8;
 
 /// An entry of a listing.
 #[derive(Clone, Debug, PartialEq)]
@@ -135,7 +139,10 @@ impl Client {
             Next::Names(names) => names,
             Next::End => Vec::new(),
             Next::Ask(from) => {
-                let page = self.page(dir.inode, from, usize::MAX, with_attrs).await?;
+                let page = match with_attrs || from == 0 {
+                    true => self.page(dir.inode, from, usize::MAX, with_attrs).await?,
+                    false => self.pages_of_names(dir.inode, from, bounds.last).await?,
+                };
                 let within = page.entries.into_iter().filter(|entry| entry.cookie <= bounds.last);
                 within
                     .take(count)
@@ -324,13 +331,53 @@ impl Client {
         limit: usize,
         with_attrs: bool,
     ) -> Result<pb::ReaddirResult, Errno> {
-        let query = Query::Readdir(pb::ReaddirQuery {
-            inode: ino.get(),
-            cookie,
-            limit: limit.clamp(1, self.cache.page_entries()) as u32,
-            with_attrs,
-        });
-        let answer = self.loader.ask_nearest(query).await?;
+        self.record_page(ino, cookie, self.ask_page(ino, cookie, limit, with_attrs).await?)
+    }
+
+    /// [`Client::page`] without attributes, and the next pages up to the cookie `last` for the caches. The masters read each
+    /// page while this client records the one before.
+    async fn pages_of_names(
+        &self,
+        ino: InodeId,
+        mut cookie: u64,
+        last: u64,
+    ) -> Result<pb::ReaddirResult, Errno> {
+        let mut answer = self.ask_page(ino, cookie, usize::MAX, false).await?;
+        let mut first = None;
+        for _ in 1..PAGES_AT_ONCE.min(self.limits.inodes_cached_max / self.cache.page_entries()) {
+            let Some(Found::Readdir(page)) = &answer.result.result else { break };
+            let end = page.entries.last().map(|entry| entry.cookie);
+            let Some(end) = end.filter(|end| !page.end && *end < last) else { break };
+            crate::mark!("names read ahead");
+            let record = async { self.record_page(ino, cookie, answer) };
+            let (next, page) = join(self.ask_page(ino, end, usize::MAX, false), record).await;
+            let page = first.take().map_or(page, Ok)?;
+            // The listing gets the error when it asks for that page again.
+            let Ok(next) = next else { return Ok(page) };
+            (first, answer, cookie) = (Some(page), next, end);
+        }
+        let page = self.record_page(ino, cookie, answer);
+        first.map_or(page, Ok)
+    }
+
+    async fn ask_page(
+        &self,
+        ino: InodeId,
+        cookie: u64,
+        limit: usize,
+        with_attrs: bool,
+    ) -> Result<Answer, Errno> {
+        let limit = limit.clamp(1, self.cache.page_entries()) as u32;
+        let query = pb::ReaddirQuery { inode: ino.get(), cookie, limit, with_attrs };
+        self.loader.ask_nearest(Query::Readdir(query)).await
+    }
+
+    fn record_page(
+        &self,
+        ino: InodeId,
+        cookie: u64,
+        answer: Answer,
+    ) -> Result<pb::ReaddirResult, Errno> {
         let dir = answer.result.dir;
         let Some(Found::Readdir(page)) = answer.result.result else { return Err(Errno::EIO) };
         self.cache.listed(ino, cookie, dir.as_ref(), &page, answer.basis);
