@@ -1,5 +1,6 @@
 //! openraft's log storage over [`crate::wal`]. Entries and votes are written on the calling thread and are durable
-//! before openraft gets its answer. Recent entries stay decoded in memory.
+//! before openraft gets its answer. While mounts send queries, another thread syncs the entries. Recent entries stay
+//! decoded in memory.
 //!
 //! openraft counts log entries from 0, `wal` from 1.
 
@@ -11,7 +12,7 @@ use super::types::{
 use crate::ids::LogIndex;
 use crate::limits::Limits;
 use crate::pb;
-use crate::seam::{Mutex, MutexGuard};
+use crate::seam::{Mono, Mutex, MutexGuard};
 use crate::wal::{self, Wal, WalError};
 use crate::{mark, seam};
 use openraft::storage::{LogFlushed, RaftLogStorage};
@@ -22,12 +23,24 @@ use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// Another thread syncs the log only if the last query is at most so old.
+const QUERIED_WITHIN: Duration = Duration::from_secs(1);
+/// Passing a sync to another thread slows one down that is shorter than this. So if no query has arrived during such a
+/// sync, the next ones are inline for [`INLINE_FOR`].
+const SHORT_SYNC: Duration = Duration::from_millis(2);
+const INLINE_FOR: Duration = Duration::from_millis(20);
 
 /// The log of this node, shared by its clones.
 #[derive(Clone)]
 pub struct Log {
     state: Arc<Mutex<State>>,
+    /// Held while another thread syncs. Of two syncs at once only one would get an error of the disk.
+    sync_turn: Arc<tokio::sync::Mutex<()>>,
+    /// A leader whose disk hangs for longer stands still, so that the others elect a new one.
+    patience: Duration,
     checkpointed: watch::Receiver<Checkpointed>,
     /// openraft gets the stored vote as that of a candidate, so that it does not go on leading in that term.
     pub steps_down: bool,
@@ -45,6 +58,9 @@ struct State {
     recent_bytes_max: usize,
     /// Number of entries appended since the start.
     entries: u64,
+    /// When the last query arrived.
+    queried: Option<Mono>,
+    inline_until: Mono,
 }
 
 fn write_error(error: WalError) -> StorageError<u64> {
@@ -63,8 +79,39 @@ impl Log {
             recent_bytes: 0,
             recent_bytes_max: limits.log_cache_bytes,
             entries: 0,
+            queried: None,
+            inline_until: Mono::default(),
         };
-        Log { state: Arc::new(Mutex::new(state)), checkpointed, steps_down: false }
+        let (state, patience) = (Arc::new(Mutex::new(state)), limits.heartbeat);
+        Log { state, sync_turn: Arc::default(), patience, checkpointed, steps_down: false }
+    }
+
+    /// Notes that a query has arrived, so that the next ones need not wait for syncs.
+    pub fn queried(&self) {
+        self.state().queried = Some(seam::now());
+    }
+
+    /// [`Wal::announce_install`].
+    pub async fn announce_install(&self, upto: &LogId) -> Result<(), WalError> {
+        let _turn = self.sync_turn.lock().await;
+        self.state().wal.announce_install(id_to_wal(upto))
+    }
+
+    /// Makes the appended entries durable.
+    async fn sync(&self) -> Result<(), WalError> {
+        let began = seam::now();
+        if self.state().syncs_inline(began) {
+            return self.state().wal.sync();
+        }
+        let _turn = self.sync_turn.lock().await;
+        let Some(file) = self.state().wal.begin_sync()? else { return Ok(()) };
+        mark!("raft: log synced by another thread");
+        let synced = seam::blocking_briefly(self.patience, move || file.sync_data()).await;
+        let (mut state, now) = (self.state(), seam::now());
+        if state.queried < Some(began) && now.since(began) < SHORT_SYNC {
+            state.inline_until = now + INLINE_FOR;
+        }
+        state.wal.end_sync(synced)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -110,6 +157,10 @@ fn memory(entry: &Entry, encoded: usize) -> usize {
 }
 
 impl State {
+    fn syncs_inline(&self, now: Mono) -> bool {
+        now < self.inline_until || self.queried.is_none_or(|at| now.since(at) > QUERIED_WITHIN)
+    }
+
     fn append(&mut self, entries: Vec<Entry>) -> Result<(), WalError> {
         let records: Vec<wal::Entry> = entries
             .iter()
@@ -119,7 +170,6 @@ impl State {
             })
             .collect();
         self.wal.append(&records)?;
-        self.wal.sync()?;
         self.entries += entries.len() as u64;
         for (entry, record) in entries.into_iter().zip(records) {
             let bytes = memory(&entry, record.payload.len());
@@ -275,12 +325,11 @@ impl RaftLogStorage<Types> for Log {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let appended = {
-            let entries = entries.into_iter().collect();
-            self.state().append(entries)
-        };
+        let entries = entries.into_iter().collect();
+        let appended = self.state().append(entries);
+        let synced = if appended.is_ok() { self.sync().await } else { appended };
         seam::settle().await;
-        appended.map_err(write_error)?;
+        synced.map_err(write_error)?;
         callback.log_io_completed(Ok(()));
         Ok(())
     }

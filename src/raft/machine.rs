@@ -409,9 +409,7 @@ impl<M: Machine> Applier<M> {
         members: Members,
         received: Received,
     ) -> Result<(), StorageError<u64>> {
-        let announced =
-            self.log.with_wal(|wal| wal.announce_install(super::types::id_to_wal(&last)));
-        announced.map_err(|error| snapshot_error(&error))?;
+        self.log.announce_install(&last).await.map_err(|error| snapshot_error(&error))?;
         let installed = self.shared.work.run(move || received.publish()).await;
         let installed = installed.ok_or_else(|| snapshot_error(STOPPING))?;
         let installed = installed.map_err(snapshot_error)?;

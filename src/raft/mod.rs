@@ -379,6 +379,19 @@ impl<M: Machine> RaftNode<M> {
         (LogIndex(inner.last.map_or(0, |id| id.index + 1)), inner.machine.db().view())
     }
 
+    /// Notes that a query has arrived, so that the next ones need not wait for the syncs of the log.
+    pub fn queried(&self) {
+        self.core.log.queried();
+    }
+
+    /// Runs `read` on a thread that may wait for the disk. `None` if the node is stopping.
+    pub async fn read_aside<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        self.core.shared.work.run(read).await
+    }
+
     /// Runs `look` on the state machine. It must be short, because nothing is applied meanwhile.
     pub fn with_machine<R>(&self, look: impl FnOnce(&M) -> R) -> R {
         look(&self.core.shared.lock().machine)

@@ -29,7 +29,7 @@ pub use segments::{Spare, SpareJob};
 
 use crate::ids::{LogIndex, NodeId, Term};
 use crate::limits::Limits;
-use crate::seam::{self, Disk};
+use crate::seam::{self, Disk, DiskFile};
 use crate::{fault, invariant, mark};
 use bytes::Bytes;
 use record::{Head, Header, Kind, SECTOR_BYTES};
@@ -152,6 +152,8 @@ pub struct Wal {
     /// Sequence number of the last record, and of the last durable one.
     sequence: u64,
     durable: u64,
+    /// Sequence number of the last record when the latest sync began.
+    syncing: u64,
     /// The error that fenced the log.
     fenced: Option<String>,
     stats: WalStats,
@@ -179,6 +181,7 @@ impl Wal {
             offset: record::round_up(found.end as usize, SECTOR_BYTES) as u64,
             sequence: found.last_sequence,
             durable: found.last_sequence,
+            syncing: 0,
             fenced: None,
             stats: WalStats::default(),
             disk,
@@ -346,9 +349,15 @@ impl Wal {
 
     /// Makes all records so far durable with one fdatasync.
     pub fn sync(&mut self) -> Result<(), WalError> {
+        self.begin_sync()?.map_or(Ok(()), |file| self.end_sync(file.sync_data()))
+    }
+
+    /// The first half of [`Wal::sync`]. Returns the file that the caller must sync; `None` if all records are durable.
+    /// The caller must add no record before [`Wal::end_sync`].
+    pub fn begin_sync(&mut self) -> Result<Option<Arc<dyn DiskFile>>, WalError> {
         self.check_fence()?;
         if self.durable == self.sequence {
-            return Ok(());
+            return Ok(None);
         }
         // A durable sector is never written again: the next record starts in a fresh one.
         let end = self.offset as usize + self.pending.len();
@@ -356,7 +365,15 @@ impl Wal {
         self.pending.resize(self.pending.len() + padding, 0);
         self.flush()?;
         self.stats.fsyncs += 1;
-        if let Err(error) = self.segments.active().file.sync_data() {
+        self.syncing = self.sequence;
+        Ok(Some(self.segments.active().file.clone()))
+    }
+
+    /// Takes the outcome of the sync that [`Wal::begin_sync`] has asked for.
+    pub fn end_sync(&mut self, synced: io::Result<()>) -> Result<(), WalError> {
+        self.check_fence()?;
+        invariant!(self.syncing == self.sequence, "no record is added during a sync");
+        if let Err(error) = synced {
             return Err(self.fence(&self.segments.active().path(), "sync", &error));
         }
         self.durable = self.sequence;

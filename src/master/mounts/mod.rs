@@ -7,6 +7,7 @@ pub(super) mod lock_waits;
 pub(super) mod logged;
 pub(super) mod open_chunk;
 pub(super) mod queries;
+pub(super) mod reading;
 pub(super) mod recall;
 pub(super) mod sessions;
 pub(super) mod settle;

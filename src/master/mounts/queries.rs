@@ -1,7 +1,8 @@
 //! Answers the queries of mounts: the leader from the present state, a follower from one of known age (rule L3).
 
+use super::reading::Asked;
 use super::{directory_readers, recall, settle, statfs};
-use crate::ids::{LogIndex, ServerId, SessionId, Term};
+use crate::ids::{LogIndex, ServerId, Term};
 use crate::master::Shared;
 use crate::master::access::{authority, gate};
 use crate::master::leadership::{Answer, refusal};
@@ -11,6 +12,7 @@ use crate::pb;
 use crate::trust::ticket::Right;
 use crate::wire::{Outgoing, Peer, Refusal, RefusalCode, calls};
 use prost::Message;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Most queries in one call.
@@ -24,6 +26,7 @@ pub(crate) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryReques
             format!("{} queries in one call, at most {QUERIES_MAX}", request.queries.len()),
         ));
     }
+    shared.raft.queried();
     let at_least = request.at_least.unwrap_or_default();
     alone::vet_epoch(shared, at_least.epoch)?;
     // Only the leader knows how much space the chunkservers have.
@@ -35,7 +38,7 @@ pub(crate) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryReques
     if let Some(age_max) = age_max.filter(|_| !shared.raft.is_leader()) {
         let age = shared.raft.follow(index, age_max).await.map_err(refusal)?;
         let pass = gate::mount(shared, peer, request.session).await?;
-        let (reply, _) = answer(shared, &pass, SessionId(request.session), &request.queries)?;
+        let (reply, _) = answer(shared, &Asked::new(pass, request)).await?;
         let reply = pb::QueryReply { time_ns: 0, ..reply };
         return Ok(dated(reply, shared.raft.term(), age));
     }
@@ -48,18 +51,15 @@ pub(crate) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryReques
     }
     // The caller is judged last, so that the answer holds nothing from after its rights have changed.
     let pass = gate::mount(shared, peer, request.session).await?;
-    let session = SessionId(request.session);
+    let asked = Asked::new(pass, request);
+    let session = asked.session;
     let (mut reply, held) = loop {
-        let (reply, held) = answer(shared, &pass, session, &request.queries)?;
+        let (reply, held) = answer(shared, &asked).await?;
         if directory_readers::tell(shared, session, &reply.results) {
             break (reply, held);
         }
         crate::mark!("query answered anew, because of a new lease");
     };
-    // Raft applies entries on another thread.
-    if crate::fault!("master: query overtaken") {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
     settle::grant(shared, session, &mut reply)?;
     recall::begin(shared, session, &held)?;
     if crate::fault!("master: answer overtaken") {
@@ -74,40 +74,34 @@ fn dated(reply: pb::QueryReply, term: Term, age: Duration) -> Outgoing {
 }
 
 /// The answer to queries from the current state, without the term, and the held inodes that the session needs.
-fn answer(
+async fn answer(
     shared: &Shared,
-    pass: &gate::Pass,
-    session: SessionId,
-    queries: &[pb::Query],
+    asked: &Arc<Asked>,
 ) -> Result<(pb::QueryReply, Vec<u64>), Refusal> {
     let (index, view) = shared.raft.view_at();
-    let mut results = Vec::with_capacity(queries.len());
-    let (mut bytes, mut held) = (0, Vec::new());
-    for query in queries {
-        // The reply must fit into a frame, and one caller must not keep the others waiting. The caller sends the
-        // remaining queries again.
-        if bytes >= shared.limits.query_reply_bytes {
-            crate::mark!("not all queries of a call answered");
-            break;
-        }
-        let mut result = match query.snapshot {
-            Some(_) => namespace::query_past(&pass.grant, &view, query),
-            None => namespace::rights::query_within(&pass.grant, session, &view, query),
-        }
-        .map_err(|error| shared.broken(&error))?;
+    let mut results = shared.reading.results(shared, asked, &view).await?;
+    let mut held = Vec::new();
+    for result in &mut results {
         if result.held != 0 {
             held.push(result.held);
             held.extend(&result.also_held);
         }
-        mark_alive(shared, &mut result);
-        if let chunks @ [_, ..] = chunks_in(&mut result)
+        mark_alive(shared, result);
+        if let chunks @ [_, ..] = chunks_in(result)
             && let Some(key) = authority::ticket_key(shared, &view)?
         {
-            authority::add_tickets(&key, &pass.key, chunks, Right::Read);
+            authority::add_tickets(&key, &asked.pass.key, chunks, Right::Read);
         }
-        statfs::fill(shared, &view, &mut result)?;
-        bytes += result.encoded_len();
-        results.push(result);
+        statfs::fill(shared, &view, result)?;
+    }
+    // Tickets have made the results longer.
+    let (mut bytes, mut kept) = (0, 1);
+    while kept < results.len() {
+        bytes += results[kept - 1].encoded_len();
+        if bytes >= shared.limits.query_reply_bytes {
+            results.truncate(kept);
+        }
+        kept += 1;
     }
     // After the clock was set back, commands keep the time from before (rule B3), and so must the clients.
     let latest = namespace::time_ns(&view).map_err(|error| shared.broken(&error))?;

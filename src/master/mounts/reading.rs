@@ -1,0 +1,96 @@
+//! Reads the rows for a call with queries. While such calls take long, because they list directories or wait for the disk,
+//! other threads read for them, and the master's own thread goes on. Short calls would only lose by the hand-off.
+
+use crate::ids::SessionId;
+use crate::master::Shared;
+use crate::master::access::gate::Pass;
+use crate::namespace;
+use crate::pb;
+use crate::seam::{self, Mutex};
+use crate::tables::{TableError, View};
+use crate::wire::{Refusal, RefusalCode};
+use prost::Message;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Other threads read while the recent calls have taken longer than this on average.
+const LONG: Duration = Duration::from_micros(100);
+/// Most threads that read at once. Beyond that the master's own thread reads too.
+const THREADS_MAX: usize = 8;
+
+/// The queries of a call, and who asks.
+pub(super) struct Asked {
+    pub pass: Pass,
+    pub session: SessionId,
+    queries: Vec<pb::Query>,
+}
+
+impl Asked {
+    pub(super) fn new(pass: Pass, request: pb::QueryRequest) -> Arc<Asked> {
+        Arc::new(Asked { pass, session: SessionId(request.session), queries: request.queries })
+    }
+}
+
+/// Decides which thread reads.
+pub(crate) struct Reading {
+    average: Mutex<Duration>,
+    threads: Semaphore,
+}
+
+impl Default for Reading {
+    fn default() -> Reading {
+        Reading { average: Mutex::default(), threads: Semaphore::new(THREADS_MAX) }
+    }
+}
+
+impl Reading {
+    /// The results of the first queries, at least of one. The state may have changed when this returns.
+    pub(super) async fn results(
+        &self,
+        shared: &Shared,
+        asked: &Arc<Asked>,
+        view: &View,
+    ) -> Result<Vec<pb::QueryResult>, Refusal> {
+        let bytes_max = shared.limits.query_reply_bytes;
+        let is_overtaken = crate::fault!("master: query overtaken");
+        let is_long = is_overtaken || *self.average.lock() > LONG;
+        let (results, took) = match is_long.then(|| self.threads.try_acquire().ok()).flatten() {
+            None => read(asked, view, bytes_max),
+            Some(_thread) => {
+                let (asked, view) = (asked.clone(), view.clone());
+                let read = shared.raft.read_aside(move || read(&asked, &view, bytes_max)).await;
+                read.ok_or_else(|| Refusal::new(RefusalCode::ShuttingDown, "this master stops"))?
+            }
+        };
+        if is_overtaken {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let mut average = self.average.lock();
+        *average = (*average * 3 + took.min(LONG * 4)) / 4;
+        results.map_err(|error| shared.broken(&error))
+    }
+}
+
+/// Returns the results, and the time that they took.
+fn read(
+    asked: &Asked,
+    view: &View,
+    bytes_max: usize,
+) -> (Result<Vec<pb::QueryResult>, TableError>, Duration) {
+    let (began, grant, mut bytes) = (seam::now(), &asked.pass.grant, 0);
+    let results = asked.queries.iter().map_while(|query| {
+        // The reply must fit into a frame, and one caller must not keep the others waiting. The caller sends the
+        // remaining queries again.
+        if bytes >= bytes_max {
+            crate::mark!("not all queries of a call answered");
+            return None;
+        }
+        let result = match query.snapshot {
+            Some(_) => namespace::query_past(grant, view, query),
+            None => namespace::rights::query_within(grant, asked.session, view, query),
+        };
+        Some(result.inspect(|result| bytes += result.encoded_len()))
+    });
+    (results.collect(), seam::now().since(began))
+}
