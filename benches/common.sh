@@ -32,10 +32,11 @@ soon() {
 }
 
 # local_cluster CHUNKSERVERS [MASTERS]: starts a cluster at the address $host, with its data in the current directory.
+# LAYOUT sets its layout.
 host=127.0.0.1
 local_cluster() {
     local admin="mooseng --masters $host" n
-    mooseng init --data master1 > /dev/null
+    mooseng init --data master1 ${LAYOUT:+--layout $LAYOUT} > /dev/null
     local_master 1
     soon "$admin token master"
     for n in $(seq 2 "${2:-1}"); do

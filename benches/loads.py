@@ -1,0 +1,62 @@
+"""The programs of loads.sh and moosefs.sh. The first argument names a function below."""
+import multiprocessing, os, random, signal, sys, time
+
+PER_DIR = 1000
+
+
+def timed(call, *arguments):
+    began = time.monotonic()
+    call(*arguments)
+    return time.monotonic() - began
+
+
+def path(root, number):
+    return f"{root}/{number // PER_DIR}/{number}"
+
+
+def create_dir(job):
+    """Returns the seconds that the slowest file took."""
+    root, first = job
+    os.mkdir(f"{root}/{first // PER_DIR}")
+    count = int(os.environ.get("FILES", 10_000_000))
+    is_empty = count // 10 <= first < count - count // 10 and "FULL" not in os.environ
+    data = b"" if is_empty else os.urandom(5000)
+
+    def one(number):
+        file = os.open(path(root, number), os.O_CREAT | os.O_WRONLY)
+        os.write(file, data)
+        os.close(file)
+
+    return max(timed(one, number) for number in range(first, first + PER_DIR))
+
+
+def create(root, first, end):
+    began, jobs = time.monotonic(), [(root, at) for at in range(int(first), int(end), PER_DIR)]
+    with multiprocessing.Pool(4) as pool:
+        slowest = max(pool.imap_unordered(create_dir, jobs))
+    rate = len(jobs) * PER_DIR / (time.monotonic() - began)
+    print(f"up to {end} files: {rate:.0f} a second, the slowest in {slowest:.2f} s")
+
+
+def stat(root, count):
+    times = [timed(os.stat, path(root, number)) for number in random.sample(range(int(count)), 2000)]
+    print(f"cold stat of random names among {count}: {len(times) / sum(times):.0f} a second")
+
+
+def stream(way, file, server):
+    """Writes or reads 512 MiB, and stops the process `server` after a quarter."""
+    file, data, times = os.open(file, os.O_CREAT | os.O_RDWR), os.urandom(1 << 20), []
+    for mib in range(512):
+        if mib == 128:
+            os.kill(int(server), signal.SIGSTOP)
+        times.append(timed(os.write, file, data) if way == "write" else timed(os.read, file, 1 << 20))
+    times.append(timed(os.fsync, file))
+    print(f"{way}: {sum(times):.1f} s, the slowest call {max(times):.2f} s")
+
+
+def names(directory):
+    began = time.monotonic()
+    print(round(len(os.listdir(os.fsencode(directory))) / (time.monotonic() - began)))
+
+
+globals()[sys.argv[1]](*sys.argv[2:])
