@@ -31,6 +31,9 @@ soon() {
     eval "$1"
 }
 
+# cold: writes everything back, and empties the kernel's caches.
+cold() { sync && echo 3 > /proc/sys/vm/drop_caches; }
+
 # local_cluster CHUNKSERVERS [MASTERS]: starts a cluster at the address $host, with its data in the current directory.
 # LAYOUT sets its layout.
 host=127.0.0.1

@@ -6,18 +6,18 @@
 export MOOSENG_CLUSTER__MASTERS=$host
 work() { python3 "$BENCHES/loads.py" "$@"; }
 fill() { dd if=/dev/zero of=$1 bs=1M count=$2 conv=fsync status=none; }
-cold() { sync && echo 3 > /proc/sys/vm/drop_caches; }
 remount() { mooseng umount mount > /dev/null && mooseng-mount $host mount && cold; }
 # rate FILE FLAGS: the reads or writes of 4 KiB that fio does in a second.
 rate() { fio --name=job --filename=$1 --randrepeat=0 --minimal "${@:2}" | awk -F';' '{ print $8 + $49 }'; }
 # speed OPERANDS: what dd reaches, in MB/s.
 speed() { dd bs=1M "$@" 2>&1 | awk '/copied/ { printf "%d", $1 / $(NF - 3) / 1e6 }'; }
 
-# far NAME NUMBER: a machine at 10.0.NUMBER.2 whose link leads to this one.
+# far NAME: a machine at 10.0.1.2 whose link leads to this one, where the cluster then starts.
 far() {
+    host=10.0.1.1 MOOSENG_CLUSTER__MASTERS=10.0.1.1
     machine $1 && ip link add $1 type veth peer name eth0 netns $1
-    ip address add 10.0.$2.1/24 dev $1 && ip link set $1 up
-    on $1 sh -c "ip address add 10.0.$2.2/24 dev eth0 && ip link set eth0 up && ip route add default via 10.0.$2.1"
+    ip address add $host/24 dev $1 && ip link set $1 up
+    on $1 sh -c "ip address add 10.0.1.2/24 dev eth0 && ip link set eth0 up && ip route add default via $host"
 }
 # limit NAME MBITS: sets the speed of the link to that machine.
 limit() { tc qdisc replace dev $1 root tbf rate $2mbit burst 128k latency 50ms; }
@@ -66,8 +66,7 @@ stopped() {
 }
 
 slow() {
-    host=10.0.1.1 MOOSENG_CLUSTER__MASTERS=10.0.1.1
-    far slow 1 && local_cluster 3 && mounts mount
+    far slow && local_cluster 3 && mounts mount
     writes() { for _ in 1 2 3; do echo "$1: $(speed if=/dev/zero of=mount/$RANDOM count=512 conv=fsync) MB/s"; done; }
     writes "three servers"
     mkdir server4 && limit slow 50
@@ -76,8 +75,7 @@ slow() {
 }
 
 cached() {
-    host=10.0.1.1 MOOSENG_CLUSTER__MASTERS=10.0.1.1
-    far home 1 && local_cluster 2 && mounts near && mkdir mount local
+    far home && local_cluster 2 && mounts near && mkdir mount local
     head -c 512M /dev/urandom | tee local/set > near/set && sync near/set
     on home mooseng-mount -o cache_dir=$WORK/cache,cache_size=640M $host mount
     mooseng warm mount/set && limit home 100

@@ -34,7 +34,7 @@ for dir in mount moosefs; do dd if=/dev/urandom of=$dir/fio bs=1M count=512 conv
 for _ in 1 2 3; do
     for job in "psync --numjobs=1" "psync --numjobs=16" "io_uring --iodepth=16"; do
         for dir in mount moosefs; do
-            sync && echo 3 > /proc/sys/vm/drop_caches
+            cold
             echo "$dir $job: $(fio --name=reads --filename=$dir/fio --rw=randread --direct=1 --randrepeat=0 --runtime=2 \
                 --thread --group_reporting --minimal --ioengine=$job | cut -d';' -f8)"
         done
@@ -43,7 +43,7 @@ done | sort -s -t: -k1,1
 
 # both NAME COMMAND COMMAND: runs two commands at once, which move 256 MiB each.
 both() {
-    sync && echo 3 > /proc/sys/vm/drop_caches
+    cold
     local began=${EPOCHREALTIME/./}
     $2 &
     $3 && wait $!
@@ -65,7 +65,7 @@ for dir in mount moosefs passthrough.behind; do mkdir $dir/names && (cd $dir/nam
 for _ in 1 2 3; do
     mooseng umount mount > /dev/null && mooseng-mount $host mount
     for dir in mount moosefs passthrough; do
-        sync && echo 3 > /proc/sys/vm/drop_caches
+        cold
         echo "names of a cold directory, $dir: $(python3 "$BENCHES/loads.py" names $dir/names)"
     done
 done | sort -s -t: -k1,1
