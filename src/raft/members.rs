@@ -9,14 +9,15 @@ use super::ProposeError;
 use super::core::Core;
 use super::machine::Machine;
 use super::types::{Master, Types};
+use crate::errno::Errno;
 use crate::ids::{LogIndex, NodeId, Uuid};
 use crate::limits::Limits;
 use crate::namespace::tables::Masters;
 use crate::tables::Read;
 use crate::trust::Stage;
 use crate::wire::{CallError, Pool, RefusalCode, calls};
-use crate::{fault, mark};
-use crate::{namespace, pb};
+use crate::{fault, guard, mark};
+use crate::{namespace, pb, seam};
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
 use openraft::{ChangeMembers, ServerState};
@@ -70,11 +71,12 @@ pub struct Joined {
 }
 
 /// Asks the masters, one after another, to add this new one. Call this before [`super::RaftNode::start`]. After a
-/// failure call it again with the same incarnation, which gets the same id.
+/// failure call it again with the same incarnation, which gets the same id. The caller must store the incarnation that the
+/// request has in the end.
 pub async fn join(
     pool: &Arc<Pool>,
     masters: &[String],
-    request: &pb::JoinRequest,
+    request: &mut pb::JoinRequest,
     limits: &Limits,
 ) -> Result<Joined, String> {
     // An older leader would give an observer a vote.
@@ -95,7 +97,14 @@ pub async fn join(
                             epoch: reply.epoch,
                         });
                     }
-                    _ => last_error = format!("{target}: {}", reply.error),
+                    _ => {
+                        // An earlier request, whose reply was lost, has got a number before this master had its key.
+                        if guard!(JOIN_KEEPS_TAKEN_INCARNATION, reply.errno == Errno::EEXIST.get())
+                        {
+                            request.incarnation = seam::rng::random_uuid().bytes();
+                        }
+                        last_error = format!("{target}: {}", reply.error);
+                    }
                 },
                 Err(CallError::Refused(refusal))
                     if refusal.code == RefusalCode::NotLeader && !refusal.message.is_empty() =>
@@ -111,14 +120,15 @@ pub async fn join(
     Err(format!("no master accepted this one: {last_error}"))
 }
 
-/// Registers a master in the log and adds it to the group as a learner. The same incarnation gets the same id again.
+/// Registers a master in the log and adds it to the group as a learner. The same incarnation gets the same id again, or
+/// `None` if it has got its id with another key or without one.
 pub async fn add<M: Machine>(
     core: &Core<M>,
     address: String,
     incarnation: Uuid,
     key: bytes::Bytes,
     observer: bool,
-) -> Result<NodeId, ProposeError> {
+) -> Result<Option<NodeId>, ProposeError> {
     // Only the first master's disk holds the settings of the new cluster. No other master may lead before they are
     // in the log.
     if !is_founded(core)? {
@@ -140,6 +150,7 @@ pub async fn add<M: Machine>(
     let (_, _, outcome) = core.propose(pb::Proposal { kind }).await?;
     let node = match outcome.kind {
         Some(pb::outcome::Kind::Id(id)) if outcome.errno == 0 => NodeId(id),
+        _ if outcome.errno == Errno::EEXIST.get() => return Ok(None),
         _ => return Err(ProposeError::Unknown(format!("not registered: errno {}", outcome.errno))),
     };
     let known = core.members().into_iter().any(|member| member.node == node);
@@ -149,7 +160,7 @@ pub async fn add<M: Machine>(
         change(core, || core.raft.change_membership(ChangeMembers::AddNodes(nodes.clone()), true))
             .await?;
     }
-    Ok(node)
+    Ok(Some(node))
 }
 
 fn is_founded<M: Machine>(core: &Core<M>) -> Result<bool, ProposeError> {

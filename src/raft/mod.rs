@@ -477,16 +477,6 @@ impl<M: Machine> RaftNode<M> {
         self.core.members_since()
     }
 
-    /// Adds a master: registers it in the log and replicates to it. It becomes a voter when it has caught up.
-    /// Leader only. The same incarnation gets the same id again.
-    pub async fn add_master(
-        &self,
-        address: String,
-        incarnation: Uuid,
-    ) -> Result<NodeId, ProposeError> {
-        members::add(&self.core, address, incarnation, bytes::Bytes::new(), false).await
-    }
-
     /// Removes a master from the group. Leader only.
     pub async fn remove_master(&self, node: NodeId) -> Result<(), ProposeError> {
         members::remove(&self.core, node).await

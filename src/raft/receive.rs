@@ -11,6 +11,7 @@ use super::types::{
     opt_id_from_pb, vote_from_pb, vote_to_pb,
 };
 use super::{ProposeError, clocks, members, rules};
+use crate::errno::Errno;
 use crate::ids::Uuid;
 use crate::pb;
 use crate::seam::Mutex;
@@ -360,7 +361,11 @@ impl<M: Machine> Core<M> {
         let incarnation = Uuid::from_bytes(&request.incarnation)
             .ok_or_else(|| bad("an incarnation has 16 bytes".to_owned()))?;
         let added = members::add(self, request.address, incarnation, peer.key(), request.observer);
-        let added = added.await.map_err(refusal)?;
+        let Some(added) = added.await.map_err(refusal)? else {
+            let (errno, error) = (Errno::EEXIST.get(), "its number belongs to another key".into());
+            let reply = pb::JoinReply { errno, error, ..Default::default() };
+            return Ok(Outgoing::new::<calls::Join>(&reply));
+        };
         let reply = pb::JoinReply {
             errno: 0,
             node: added.0,

@@ -214,14 +214,14 @@ async fn join(
     seam::settle().await;
     let pool = Pool::new(me, config.limits.clone());
     let masters = master_addresses(config.count);
-    let request = pb::JoinRequest {
+    let mut request = pb::JoinRequest {
         cluster: CLUSTER.bytes(),
         incarnation: incarnation.bytes(),
         address: address.to_owned(),
         ..Default::default()
     };
     loop {
-        match raft::join(&pool, &masters, &request, &config.limits).await {
+        match raft::join(&pool, &masters, &mut request, &config.limits).await {
             Ok(joined) => return Ok(joined.node.get()),
             Err(error) => tracing::debug!("cannot join the masters yet: {error}"),
         }

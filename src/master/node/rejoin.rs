@@ -78,7 +78,7 @@ pub(crate) async fn rejoin(
     };
     let pool =
         Pool::with_trust(superblock::on_the_wire(&successor), config.limits.clone(), trust.clone());
-    let request = pb::JoinRequest {
+    let mut request = pb::JoinRequest {
         cluster: cluster.bytes(),
         incarnation: superblock::incarnation(disk, &successor)?.bytes(),
         address: successor.address.clone(),
@@ -86,11 +86,12 @@ pub(crate) async fn rejoin(
     };
     let give_up = seam::now() + patience;
     loop {
-        match raft::join(&pool, &asked, &request, &config.limits).await {
+        match raft::join(&pool, &asked, &mut request, &config.limits).await {
             Ok(raft::Joined { node, epoch, .. }) => {
                 delete_aside(disk.as_ref())
                     .map_err(|error| IdentityError::Disk { dir: disk.describe(), error })?;
-                *member = pb::MasterSuperblock { node: node.get(), epoch, ..successor };
+                let (node, incarnation) = (node.get(), request.incarnation);
+                *member = pb::MasterSuperblock { node, epoch, incarnation, ..successor };
                 superblock::store(disk, member)?;
                 break;
             }

@@ -447,7 +447,7 @@ pub(crate) async fn join(
     address: &str,
 ) -> Result<(), IdentityError> {
     let give_up = seam::now() + JOIN_DEADLINE;
-    let request = pb::JoinRequest {
+    let mut request = pb::JoinRequest {
         cluster: config.cluster.map(|cluster| cluster.bytes()).unwrap_or_default(),
         incarnation: incarnation(disk, member)?.bytes(),
         address: address.to_owned(),
@@ -455,11 +455,11 @@ pub(crate) async fn join(
     };
     let mut last = String::from("none of them answered");
     while seam::now() < give_up {
-        match raft::join(pool, &config.join, &request, &config.limits).await {
+        match raft::join(pool, &config.join, &mut request, &config.limits).await {
             Ok(raft::Joined { node, cluster, epoch }) => {
                 prepare(disk, &config.limits)?;
                 (member.node, member.epoch, member.observer) = (node.get(), epoch, config.observer);
-                member.cluster = cluster.bytes();
+                (member.cluster, member.incarnation) = (cluster.bytes(), request.incarnation);
                 member.address = address.to_owned();
                 return store(disk, member);
             }

@@ -63,6 +63,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a token stays good after it was rotated away";
     DISCARDED_DISK_KEY_KEPT in [old_keys 4]:
         "a chunkserver keeps the key that a discarded disk has";
+    JOIN_KEEPS_TAKEN_INCARNATION in [old_keys 4]:
+        "a new master asks for ever for the number that it got before it had its key";
     UNAPPROVED_MASTER_VOTES in [old_keys 4]:
         "a new master votes without the word of an administrator";
 };

@@ -3,8 +3,8 @@
 //! machines are decades off.
 //!
 //! Checked: no old key or token achieves anything, a mount does not call a master with an old key, and a new master
-//! votes only when the administrator says so (O17). The chunkserver that was away serves again (O7). Not checked:
-//! faults meanwhile (`identity_chaos`).
+//! votes only when the administrator says so (O17). The chunkserver that was away serves again, and a master joins that
+//! has got a number without a key (O7). Not checked: faults meanwhile (`identity_chaos`).
 
 use crate::cluster::administrator::Administrator;
 use crate::cluster::{CLUSTER, chunkserver_ip, client_ip, master_addresses};
@@ -18,11 +18,13 @@ use crate::world::newcomers::Identified;
 use crate::{stats, trace};
 use mooseng::admission::Admission;
 use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
+use mooseng::codec;
 use mooseng::ids::Uuid;
 use mooseng::pb::{self, Credential, JoinToken, NodeRole, access_request::Kind};
 use mooseng::seam::Disk;
 use mooseng::trust::{Trust, credential};
 use mooseng::wire::{Call, Identity, Pool, Role, calls};
+use prost::Message;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -212,6 +214,9 @@ async fn add_a_master(day: &Day, administrator: &Administrator) {
     };
     administrator.gives_votes.store(false, Ordering::Relaxed);
     day.cluster.add_master(&day.world, 4);
+    if day.world.options.seed.is_multiple_of(2) {
+        register_without_key(day, "m4").await;
+    }
     within("ms until a master joined", CONVERGED, trace::now_ns(), || has((3, 2))).await;
     sleep(A_WHILE).await;
     if has((3, 3)).is_ok() {
@@ -219,4 +224,19 @@ async fn add_a_master(day: &Day, administrator: &Administrator) {
     }
     administrator.gives_votes.store(true, Ordering::Relaxed);
     within("ms until a master voted", CONVERGED, trace::now_ns(), || has((3, 3))).await;
+}
+
+/// Gives a new master a number before it has its key, as a request does whose reply is lost before the cluster gets its identity.
+async fn register_without_key(day: &Day, name: &str) {
+    let incarnation = loop {
+        let file = day.world.disks(name)[0].written("superblock").unwrap_or_default();
+        if let Ok((body, _)) = codec::decode_record(codec::kind::MASTER_SUPERBLOCK, &file) {
+            break pb::MasterSuperblock::decode(body).expect("a superblock").incarnation;
+        }
+        sleep(Duration::from_millis(1)).await;
+    };
+    let command = pb::RegisterMasterCmd { incarnation, ..Default::default() };
+    let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::RegisterMaster(command)) };
+    let leader = day.cluster.leader(&day.world).expect("a leader on a calm day");
+    leader.propose(proposal).await.expect("a commit on a calm day");
 }
