@@ -239,8 +239,8 @@ async fn go_on(day: &Day, files: Files) {
     })
     .await;
     with_mount(day, async |client| read(&client, "new").await).await;
-    // Removed files linger for a few seconds.
-    sleep(Duration::from_secs(10)).await;
+    // Removed files linger for a few seconds, and then the trash keeps them.
+    sleep(Duration::from_secs(10 + 2 * world.options.trash_s)).await;
     cluster.converge(world).await;
     chunks::check(world, cluster).await;
     stats::count("backups restored");
