@@ -44,6 +44,10 @@ const REGRESSIONS: &[(&str, &str, u64)] = &[
     ("a_restored_file_is_read_when_the_servers_have_reported", "restored", 2005),
     ("the_chosen_one_of_five_masters_leads_after_a_handover", "mover_chaos", 700_185),
     ("two_handovers_among_five_masters_keep_no_client_waiting", "mover_chaos", 700_867),
+    ("restored_files_with_lost_bytes_leave_the_trash", "restored", 54_027),
+    ("a_master_joins_that_got_a_number_before_its_key", "old_keys", 2),
+    ("a_slow_link_of_the_mount_gets_no_parity_shards", "slow_mount_links", 711_034_121),
+    ("a_writer_does_not_wait_for_the_dial_of_a_stopped_server", "slow_server", 166),
 ];
 
 fn main() {

@@ -211,7 +211,7 @@ impl Pool {
         &self.clock
     }
 
-    /// Sends a ping with `payload`, at most 64 KiB, to the master at `address`, which sends it back. An older program
+    /// Sends a ping with `payload`, at most 64 KiB, to the peer at `address`, which sends it back. An older program
     /// answers without it. A payload travels as bulk data, so that it holds no short call up if it vanishes. Fails like
     /// [`Pool::call`].
     pub async fn ping(
@@ -272,7 +272,8 @@ impl Pool {
     /// Keeps a call from a peer that has not proved to be a master or chunkserver of this cluster (rule H1).
     fn check_callee(&self, peer: &Peer, method: u16) -> Result<(), CallError> {
         let (proof, address) = (peer.proof.as_ref(), &peer.address);
-        let is_known = if calls::is_for_chunkserver(method) {
+        let pings_server = method == PING && peer.identity.role == Role::Chunkserver;
+        let is_known = if calls::is_for_chunkserver(method) || pings_server {
             self.trust.is_server(proof, peer.identity.node)
         } else {
             method == calls::Vouch::METHOD || self.trust.is_master(proof, None)

@@ -213,8 +213,10 @@ impl OpenChunk {
         sync: bool,
     ) -> Result<(), NotAppended> {
         let start = self.len();
+        let left = |server| NotAppended::Failed(ChunkFailed::slow(server));
         if start == 0 {
-            self.connect(pool).await;
+            let dials = self.connect(pool);
+            waits.unless_stopped(pool, (&self.homes, &self.patience), dials).await.map_err(left)?;
         }
         let offset = if self.layout.is_copies() { start } else { self.layout.shard_len(start) };
         let end = start + len;
@@ -234,8 +236,8 @@ impl OpenChunk {
             };
             append_one(pool, home, request, &shard.payload, deadline)
         });
-        let replies = waits.of((&self.homes, &self.patience), sync, calls).await;
-        let replies = replies.map_err(|server| NotAppended::Failed(ChunkFailed::slow(server)))?;
+        let replies = waits.of(pool, (&self.homes, &self.patience), sync, calls).await;
+        let replies = replies.map_err(left)?;
         let want = self.layout.shard_len(end);
         let (mut bad, mut full, mut sealed) = (Vec::new(), Vec::new(), false);
         let mut state = self.state();
@@ -351,7 +353,7 @@ impl OpenChunk {
             async move { (home.server, call.await) }
         });
         let (mut bad, mut sealed) = (Vec::new(), false);
-        let replies = waits.of((&self.homes, &self.patience), true, calls).await;
+        let replies = waits.of(pool, (&self.homes, &self.patience), true, calls).await;
         for (server, reply) in replies.map_err(ChunkFailed::slow)? {
             match reply {
                 Ok(reply) if reply.durable >= up_to => {}

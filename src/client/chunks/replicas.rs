@@ -28,7 +28,9 @@ const PIECES_MAX: usize = 8;
 /// A read is hedged when it takes so many times as long as those of the chunk's quickest server, and at least this long.
 const HEDGE_FACTOR: u32 = 4;
 const HEDGE_AFTER_MIN: Duration = Duration::from_millis(50);
-/// The same while no server of the chunk has answered a read.
+/// On a link with room to spare it is also hedged when it takes this much longer, so that busy disks do not hide a stopped server.
+const HEDGE_LATE_MAX: Duration = Duration::from_millis(200);
+/// A read is hedged after this long while no server of the chunk has answered one.
 const HEDGE_AFTER_FIRST: Duration = Duration::from_millis(300);
 
 /// How reading one replica failed.
@@ -226,16 +228,21 @@ impl Replicas {
         self.times.lock().entry(home.server).and_modify(slowest).or_insert(time);
     }
 
-    /// After how long a read from this replica is hedged. `None` if no other server of its region would be quicker: a second
+    /// After how long a read from this replica is hedged. `None` if other servers of its region would be no quicker: a second
     /// read would only crowd a slow link.
     fn patience(&self, info: &Info, home: &Home, len: u64) -> Option<Duration> {
         let near = || info.homes.iter().filter(|other| other.region == home.region);
-        let is_quick = |home: &Home| len <= self.masters.pool.piece(&home.address, Way::In) as u64;
-        let can_hedge = near().count() > info.layout.data() && near().any(is_quick);
+        let piece = |home: &Home| self.masters.pool.piece(&home.address, Way::In) as u64;
+        let is_quick = |home: &&Home| len <= piece(home);
+        // Servers of parity shards are seldom read, so their links seem quick even behind a slow link of this machine.
+        let sources = info.layout.data();
+        let can_hedge = near().count() > sources && near().filter(is_quick).count() >= sources;
         let times = self.times.lock();
         let usual = near().filter_map(|other| times.get(&other.server)).min();
-        let patience =
-            usual.map_or(HEDGE_AFTER_FIRST, |it| HEDGE_AFTER_MIN.max(*it * HEDGE_FACTOR));
+        let is_link_idle = near().all(|home| piece(home) >= len * 4);
+        let late_max = if is_link_idle { HEDGE_LATE_MAX } else { Duration::MAX };
+        let late = |usual: &Duration| *usual + late_max.min(*usual * (HEDGE_FACTOR - 1));
+        let patience = usual.map_or(HEDGE_AFTER_FIRST, |it| HEDGE_AFTER_MIN.max(late(it)));
         crate::guard!(READ_WAITS_FOR_SLOW_SERVER, can_hedge).then_some(patience)
     }
 

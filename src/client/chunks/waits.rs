@@ -6,9 +6,11 @@ use super::open_chunk::Home;
 use crate::ids::ServerId;
 use crate::pb;
 use crate::seam::{self, Mono, Mutex};
+use crate::wire::{FIRST_PIECE_BYTES, Pool, Way};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A server is late if it takes twice as long as the others, and this much longer.
@@ -19,6 +21,9 @@ const HOLDS_UP_FACTOR: u32 = 4;
 const HOLDS_UP_BY: Duration = Duration::from_millis(20);
 /// A writer leaves a chunk when calls in a row have held it up for this long together.
 const PATIENCE: Duration = Duration::from_millis(200);
+/// While a call takes longer than this, the writer pings the chunk's servers at this interval.
+const PING_AFTER: Duration = Duration::from_millis(40);
+const PING_DEADLINE: Duration = Duration::from_secs(2);
 
 /// How long the servers of one chunk may still hold its writer up; `None` for those that it does not leave.
 #[derive(Debug, Default)]
@@ -31,6 +36,48 @@ impl Patience {
         let is_one_region = homes.iter().all(|home| home.region == homes[0].region);
         let may_leave = |home: &Home| is_one_region && !avoided.contains(&home.server.get());
         Patience(Mutex::new(homes.iter().map(|home| may_leave(home).then_some(PATIENCE)).collect()))
+    }
+
+    /// Awaits one call for each server. Returns the replies and their times; the reply of a server that the writer should
+    /// leave is missing.
+    async fn gather<F: Future>(
+        &self,
+        calls: impl Iterator<Item = F>,
+    ) -> (Vec<Option<F::Output>>, Vec<Duration>) {
+        let numbered = calls.enumerate().map(|(nth, call)| call.map(move |reply| (nth, reply)));
+        let (began, mut calls) = (seam::now(), numbered.collect::<FuturesUnordered<_>>());
+        let mut replies: Vec<Option<F::Output>> = (0..calls.len()).map(|_| None).collect();
+        let mut times = vec![Duration::MAX; calls.len()];
+        while let Some(last) = replies.iter().position(Option::is_none) {
+            let answer = if calls.len() == 1 && replies.len() > 1 {
+                self.last(last, seam::now().since(began), calls.next()).await.flatten()
+            } else {
+                calls.next().await
+            };
+            times[answer.as_ref().map_or(last, |(nth, _)| *nth)] = seam::now().since(began);
+            let Some((nth, reply)) = answer else { break };
+            replies[nth] = Some(reply);
+        }
+        (replies, times)
+    }
+
+    /// Returns when one server holds up a round of pings. Busy disks make all calls long, and the writer's patience with
+    /// them, but they delay no ping. On a slow link a new connection for the pings could fail.
+    async fn stopped(&self, pool: &Arc<Pool>, homes: &[Home]) -> usize {
+        let is_quick = |home: &Home| pool.piece(&home.address, Way::Out) > FIRST_PIECE_BYTES;
+        loop {
+            tokio::time::sleep(PING_AFTER).await;
+            let whole = Vec::from_iter(self.0.lock().iter().map(|left| left.and(Some(PATIENCE))));
+            let may_leave = whole.iter().any(Option::is_some) && homes.iter().any(is_quick);
+            if !crate::guard!(BUSY_DISKS_HIDE_STOPPED_SERVER, may_leave) {
+                return std::future::pending().await;
+            }
+            let pings = homes.iter().map(|it| pool.ping(&it.address, Vec::new(), PING_DEADLINE));
+            let (pongs, _) = Box::pin(Patience(Mutex::new(whole)).gather(pings)).await;
+            if let Some(nth) = pongs.iter().position(Option::is_none) {
+                return nth;
+            }
+        }
     }
 
     /// Waits for the answer of the last server, after the others took `usual`. `None` if the writer should leave it.
@@ -81,36 +128,36 @@ impl Waits {
     /// leave.
     pub async fn of<F: Future>(
         &self,
+        pool: &Arc<Pool>,
         (homes, patience): (&[Home], &Patience),
         sync: bool,
         calls: impl Iterator<Item = F>,
     ) -> Result<Vec<F::Output>, ServerId> {
-        let began = seam::now();
-        let mut replies: Vec<Option<F::Output>> = homes.iter().map(|_| None).collect();
-        let mut times = vec![Duration::MAX; homes.len()];
-        let numbered = calls.enumerate().map(|(nth, call)| call.map(move |reply| (nth, reply)));
-        let mut calls: FuturesUnordered<_> = numbered.collect();
-        while let Some(last) = replies.iter().position(Option::is_none) {
-            let answer = if calls.len() == 1 && homes.len() > 1 {
-                patience.last(last, seam::now().since(began), calls.next()).await.flatten()
-            } else {
-                calls.next().await
-            };
-            times[answer.as_ref().map_or(last, |(nth, _)| *nth)] = seam::now().since(began);
-            let Some((nth, reply)) = answer else { break };
-            replies[nth] = Some(reply);
-        }
+        let gathered = self.unless_stopped(pool, (homes, patience), patience.gather(calls));
+        let (replies, times) = gathered.await?;
         self.compare(homes, sync, &times);
-        let left = |home: &Home| {
-            let until = seam::now() + AVOIDED_FOR;
-            self.rows.lock().entry(home.server.get()).or_default().avoided_until = until;
-            home.server
-        };
-        replies
-            .into_iter()
-            .zip(homes)
-            .map(|(reply, home)| reply.ok_or_else(|| left(home)))
-            .collect()
+        let replies = replies.into_iter().zip(homes);
+        replies.map(|(reply, home)| reply.ok_or_else(|| self.leave(home))).collect()
+    }
+
+    /// Awaits work that needs all these servers. Fails with one that has stopped.
+    pub async fn unless_stopped<T>(
+        &self,
+        pool: &Arc<Pool>,
+        (homes, patience): (&[Home], &Patience),
+        work: impl Future<Output = T>,
+    ) -> Result<T, ServerId> {
+        tokio::select! {
+            biased;
+            done = work => Ok(done),
+            nth = patience.stopped(pool, homes) => Err(self.leave(&homes[nth])),
+        }
+    }
+
+    fn leave(&self, home: &Home) -> ServerId {
+        let until = seam::now() + AVOIDED_FOR;
+        self.rows.lock().entry(home.server.get()).or_default().avoided_until = until;
+        home.server
     }
 
     fn compare(&self, homes: &[Home], sync: bool, times: &[Duration]) {

@@ -7,4 +7,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a read waits for a slow server although another one has the bytes";
     WRITER_WAITS_FOR_SLOW_SERVER in [slow_server 4]:
         "a writer keeps a chunk whose server holds it up";
+    BUSY_DISKS_HIDE_STOPPED_SERVER in [slow_server 8]:
+        "a writer waits for a stopped server four times as long as for a busy disk";
 };

@@ -1,10 +1,12 @@
-//! One of the chunkservers is stopped, or gets a narrow port, while a mount writes a stream and reads an older one.
+//! One of the chunkservers is stopped, or gets a narrow port, while a mount writes a stream and reads an older one. In some
+//! runs with a stopped server all disks are busy.
 //!
-//! Checked: no call takes longer than half a second (rule N3), and all bytes are right (O3).
+//! Checked: no call takes longer than half a second and three calls of a busy disk (rule N3), and all bytes are right (O3).
 //! Not checked: two such servers.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
+use crate::rng::Ratio;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{calm, create};
 use crate::world::Role;
@@ -17,7 +19,7 @@ use std::time::Duration;
 pub const SCENARIO: Scenario = Scenario {
     name: "slow_server",
     about: "one chunkserver stops or has a narrow port under a stream",
-    seeds: 4,
+    seeds: 8,
     limit: Duration::from_secs(600),
     must_count: &[CALLS],
     run: |seed| Box::pin(run(seed)),
@@ -25,6 +27,8 @@ pub const SCENARIO: Scenario = Scenario {
 
 const CALLS: &str = "calls beside a slow server";
 const CALL_MAX: Duration = Duration::from_millis(500);
+/// Longest call of a busy disk.
+const BUSY_DISK_MS: u64 = 100;
 const PIECE: usize = 128 << 10;
 const PIECES: usize = 24;
 
@@ -37,11 +41,17 @@ async fn run(seed: u64) {
     let plan = CalmDay::new(seed).chunkservers(4).latency_us(100, 500);
     let plan = plan.frames(|net| net.ports = Some(PortOptions::GIGABIT));
     let day = plan.layout(1 + (seed as u32 / 2) % 2, 1).begin().await;
-    let program = day.program(1, streams);
+    let is_busy = seed.is_multiple_of(2) && seed % 8 >= 4;
+    let call_max = CALL_MAX + Duration::from_millis(3 * BUSY_DISK_MS * u64::from(is_busy));
+    let program = day.program(1, move |machine| streams(machine, call_max));
     day.steps.wait_for(WRITTEN).await;
     let server = day.world.rng("server").pick(&day.world.names(Role::Chunkserver)).clone();
     if seed.is_multiple_of(2) {
         day.world.pause(&server);
+        let busy = day.world.names(Role::Chunkserver).into_iter().filter(|_| is_busy);
+        for disk in busy.flat_map(|name| day.world.disks(&name)) {
+            disk.set_faults(|it| (it.slow, it.slow_ms_max) = (Ratio::one_in(1), BUSY_DISK_MS));
+        }
     } else {
         day.world.narrow(&server, Some(1));
     }
@@ -52,7 +62,7 @@ async fn run(seed: u64) {
     day.cluster.converge(&day.world).await;
 }
 
-async fn streams(machine: Machine) -> Arc<Client> {
+async fn streams(machine: Machine, call_max: Duration) -> Arc<Client> {
     let client = machine.mount().await;
     let (_, handle) = create(&client, "stream").await;
     let piece = |nth: usize| Vec::from_iter((0..PIECE).map(|at| (nth + at / 251) as u8));
@@ -72,18 +82,21 @@ async fn streams(machine: Machine) -> Arc<Client> {
     machine.steps.reach(WRITTEN);
     machine.steps.wait_for(SLOW).await;
     for nth in 0..PIECES {
-        tokio::join!(quick("write", write(PIECES + nth)), quick("read", read(nth)));
+        tokio::join!(
+            quick("write", call_max, write(PIECES + nth)),
+            quick("read", call_max, read(nth))
+        );
     }
     machine.steps.reach(DONE);
     client
 }
 
 /// O7: the call ends in time.
-async fn quick(what: &str, call: impl Future<Output = ()>) {
+async fn quick(what: &str, call_max: Duration, call: impl Future<Output = ()>) {
     let began = trace::now_ns();
     call.await;
     let took = Duration::from_nanos(trace::now_ns() - began);
-    if took > CALL_MAX {
+    if took > call_max {
         violation("O7", format!("a {what} took {took:?}"));
     }
     stats::count(CALLS);
