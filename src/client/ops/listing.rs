@@ -357,7 +357,7 @@ impl Client {
             (first, answer, cookie) = (Some(page), next, end);
         }
         let page = self.record_page(ino, cookie, answer);
-        first.map_or(page, Ok)
+        first.filter(|_| crate::guard!(LISTING_SKIPS_PAGES_READ_AHEAD, true)).map_or(page, Ok)
     }
 
     async fn ask_page(

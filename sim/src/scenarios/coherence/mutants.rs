@@ -69,6 +69,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "the kernel gets a short answer for pages of a file that is being truncated";
     LISTING_INCLUDES_NEW_NAMES in [programs 12]:
         "a listing also has the names that were added after it began";
+    LISTING_SKIPS_PAGES_READ_AHEAD in [programs 12]:
+        "a listing goes on behind the names that were read ahead";
     RETRY_USES_STALE_NAMES in [programs 12]:
         "the second attempt of a call uses the same outdated names as the first one";
     ENDED_SESSION_KEEPS_LOCKS in [locks 12]:
