@@ -80,8 +80,12 @@ async fn answer(
 ) -> Result<(pb::QueryReply, Vec<u64>), Refusal> {
     let (index, view) = shared.raft.view_at();
     let mut results = shared.reading.results(shared, asked, &view).await?;
-    let mut held = Vec::new();
+    let (mut held, mut bytes, mut kept) = (Vec::new(), 0, 0);
     for result in &mut results {
+        // Tickets make the results longer than they were read.
+        if bytes >= shared.limits.query_reply_bytes {
+            break;
+        }
         if result.held != 0 {
             held.push(result.held);
             held.extend(&result.also_held);
@@ -93,16 +97,9 @@ async fn answer(
             authority::add_tickets(&key, &asked.pass.key, chunks, Right::Read);
         }
         statfs::fill(shared, &view, result)?;
+        (bytes, kept) = (bytes + result.encoded_len(), kept + 1);
     }
-    // Tickets have made the results longer.
-    let (mut bytes, mut kept) = (0, 1);
-    while kept < results.len() {
-        bytes += results[kept - 1].encoded_len();
-        if bytes >= shared.limits.query_reply_bytes {
-            results.truncate(kept);
-        }
-        kept += 1;
-    }
+    results.truncate(kept);
     // After the clock was set back, commands keep the time from before (rule B3), and so must the clients.
     let latest = namespace::time_ns(&view).map_err(|error| shared.broken(&error))?;
     let time_ns = latest.max(shared.raft.clock_ns());
