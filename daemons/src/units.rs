@@ -8,8 +8,21 @@ fn split(text: &str) -> Option<(f64, String)> {
     Some((number, unit.to_owned()))
 }
 
-/// Milliseconds of a time with a unit, such as `30s` or `1.5 h`. Only 0 needs no unit.
+/// Milliseconds of a time with a unit, such as `30s`, `1.5 h` or `1h30m`. Only 0 needs no unit.
 pub(crate) fn time_ms(text: &str) -> Option<u64> {
+    let (mut rest, mut sum) = (text, 0_u64);
+    loop {
+        let unit = rest.find(char::is_alphabetic).unwrap_or(rest.len());
+        let next = rest[unit..].find(|c: char| c.is_ascii_digit() || c == '.');
+        let (part, later) = rest.split_at(next.map_or(rest.len(), |next| unit + next));
+        (rest, sum) = (later, sum.saturating_add(part_ms(part)?));
+        if rest.is_empty() {
+            return Some(sum);
+        }
+    }
+}
+
+fn part_ms(text: &str) -> Option<u64> {
     let (number, unit) = split(text)?;
     let ms = match unit.as_str() {
         "" if number == 0.0 => 0,
@@ -18,6 +31,7 @@ pub(crate) fn time_ms(text: &str) -> Option<u64> {
         "m" | "min" | "minute" | "minutes" => 60_000,
         "h" | "hour" | "hours" => 3_600_000,
         "d" | "day" | "days" => 86_400_000,
+        "w" | "week" | "weeks" => 604_800_000,
         _ => return None,
     };
     Some((number * f64::from(ms)).ceil() as u64)
@@ -81,7 +95,11 @@ mod tests {
             ["64M", "1.5 KiB", "25mb/s", "1_000"].map(bytes),
             [64 << 20, 1536, 25 << 20, 1000].map(Some)
         );
-        assert_eq!(["30", "s", "-1s", "1,5h", "3 weeks", "64K", "1e3s"].map(time_ms), [None; 7]);
+        assert_eq!(["30", "s", "-1s", "1,5h", "3 months", "64K", "1e3s"].map(time_ms), [None; 7]);
+        assert_eq!(
+            ["1h30m", "1 week 2 days", "1h30"].map(time_ms),
+            [Some(5_400_000), Some(777_600_000), None]
+        );
         assert_eq!(["", "M", "-1", "30s", "inf", "1,5G"].map(bytes), [None; 6]);
         assert_eq!(["1.5T", "500 GB"].map(bytes), [3 << 39, 500 << 30].map(Some));
         assert_eq!(
