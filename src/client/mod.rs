@@ -379,6 +379,7 @@ impl Client {
             lost_bytes: count(&self.cache.dirty.lost),
             cache_size: self.fetcher.disk.get().map_or(0, |disk| disk.bytes_max),
             cache_read_bytes: self.fetcher.disk.get().map_or(0, |disk| count(&disk.read_bytes)),
+            cache_dropped_bytes: self.fetcher.disk.get().map_or(0, |it| count(&it.dropped_bytes)),
             inodes_cached: self.cache.table.len() as u64,
         }
     }

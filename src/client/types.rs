@@ -204,4 +204,6 @@ pub struct Stats {
     pub cache_size: u64,
     /// Bytes read from that cache.
     pub cache_read_bytes: u64,
+    /// Bytes that this cache did not store, because its disk was full, slow or failing.
+    pub cache_dropped_bytes: u64,
 }

@@ -21,6 +21,8 @@ pub(crate) struct Warmed {
     pub bytes: u64,
     /// Of the mount's cache, bytes.
     pub cache_size: u64,
+    /// Bytes that the cache did not store meanwhile, also of other programs' reads.
+    pub dropped: u64,
     /// Files and directories that could not be read.
     pub unreadable: u64,
     /// The first of them, with the reason.
@@ -81,7 +83,8 @@ fn read(path: &Path, buffer: &mut [u8]) -> io::Result<u64> {
 /// Reads all files at and below the path. Follows no symbolic link below it, and skips what is removed meanwhile.
 pub(crate) fn warm(path: &Path) -> Result<Warmed, Fail> {
     let failed = |why: &dyn std::fmt::Display| Fail::new(format!("{}: {why}", path.display()));
-    let cache_size = stats_of_mount(path)?["client"]["cache_size"].as_u64().unwrap_or(0);
+    let stat = |name| stats_of_mount(path).map(|all| all["client"][name].as_u64().unwrap_or(0));
+    let (cache_size, dropped_before) = (stat("cache_size")?, stat("cache_dropped_bytes")?);
     if cache_size == 0 {
         return Err(failed(&"its mount has no cache on a disk: mount it with -o cache_dir=DIR"));
     }
@@ -109,5 +112,6 @@ pub(crate) fn warm(path: &Path) -> Result<Warmed, Fail> {
         }
     };
     std::thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(work))));
-    Ok(warmed.into_inner().expect("no thread panics"))
+    let dropped = stat("cache_dropped_bytes")?.saturating_sub(dropped_before);
+    Ok(Warmed { dropped, ..warmed.into_inner().expect("no thread panics") })
 }

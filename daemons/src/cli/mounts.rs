@@ -202,6 +202,12 @@ pub(super) fn warm(common: &Common, paths: &[std::path::PathBuf]) -> Result<(), 
             "{path} exceeds the cache, which keeps a part: raise cache_size"
         )));
     }
+    if let Some(it) = all.iter().find(|it| it.dropped > 0) {
+        let (path, size) = (out::plain(&it.path), out::size(it.dropped));
+        return Err(Fail::new(format!(
+            "the cache has not stored {size} of {path}: free space on its disk, or see the mount's log"
+        )));
+    }
     let unreadable: u64 = all.iter().map(|it| it.unreadable).sum();
     match all.iter().find_map(|it| it.first_error.as_deref()).map(out::plain) {
         Some(first) => Err(Fail::new(format!("{first}; {unreadable} in all were not read"))),

@@ -23,6 +23,7 @@ pub(crate) const METRICS: &[Metric<Sample>] = metrics! {
     Counter mount_retries [] "Calls to masters that were repeated." |now| one(now.client.retries);
     Counter mount_read_bytes [] "Bytes read from chunkservers." |now| one(now.client.read_bytes);
     Counter mount_cache_read_bytes [] "Bytes read from the cache on the local disk." |now| one(now.client.cache_read_bytes);
+    Counter mount_cache_dropped_bytes [] "Bytes that this cache did not store, because its disk was full, slow or failing." |now| one(now.client.cache_dropped_bytes);
     Counter mount_written_bytes [] "Bytes written to chunks, without copies and parity." |now| one(now.client.written_bytes);
     Counter mount_corrupt_reads [] "Reads that met a damaged replica." |now| one(now.client.corrupt_reads);
     Counter mount_failed_writebacks [] "Write-backs that failed." |now| one(now.client.failed_writebacks);

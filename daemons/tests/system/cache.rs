@@ -43,6 +43,12 @@ fn a_warm_cache_serves_the_next_mount_and_damage_to_it_is_harmless() {
     assert!(read("damaged", &|| blocks().write_all_at(&noise(3, 2 << 20), 5_000).unwrap()) > 0);
     assert!(read("emptied", &|| blocks().set_len(0).unwrap()) >= 3 << 20);
     read("deleted", &|| fs::remove_dir_all(&cache).unwrap());
+
+    fs::create_dir(&cache).unwrap();
+    std::os::unix::fs::symlink("/dev/full", cache.join("mooseng-cache.blocks")).unwrap();
+    let mount = cluster.mount_with("full", &["-o", &option, &cluster.masters_flag()]);
+    let warm = cluster.command("mooseng").arg("warm").arg(mount.path("set")).output().unwrap();
+    assert!(!warm.status.success() && text(&warm.stderr).contains("free space on its disk"));
 }
 
 #[test]

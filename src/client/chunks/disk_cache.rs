@@ -65,6 +65,8 @@ pub struct DiskCache {
     pub bytes_max: u64,
     /// Bytes that were found.
     pub read_bytes: AtomicU64,
+    /// Bytes that were not stored, because the disk was full, slow or failing.
+    pub dropped_bytes: AtomicU64,
     blocks: Arc<dyn DiskFile>,
     keys: Arc<dyn DiskFile>,
     slots: Mutex<Slots>,
@@ -98,6 +100,7 @@ impl DiskCache {
             cluster,
             bytes_max,
             read_bytes: AtomicU64::new(0),
+            dropped_bytes: AtomicU64::new(0),
             blocks,
             keys,
             slots: Mutex::new(Slots { keys: known, by_key, ..Slots::default() }),
@@ -123,10 +126,15 @@ impl DiskCache {
 
     /// Begins to store whole blocks of one segment, which follow each other from `low` on.
     pub async fn put(self: &Arc<Self>, key: Key, low: u64, parts: Vec<Bytes>) {
-        let Some(permit) = self.in_time(self.calls.clone().acquire_owned()).await else { return };
+        let bytes = parts.iter().map(|part| part.len() as u64).sum();
+        let Some(permit) = self.in_time(self.calls.clone().acquire_owned()).await else {
+            self.dropped_bytes.fetch_add(bytes, Ordering::Relaxed);
+            return;
+        };
         let ((slot, is_new), me) = (self.slot_for(key), self.clone());
         seam::spawn(seam::blocking(move || {
             if let Err(error) = me.write((slot, is_new), &key, low, &parts) {
+                me.dropped_bytes.fetch_add(bytes, Ordering::Relaxed);
                 me.warn(&error);
             }
             drop(permit);
