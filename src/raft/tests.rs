@@ -244,7 +244,7 @@ async fn join_group(first: &Running, home: &mut Home) -> Running {
     home.address = probe.local_addr().expect("an address").to_string();
     drop(probe);
     let masters = [first.address.clone()];
-    let request = pb::JoinRequest {
+    let mut request = pb::JoinRequest {
         cluster: CLUSTER.bytes(),
         incarnation: home.incarnation.bytes(),
         address: home.address.clone(),
@@ -253,7 +253,7 @@ async fn join_group(first: &Running, home: &mut Home) -> Running {
     let Joined { node, cluster, .. } = join(
         &Pool::new(Identity { node: 0, ..home.identity() }, home.limits.clone()),
         &masters,
-        &request,
+        &mut request,
         &home.limits,
     )
     .await
