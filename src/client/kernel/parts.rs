@@ -53,7 +53,8 @@ impl Parts {
 
     fn failure_before(&self, ino: InodeId, off: u64) -> Option<Errno> {
         let (file, failed, errno, at) = self.0.lock().failed?;
-        (file == ino && failed < off && now().since(at) < BEGUN_WITHIN).then_some(errno)
+        let follows = file == ino && failed < off && now().since(at) < BEGUN_WITHIN;
+        crate::guard!(APPEND_GOES_ON_AFTER_FAILED_PART, follows).then_some(errno)
     }
 }
 

@@ -21,6 +21,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "the two parts into which the kernel has split a record are committed apart";
     APPEND_PARTS_IN_ANY_ORDER in [appended_parts 4]:
         "the parts of an asynchronous append are written as they come";
+    APPEND_GOES_ON_AFTER_FAILED_PART in [appended_parts 4]:
+        "a part of an asynchronous append is written although its predecessor has failed";
     FLOATING_BYTES_STAY_IN_PAGES in [appends_meet 20]:
         "the kernel keeps an append in its pages, where the masters may not put it";
     READ_ENDS_BEFORE_OWN_APPEND in [appends_meet 4]:

@@ -1,17 +1,20 @@
 //! Programs on two mounts take turns with long asynchronous appends, whose parts reach the mount in any order. In between
 //! they append in one piece, truncate the file, and ask for its size, so that the kernel's size is often outdated.
 //!
-//! Checked: the file has all bytes in order (O3). Not checked: faults, and appends of both mounts at once.
+//! Checked: the file has all bytes in order, and no part follows one that has failed (O3). Not checked: faults, and appends
+//! of both mounts at once.
 
 use super::{content, kernel_of};
 use crate::failure::violation;
 use crate::harness::Scenario;
-use crate::kernel::{Kernel, O_APPEND, O_CREAT, O_WRONLY};
+use crate::kernel::{Fd, Kernel, O_APPEND, O_CREAT, O_WRONLY, Process};
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::calm;
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::stats;
+use mooseng::errno::Errno;
+use mooseng::limits::FILE_BYTES_MAX;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,11 +68,26 @@ async fn append(machine: Machine, seed: u64) -> [Arc<Kernel>; 2] {
             }
         }
     }
-    for (program, _) in programs {
+    for (program, fd) in programs {
+        fail_first_part(&program, fd).await;
+        calm(program.ftruncate(fd, expected.len() as u64).await);
         program.exit().await;
     }
     if content(&kernels[0], PATH).await != expected {
         violation("O3", "the file does not have the appended bytes in their order".to_owned());
     }
     kernels
+}
+
+/// Appends so near the largest size of a file that only the second of two parts would fit.
+async fn fail_first_part(program: &Process, fd: Fd) {
+    let before = FILE_BYTES_MAX - 100;
+    calm(program.ftruncate(fd, before).await);
+    let outcome = program.append_parts(fd, &vec![1; PART_BYTES + 50], PART_BYTES).await;
+    calm(program.fsync(fd).await);
+    let size = calm(program.fstat(fd).await).size;
+    // An old kernel may first fill the last page.
+    if outcome != Err(Errno::EFBIG) || ![before, FILE_BYTES_MAX].contains(&size) {
+        violation("O3", format!("an append at {before} gives {outcome:?} and the size {size}"));
+    }
 }
