@@ -1,6 +1,7 @@
 //! The cache on a mount's local disk.
 
 use crate::common::cluster::{Cluster, Options};
+use crate::common::image::Image;
 use crate::common::{json, need_fuse, noise, one_line, text, turn};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -44,11 +45,12 @@ fn a_warm_cache_serves_the_next_mount_and_damage_to_it_is_harmless() {
     assert!(read("emptied", &|| blocks().set_len(0).unwrap()) >= 3 << 20);
     read("deleted", &|| fs::remove_dir_all(&cache).unwrap());
 
-    fs::create_dir(&cache).unwrap();
-    std::os::unix::fs::symlink("/dev/full", cache.join("mooseng-cache.blocks")).unwrap();
+    let image = Image::mount(&cache, 16 << 20);
     let mount = cluster.mount_with("full", &["-o", &option, &cluster.masters_flag()]);
+    image.fill();
     let warm = cluster.command("mooseng").arg("warm").arg(mount.path("set")).output().unwrap();
     assert!(!warm.status.success() && text(&warm.stderr).contains("free space on its disk"));
+    mount.unmount();
 }
 
 #[test]
