@@ -138,6 +138,8 @@ impl Cluster {
         let disk = SimDisk::new(&name, self.master_bytes, world.options.seed);
         let (cluster, options) = (self.clone(), world.options.clone());
         let start = move |context: NodeContext| {
+            // The machine counts as up before `main` runs, and the Raft node of its previous process may seem to lead.
+            cluster.masters.lock().remove(&context.name);
             let (cluster, options) = (cluster.clone(), options.clone());
             let main = async move {
                 if let Err(error) = cluster.master(&context, number, &options).await {
@@ -199,8 +201,6 @@ impl Cluster {
         number: u32,
         options: &Options,
     ) -> Result<(), String> {
-        // The Raft node of the machine's previous process has ended.
-        self.masters.lock().remove(&context.name);
         let (disk, limits) = (context.disks[0].clone(), self.limits(&context.name, options));
         let text = |error: &dyn std::fmt::Display| error.to_string();
         self.survivors.obey_restore(&context.name, &disk, &limits);
