@@ -18,6 +18,8 @@ use std::time::Duration;
 const DROPPED_WITHIN: Duration = Duration::from_secs(5);
 /// Longest wait of a read for the mount's next shares.
 const SHARES_BACK_WITHIN: Duration = Duration::from_secs(3);
+/// How long a repeated read waits for the rest of a record before it fails, which its program sees.
+const REPETITION_WAITS: Duration = Duration::from_millis(100);
 
 /// How the kernel requests a write.
 #[derive(Clone, Copy, Debug)]
@@ -167,12 +169,14 @@ impl Frontend {
                 state.floats() && state.file().uncommitted.is_unfinished()
             })
         };
-        let makes_way = |races: &mut Races| races.makes_way(bytes, call.caller.thread);
         // Only the reads of a file whose appends the kernel splits pay for a timer.
         let is_split = self.view.races(call.ino, |races| races.has_split()) == Some(true);
         if !crate::guard!(READ_TEARS_RECORD, is_split) {
             return std::future::pending().await;
         }
+        let overdue = now() + REPETITION_WAITS;
+        let makes_way =
+            |races: &mut Races| races.makes_way(bytes, call.caller.thread, now() >= overdue);
         while !(is_unfinished() && self.view.races(call.ino, makes_way) == Some(true)) {
             tokio::time::sleep(TRIED_EVERY * 20).await;
         }

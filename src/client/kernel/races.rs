@@ -398,13 +398,14 @@ impl Races {
     }
 
     /// Whether a read must fail because it may have locked a page for the rest of an append, whose length is not known. The kernel
-    /// repeats a read only once. But a record must not tear, so the repetition fails too if it asks for a later page.
-    pub fn makes_way(&mut self, bytes: &Range<u64>, thread: u32) -> bool {
+    /// repeats a read only once. But a record must not tear, so the repetition fails too if it asks for a later page, or if it
+    /// `is_overdue`: then it has probably locked the page again before the writer.
+    pub fn makes_way(&mut self, bytes: &Range<u64>, thread: u32, is_overdue: bool) -> bool {
         let (off, refused) = &mut self.continued;
         let read = (thread, bytes.start.max(*off));
         let is_first = bytes.end > *off && !refused.contains(&read);
         refused.extend(is_first.then_some(read));
-        is_first
+        is_first || (is_overdue && bytes.end > *off)
     }
 
     /// A request for these bytes begins to wait. Returns its number.
@@ -463,6 +464,16 @@ mod tests {
         let arrival = Arrival { thread, at: ms(at_ms) };
         races.sees(arrival, false);
         arrival
+    }
+
+    #[test]
+    fn a_repeated_read_makes_way_for_the_rest_of_a_record_when_it_is_overdue() {
+        let (mut races, next) = (Races::new((100, 100)), 4096..8192);
+        races.continues(next.start);
+        assert!(races.makes_way(&next, 7, false));
+        assert!(!races.makes_way(&next, 7, false));
+        assert!(races.makes_way(&next, 7, true));
+        assert!(!races.makes_way(&PAGE, 7, true));
     }
 
     #[test]
