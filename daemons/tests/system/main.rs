@@ -14,6 +14,7 @@ mod conformance;
 mod content;
 mod dev;
 mod faults;
+mod generated;
 mod kernel;
 mod leases;
 mod listings;

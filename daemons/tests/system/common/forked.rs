@@ -1,7 +1,7 @@
 //! Child processes that a test forks, to check which locks a process inherits and which are released when it exits.
 
 use super::{text, turn, until};
-use rustix::process::{Pid, Signal, WaitOptions};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, WaitOptions};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{Command, Stdio};
@@ -51,6 +51,11 @@ impl Forked {
 
     pub fn signal(&self, signal: Signal) {
         rustix::process::kill_process(self.0, signal).unwrap();
+    }
+
+    pub fn has_ended(&self) -> bool {
+        let only_look = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        rustix::process::waitid(WaitId::Pid(self.0), only_look).unwrap().is_some()
     }
 
     /// Waits for the end of the program, at most this number of seconds. Returns 0, the errno of the call that failed,
