@@ -91,14 +91,15 @@ pub struct ReplicaKey {
 pub const ROOT: InodeId = InodeId(1);
 
 impl InodeId {
-    /// The bit of the numbers that a mount gives to `.snapshots` and all below it. No id of the masters has it.
-    pub const PAST_BIT: u64 = 1 << 63;
+    /// Marks the numbers that a mount gives to `.snapshots` and all below it. They stay below 2^53, because some programs keep
+    /// inode numbers as floats. Bit 52 alone would also mark the ids of epoch 4,096, but no epoch gives 2^39 ids.
+    pub const PAST_BITS: u64 = 1 << 52 | 1 << 39;
     /// The bits of the id that such a number keeps.
-    pub const KEPT_IN_PAST: u64 = (1 << 40) - 1;
+    pub const KEPT_IN_PAST: u64 = (1 << 31) - 1;
 
-    /// Whether a mount has given this number to `.snapshots`, or to an inode below it.
+    /// Whether a mount has given this number to `.snapshots`, or to an inode below it. Mounts of version 0.3.0 set bit 63.
     pub fn is_past(self) -> bool {
-        self.0 & InodeId::PAST_BIT != 0
+        self.0 & (u64::MAX << 53 | InodeId::PAST_BITS) == InodeId::PAST_BITS || self.0 >> 63 == 1
     }
 }
 

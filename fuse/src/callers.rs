@@ -16,11 +16,11 @@ static HAS_OUR_NUMBERS: LazyLock<bool> = LazyLock::new(|| {
 });
 
 /// The path of a file about a thread. `None` if the thread is outside this process's PID namespace.
-fn path(thread: u32, name: &str) -> Option<String> {
+pub(crate) fn path(thread: u32, name: &str) -> Option<String> {
     (thread != 0 && *HAS_OUR_NUMBERS).then(|| format!("/proc/{thread}/{name}"))
 }
 
-fn read(thread: u32, name: &str) -> Option<String> {
+pub(crate) fn read(thread: u32, name: &str) -> Option<String> {
     std::fs::read(path(thread, name)?).ok().map(text)
 }
 
@@ -41,6 +41,11 @@ fn set(status: &str, name: &str) -> Option<u64> {
 /// The name of the thread's program; `None` if this process cannot see the thread.
 pub(crate) fn program(thread: u32) -> Option<String> {
     Some(read(thread, "comm")?.trim_end().to_owned())
+}
+
+/// The thread's umask; `None` if this process cannot see the thread.
+pub(crate) fn umask(thread: u32) -> Option<u32> {
+    u32::from_str_radix(field(&read(thread, "status")?, "Umask:")?, 8).ok()
 }
 
 /// Whether the thread has a capability for this mount.

@@ -7,9 +7,10 @@ use crate::locks::KernelLock;
 use crate::shared::{Shared, attr, attr_with_birth, created, done, entry, opened, pieces};
 use bytes::Bytes;
 use fuser::*;
-use mooseng::client::kernel::{Call, Caller, Request as Kind};
+use mooseng::client::kernel::{Call, Caller, Request as Kind, is_always_asked};
 use mooseng::client::{Handle, NewFile, NewNode, with_umask};
 use mooseng::pb::FileKind;
+use mooseng::posix::SNAPSHOTS_DIR;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -64,6 +65,9 @@ impl Filesystem for MooseFilesystem {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let call = self.begin(request, parent, Kind::Lookup);
+        if name == SNAPSHOTS_DIR && !call.ino.is_past() {
+            return self.look_up_snapshots(call, request.gid().unwrap_or(u32::MAX), reply);
+        }
         if let Some(outcome) = self.shared.frontend.lookup_cached(call, name.as_bytes()) {
             self.inline();
             return entry(reply, outcome);
@@ -79,7 +83,12 @@ impl Filesystem for MooseFilesystem {
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        self.get_attributes(self.begin(request, ino, Kind::Getattr), fh, (reply, attr));
+        let call = self.begin(request, ino, Kind::Getattr);
+        let known = || self.shared.client.known_attr(call.ino);
+        if call.ino.is_past() && known().is_none_or(|it| is_always_asked(&it)) && fh.is_none() {
+            return self.get_past_attributes(call, reply);
+        }
+        self.get_attributes(call, fh, (reply, attr));
     }
 
     /// The kernel sends this in place of getattr if a program wants a time of birth that the kernel has not cached.
@@ -478,6 +487,7 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyEmpty,
     ) {
         let call = self.begin(request, ino, Kind::Setxattr);
+        self.shared.frontend.sees_xattr(call.ino, name.as_bytes());
         self.set_xattr(call, name, value, flags, reply);
     }
 
@@ -490,6 +500,7 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyXattr,
     ) {
         let call = self.begin(request, ino, Kind::Getxattr);
+        self.shared.frontend.sees_xattr(call.ino, name.as_bytes());
         self.get_xattr(call, name, size, reply);
     }
 

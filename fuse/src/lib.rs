@@ -14,6 +14,7 @@ mod callers;
 mod content;
 mod convert;
 mod filesystem;
+mod history;
 mod init;
 mod listing;
 mod locks;

@@ -5,7 +5,7 @@ use crate::convert::{errno, file_attr, file_type};
 use crate::filesystem::MooseFilesystem;
 use crate::shared::Shared;
 use fuser::*;
-use mooseng::client::kernel::{Call, OpenedDir};
+use mooseng::client::kernel::{Call, OpenedDir, is_always_asked};
 use mooseng::client::{ListedEntry, OpenDir};
 use mooseng::errno::Errno as Failure;
 use mooseng::pb::Attr;
@@ -41,7 +41,9 @@ impl ListReply for ReplyDirectoryPlus {
         let (child, name) = (ino.0, OsStr::from_bytes(&entry.name));
         // The client lists `.` and `..` without attributes. The kernel uses only their name, inode number and type.
         let bare = Attr { inode: child, kind: entry.kind.into(), ..Attr::default() };
-        let attr = file_attr(&entry.attr.unwrap_or(bare));
+        let attr = entry.attr.unwrap_or(bare);
+        let (ttl, attr) =
+            (if is_always_asked(&attr) { Duration::ZERO } else { ttl }, file_attr(&attr));
         self.add(INodeNo(child), entry.offset, name, &ttl, &attr, Generation(0))
     }
 

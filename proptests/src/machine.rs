@@ -193,7 +193,8 @@ impl Machine {
     }
 
     fn query(&self, query: Query) -> Result<pb::QueryResult, Errno> {
-        let query = pb::Query { query: Some(query), by_root: false, snapshot: self.snapshot };
+        let query =
+            pb::Query { query: Some(query), by_root: false, snapshot: self.snapshot, viewer: None };
         let result = self.answer(&query).expect("tables");
         Errno::check(result.errno).map(|()| result)
     }

@@ -108,6 +108,8 @@ impl State<'_> {
             (Op::Create(_) | Op::Unlink(_) | Op::Rmdir(_) | Op::Rename(_), _) => Ok(()),
             (Op::Pin(_) | Op::Unpin(_) | Op::Lock(_) | Op::Unlock(_), _) => Ok(()),
             (Op::SetLocks(_) | Op::Reserve(_), _) => Ok(()),
+            // The operation checks the grant itself, because its inode may be gone for all others.
+            (Op::Discard(_), _) => Ok(()),
             (Op::Hold(_), User::Mapped(_)) | (Op::Release(_) | Op::MakeVolume(_), _) => Ok(()),
             (Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_), _) => Ok(()),
         }?)

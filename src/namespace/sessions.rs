@@ -310,6 +310,7 @@ impl State<'_> {
             op::Op::Unlock(op) => self.unlock(id, op),
             op::Op::SetLocks(op) => self.set_locks(id, op),
             op::Op::Reserve(op) => self.reserve(op),
+            op::Op::Discard(it) => self.discard(it, session.grant.unwrap_or_default(), op.by_root),
             op::Op::Hold(op) => self.hold(op),
             op::Op::Release(op) => self.release(op),
             op::Op::MakeVolume(op) => self.make_volume(op),

@@ -217,7 +217,7 @@ impl Rig {
     }
 
     pub fn query(&self, query: Query) -> QueryResult {
-        let query = pb::Query { query: Some(query), by_root: false, snapshot: None };
+        let query = pb::Query { query: Some(query), by_root: false, snapshot: None, viewer: None };
         super::query(self.ns.db(), &query).unwrap()
     }
 

@@ -24,6 +24,10 @@ pub const OPEN_CHUNKS_MAX: usize = 32;
 pub const TIME_AHEAD_NS_MAX: i64 = 5_000_000_000;
 /// The name under which a directory shows its snapshots.
 pub const SNAPSHOTS_DIR: &str = ".snapshots";
+/// A second name of the same, which a real entry [`SNAPSHOTS_DIR`] does not hide. Only here can the trash be purged.
+pub const HISTORY_DIR: &str = ".mooseng-snapshots";
+/// The link count of that directory while it has no entries.
+pub(crate) const NLINK_OF_EMPTY: u32 = 2;
 /// With a time in nanoseconds since 1970: the extended attribute of that directory that names the newest snapshot up to then.
 pub const SNAPSHOT_BEFORE: &str = "mooseng.before.";
 /// The extended attribute with three numbers for an inode and all below it: their sizes, their stored bytes, and their count.

@@ -55,6 +55,7 @@ pub fn caused(op: &Op, result: &OpResult, index: LogIndex) -> impl Iterator<Item
         | Op::Unpin(_)
         | Op::AllocInodes(_)
         | Op::Reserve(_)
+        | Op::Discard(_)
         | Op::SealOwn(_)
         | Op::Rewrite(_)
         | Op::Refused(_)

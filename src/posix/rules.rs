@@ -66,3 +66,8 @@ pub const RULES_QUOTAS: u32 = 13;
 /// From these rules on, synced writes can go through the log, a client can rewrite ranges, and a larger file may have more
 /// extents.
 pub const RULES_REWRITES: u32 = 14;
+
+/// From these rules on, a name in the trash records the closed directories of its path.
+pub const RULES_CLOSED_PATHS: u32 = 15;
+/// From these rules on, the owner of an inode can take its names out of the trash.
+pub const RULES_DISCARD: u32 = 15;

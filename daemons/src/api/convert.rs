@@ -51,7 +51,7 @@ pub(super) fn tree(top: &Path, class: u32) -> Result<u64, Fail> {
     let Some((path, error)) = first else { return Ok(files) };
     let remedy = match Errno::from_io_error(&error) {
         Some(Errno::OPNOTSUPP) => "upgrade all masters",
-        Some(Errno::PERM) => "upgrade the mount, or repeat the command as root",
+        Some(Errno::PERM) => "repeat the command as their owner or as root, or upgrade the mount",
         _ => "repeat the command as a user who may write them",
     };
     let path = path.display();

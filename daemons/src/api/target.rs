@@ -212,6 +212,10 @@ impl Target {
                  add some, or choose a narrower class",
                 data + parity
             ))),
+            Err(Errno::PERM) => Err(failed(
+                path,
+                "only the owner or root may choose this class: ask them, or use a directory of your own",
+            )),
             set => set.map_err(|error| failed(path, error)),
         }
     }

@@ -94,7 +94,7 @@ pub(super) fn queries() -> pb::QueryRequest {
     ];
     let queries = all
         .into_iter()
-        .map(|query| pb::Query { query: Some(query), by_root: false, snapshot: None })
+        .map(|query| pb::Query { query: Some(query), by_root: false, snapshot: None, viewer: None })
         .collect();
     pb::QueryRequest { queries, ..Default::default() }
 }

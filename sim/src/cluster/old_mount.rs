@@ -141,6 +141,7 @@ impl OldMount {
             query: Some(Question::Lookup(query)),
             by_root: false,
             snapshot: None,
+            viewer: None,
         }];
         // Mounts of this version send no session id with a query.
         let request = pb::QueryRequest { session: 0, queries, ..Default::default() };

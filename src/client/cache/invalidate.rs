@@ -30,6 +30,7 @@ impl Cache {
             | op::Op::Unpin(_)
             | op::Op::AllocInodes(_)
             | op::Op::Reserve(_)
+            | op::Op::Discard(_)
             | op::Op::SealOwn(_)
             | op::Op::Rewrite(_)
             | op::Op::Refused(_)

@@ -1,6 +1,6 @@
 //! Names and attributes, which the kernel caches for a while.
 
-use super::{Call, Frontend, Request, export};
+use super::{Call, Frontend, Request, export, is_always_asked};
 use crate::client::{Attempt, Handle, NewNode, SetAttr};
 use crate::errno::Errno;
 use crate::ids::InodeId;
@@ -20,7 +20,11 @@ impl Cacheable {
     /// How long the kernel may cache the attributes in the answer to a name. There it keeps the ACLs that it has cached,
     /// and it drops them only when it asks for attributes by themselves (rule Z3).
     pub fn ttl_beside_name(&self) -> Duration {
-        if self.attr.has_acl.is_some() { Duration::ZERO } else { self.ttl }
+        if self.attr.has_acl.is_some() || is_always_asked(&self.attr) {
+            Duration::ZERO
+        } else {
+            self.ttl
+        }
     }
 }
 
@@ -178,6 +182,7 @@ impl Frontend {
         let _locked = self.revoker.lock(parent, true);
         self.pages.drop_listing(parent).await;
         let mut made = self.client.link(call.ino, parent, name).await;
+        made = made.map_err(|error| self.or_repeat(call, parent, error));
         self.make_way(made.as_mut().ok()).await;
         self.pages.upset(call.ino, call.caller.thread).await;
         self.entry(call, (parent, name), made)
@@ -230,7 +235,7 @@ impl Frontend {
         if renamed.is_ok() {
             self.carry_promises(&(call.ino, name), &new, flags & libc::RENAME_EXCHANGE != 0);
         }
-        self.settle(call, renamed)
+        self.settle(call, renamed.map_err(|error| self.or_repeat(call, new.0, error)))
     }
 
     /// Fails with ESTALE if the call may have reached its inode by a name that the kernel has not dropped yet, so that
@@ -272,6 +277,9 @@ impl Frontend {
             self.names(ino);
         }
         self.view.answers_question(ino, &attr, call.asked, call.arrival());
-        Cacheable { attr, ttl: self.ttl_of(call, name, &attr) }
+        let is_fleeting =
+            if name.is_some() { self.is_virtual(&attr) } else { is_always_asked(&attr) };
+        let ttl = if is_fleeting { Duration::ZERO } else { self.ttl_of(call, name, &attr) };
+        Cacheable { attr: self.as_seen(call, attr), ttl }
     }
 }

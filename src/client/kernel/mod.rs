@@ -22,6 +22,7 @@ mod ranges;
 mod requests;
 mod revoking;
 mod sizes;
+mod snapshots;
 mod unapplied;
 mod view;
 pub mod xattrs;
@@ -34,6 +35,7 @@ pub use entries::Cacheable;
 pub use listing::OpenedDir;
 pub use opening::Opened;
 pub use requests::{Counters, Request};
+pub use snapshots::{Seeker, is_always_asked};
 
 use crate::client::Client;
 use crate::client::cache::file::Opens;
@@ -89,6 +91,7 @@ pub struct Frontend {
     revoker: Arc<Revoker>,
     pages: Arc<OpenPages>,
     callers: Callers,
+    claims: snapshots::Claims,
     directories: Directories,
     parts: parts::Parts,
     warned: hazards::Warned,
@@ -112,6 +115,7 @@ impl Frontend {
             view,
             revoker,
             callers: Callers::default(),
+            claims: snapshots::Claims::default(),
             directories: Directories::default(),
             parts: parts::Parts::default(),
             warned: hazards::Warned::default(),
@@ -141,6 +145,7 @@ impl Frontend {
     /// The kernel returns `lookups` of the answers that have named an inode. It may keep the inode all the same.
     pub fn forget(&self, ino: InodeId, lookups: u64) {
         self.counters.count(Request::Forget);
+        self.end_claims(ino);
         self.view.forget(ino, lookups, |ino| self.opens(ino).any());
     }
 

@@ -96,14 +96,20 @@ impl Masters {
 
     /// Whether the present task may search these directories, and has the `wanted` permissions there. The kernel does not know them.
     pub fn may_enter(&self, dirs: &[Guarded], wanted: u32) -> bool {
-        let Ok((caller, groups_of)) = CALLER.try_with(|found| *found) else { return true };
-        let (uid, groups) = match self.grant().user(caller.user == 0) {
-            _ if dirs.is_empty() => return true,
-            Some(user) => (user.uid, vec![user.gid]),
-            None if caller.user == 0 => return true,
-            None => (caller.user, groups_of(caller).unwrap_or_default()),
+        let allows = |(uid, groups): (u32, Vec<u32>)| {
+            dirs.iter().all(|dir| may_enter(dir, uid, &groups, wanted))
         };
-        dirs.iter().all(|dir| may_enter(dir, uid, &groups, wanted))
+        dirs.is_empty() || self.ordinary_caller().is_none_or(allows)
+    }
+
+    /// The user that the present task counts as, with the groups that can be found. `None` for a root that is not squashed.
+    pub fn ordinary_caller(&self) -> Option<(u32, Vec<u32>)> {
+        let (caller, groups_of) = CALLER.try_with(|found| *found).ok()?;
+        match self.grant().user(caller.user == 0) {
+            Some(user) => Some((user.uid, vec![user.gid])),
+            None if caller.user == 0 => None,
+            None => Some((caller.user, groups_of(caller).unwrap_or_default())),
+        }
     }
 
     /// Whether the export certainly allows the operation, so that the client may answer it early.

@@ -181,7 +181,8 @@ impl Queries {
         let place = self.places.clone().acquire_owned().await.map_err(|_| Errno::EIO)?;
         let (done, answer) = oneshot::channel();
         let (by_root, snapshot) = (self.masters.is_squashed_root(), past.map(|past| past.snapshot));
-        let query = pb::Query { query: Some(query), by_root, snapshot };
+        let viewer = past.and_then(|past| self.views.viewer(past));
+        let query = pb::Query { query: Some(query), by_root, snapshot, viewer };
         let begin = {
             let mut state = self.state(to);
             state.waiting.push_back(Waiting { query, age, done, _place: place });

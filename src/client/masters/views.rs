@@ -2,7 +2,8 @@
 //! ones (rule X5).
 //!
 //! A *view* is a snapshot, entered by one directory's `.snapshots`. Each has its own numbers, so no directory has two paths in
-//! the kernel. A number has [`InodeId::PAST_BIT`], that of its view, and the low bits of the masters' id.
+//! the kernel. The trash has a view for each user, because the masters show each user other names. A number has
+//! [`InodeId::PAST_BITS`], the number of its view, and the low bits of the masters' id.
 
 use crate::errno::Errno;
 use crate::ids::InodeId;
@@ -16,6 +17,8 @@ use std::sync::Arc;
 /// So many bits of an id are part of the number. The others are part of the view.
 const LOW_BITS: u32 = LOW.count_ones();
 const LOW: u64 = InodeId::KEPT_IN_PAST;
+/// So many bits of a view's number lie below the lower one of [`InodeId::PAST_BITS`].
+const SPLIT: u32 = InodeId::PAST_BITS.trailing_zeros() - LOW_BITS;
 /// Most views. The kernel does not tell when it needs one no more, so they stay until the unmount.
 const VIEWS_MAX: usize = 1 << 20;
 
@@ -28,6 +31,10 @@ pub struct Past {
     top: u64,
     /// The masters' id.
     pub inode: u64,
+    /// Whether the way has led through [`HISTORY_DIR`](crate::posix::HISTORY_DIR) in place of `.snapshots`.
+    pub by_second_name: bool,
+    /// The number of the user who has entered the trash; 0 for root, and in snapshots.
+    user: usize,
 }
 
 #[derive(Default)]
@@ -37,6 +44,8 @@ struct State {
     numbers: BTreeMap<Past, u64>,
     /// For the top directory of a view: those above it at that time that not all users could search.
     above: BTreeMap<InodeId, Arc<[Guarded]>>,
+    /// Those who have entered a trash, each with its groups. The first one has the number 1.
+    users: Vec<(u32, Vec<u32>)>,
 }
 
 /// The views of one mount.
@@ -46,14 +55,33 @@ pub struct Views(Mutex<State>);
 impl Views {
     /// What a number stands for. ESTALE if this mount has not given it.
     pub fn past(&self, id: InodeId) -> Result<Past, Errno> {
-        let number = (id.get() & !InodeId::PAST_BIT) >> LOW_BITS;
+        let bits = (id.get() ^ InodeId::PAST_BITS) >> LOW_BITS;
+        let number = ((bits >> (SPLIT + 1)) << SPLIT) | (bits % (1 << SPLIT));
         let view = self.0.lock().views.get(number as usize).copied().ok_or(Errno::ESTALE)?;
         Ok(Past { inode: view.inode | (id.get() & LOW), ..view })
     }
 
     /// The number of the directory's `.snapshots`.
-    pub fn snapshots_in(&self, dir: u64) -> Result<u64, Errno> {
-        self.number(Past { snapshot: 0, top: 0, inode: dir })
+    pub fn snapshots_in(&self, dir: u64, by_second_name: bool) -> Result<u64, Errno> {
+        self.number(Past { snapshot: 0, top: 0, inode: dir, by_second_name, user: 0 })
+    }
+
+    /// The number of the top of a trash for a user with these groups.
+    pub fn for_user(&self, top: Past, user: (u32, Vec<u32>)) -> Result<InodeId, Errno> {
+        let users = |State { users, .. }: &mut State| {
+            1 + users.iter().position(|known| *known == user).unwrap_or_else(|| {
+                users.push(user.clone());
+                users.len() - 1
+            })
+        };
+        let user = users(&mut self.0.lock());
+        self.number(Past { user, ..top }).map(InodeId)
+    }
+
+    /// The user for whom the masters must answer about this inode.
+    pub fn viewer(&self, past: Past) -> Option<pb::Viewer> {
+        let (uid, groups) = self.0.lock().users.get(past.user.checked_sub(1)?)?.clone();
+        Some(pb::Viewer { uid, groups, top: past.top })
     }
 
     /// Whether this is a directory `.snapshots`.
@@ -82,7 +110,8 @@ impl Views {
                 *new.insert(views.len() as u64 - 1)
             }
         };
-        Ok(InodeId::PAST_BIT | number << LOW_BITS | (past.inode & LOW))
+        let bits = ((number >> SPLIT) << (SPLIT + 1)) | (number % (1 << SPLIT));
+        Ok(InodeId::PAST_BITS | bits << LOW_BITS | (past.inode & LOW))
     }
 
     /// Gives a query about an inode of a snapshot the masters' id, and returns what its number has stood for.
@@ -110,7 +139,7 @@ impl Views {
         let found = result.snapshot.ok_or(Errno::ESTALE)?;
         // An inode that the answer has found in a snapshot. In `.snapshots` that is the top of another view.
         let below = |snapshot, inode| match asked.snapshot {
-            0 if snapshot != 0 => self.number(Past { snapshot, top: inode, inode }),
+            0 if snapshot != 0 => self.number(Past { snapshot, top: inode, inode, ..asked }),
             _ => self.number(Past { inode, ..asked }),
         };
         let renumbered =
@@ -140,12 +169,31 @@ impl Views {
                 }
                 page.parent = match asked.snapshot {
                     0 => asked.inode,
-                    _ if asked.inode == asked.top => self.snapshots_in(asked.top)?,
+                    _ if asked.inode == asked.top => {
+                        self.snapshots_in(asked.top, asked.by_second_name)?
+                    }
                     _ => below(0, page.parent)?,
                 };
             }
             _ => {}
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_exact_as_floats_and_differ_from_the_ids_of_all_epochs() {
+        let views = Views::default();
+        for dir in (0..2_000).map(|nth| (nth << 40) + LOW - nth) {
+            let id = InodeId(views.snapshots_in(dir, false).unwrap());
+            assert!(id.is_past() && id.get() < 1 << 53);
+            assert_eq!(views.past(id).unwrap().inode, dir);
+        }
+        const { assert!(LOW_BITS + 1 + VIEWS_MAX.ilog2() == 52) };
+        assert!((0..1 << 16).all(|epoch| !InodeId((epoch << 40) + (1 << 38)).is_past()));
     }
 }

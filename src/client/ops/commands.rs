@@ -6,7 +6,7 @@ use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::admin_call::Call;
 use crate::posix::RULES_ACCESS;
-use crate::posix::rights::{READ, WRITE};
+use crate::posix::rights::{READ, WRITE, refuse_if};
 use crate::wire::calls;
 use crate::{pb, seam};
 use prost::Message;
@@ -49,10 +49,20 @@ impl Client {
         }
     }
 
+    /// Refuses a change of the class to users who may not write the inode. The writers of a sticky directory may not harm each
+    /// other's files, so only its owner chooses how they are stored (EPERM).
+    async fn permit_class(&self, ino: InodeId) -> Result<(), Errno> {
+        self.permit(ino, WRITE).await?;
+        let Some((uid, _)) = self.masters.ordinary_caller() else { return Ok(()) };
+        let attr = self.getattr(ino).await?;
+        let is_sticky = attr.kind() == pb::FileKind::Directory && attr.mode & libc::S_ISVTX != 0;
+        refuse_if(is_sticky && attr.uid != uid, Errno::EPERM)
+    }
+
     /// Gives an inode the storage class with this number, and has the bytes converted that it has. EINVAL if there is no
     /// such class.
     pub async fn convert(&self, ino: InodeId, class: u32) -> Result<(), Errno> {
-        self.permit(ino, WRITE).await?;
+        self.permit_class(ino).await?;
         if !self.classes.knows(class) {
             self.classes.refresh(&self.queries).await?;
         }
@@ -64,7 +74,7 @@ impl Client {
     /// Gives an inode the storage class of this name. EINVAL if there is none, ERANGE if it needs more chunkservers
     /// than the cluster has.
     pub async fn set_class(&self, ino: InodeId, class: &str) -> Result<(), Errno> {
-        self.permit(ino, WRITE).await?;
+        self.permit_class(ino).await?;
         let request =
             pb::SetClassRequest { base: ino.get(), class: class.to_owned(), ..Default::default() };
         match tonic::Code::from_i32(self.command(Call::SetClass(request)).await?.code) {

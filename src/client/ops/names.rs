@@ -228,6 +228,9 @@ impl Client {
 
     /// Removes a name, but not that of a directory. A file that is open on this mount stays readable and writable.
     pub async fn unlink(&self, parent: InodeId, name: &[u8]) -> Result<(), Errno> {
+        if parent.is_past() {
+            return Box::pin(self.discard(parent, name)).await;
+        }
         self.permit_name(parent, Some(name), false).await?;
         if self.early.unlink(parent, name).is_some() {
             return Ok(());
@@ -249,6 +252,9 @@ impl Client {
 
     /// Removes an empty directory.
     pub async fn rmdir(&self, parent: InodeId, name: &[u8]) -> Result<(), Errno> {
+        if parent.is_past() {
+            return Box::pin(self.discard(parent, name)).await;
+        }
         self.permit_name(parent, Some(name), false).await?;
         if self.early.rmdir(parent, name).is_some() {
             return Ok(());

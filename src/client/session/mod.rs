@@ -339,6 +339,7 @@ impl Session {
             | op::Op::Unpin(_)
             | op::Op::AllocInodes(_)
             | op::Op::Reserve(_)
+            | op::Op::Discard(_)
             | op::Op::SealOwn(_)
             | op::Op::Refused(_)
             | op::Op::Lock(_)

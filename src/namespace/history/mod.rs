@@ -3,6 +3,7 @@
 //! A row has `since`, the newest snapshot when it was written. A row in `Past` also has `until`, the newest one when it went.
 //! Snapshot s shows a row if since < s <= until.
 
+mod closed;
 mod queries;
 mod removed;
 mod snapshots;

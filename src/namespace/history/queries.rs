@@ -1,5 +1,6 @@
 //! Answers queries about snapshots, with the permissions of their time (rule X5). No lease concerns them.
 
+use super::closed::{DEPTH_MAX, Judge};
 use super::removed;
 use super::snapshots::snapshots_of;
 use super::then::{Then, inode_then};
@@ -13,14 +14,12 @@ use crate::pb::{
     self, Attr, Grant, QueryResult, SnapshotRow, query::Query, query_result::Result as Found,
 };
 use crate::posix::rights::{is_searchable, subject};
-use crate::posix::{SNAPSHOT_BEFORE, trash};
+use crate::posix::{NLINK_OF_EMPTY, SNAPSHOT_BEFORE, trash};
 use crate::tables::{Read, TableError};
 use std::collections::BTreeSet;
 
 /// Most entries of `.snapshots` in one answer.
 const ENTRIES_MAX: usize = 1024;
-/// No path that Linux accepts has more directories.
-const DEPTH_MAX: usize = 2048;
 
 /// Answers a query that names a snapshot, for a mount with this grant.
 pub fn query_past(
@@ -48,7 +47,13 @@ fn in_snapshot(grant: &Grant, then: &Then<'_>, query: &pb::Query) -> Outcome<Que
     };
     let (inode, _) = inode_then(then, id.ok_or(Errno::EINVAL)?)?;
     if query.snapshot() == trash::SNAPSHOT && matches!(kind, Query::Lookup(_) | Query::Readdir(_)) {
-        return removed::names(grant, then, inode, (kind, query.by_root));
+        return removed::names(
+            grant,
+            then,
+            inode,
+            (kind, query.by_root),
+            &mut Judge::new(grant, query),
+        );
     }
     Ok(query_within(grant, SessionId(0), then, query)?)
 }
@@ -122,17 +127,23 @@ fn attributes(
 ) -> Outcome<Attr> {
     let (mut newest, counters) =
         (trash.map(|it| it.time_ns), read.get::<Counters>(&0)?.unwrap_or_default());
+    let mut has_entries = trash.is_some();
     for volume in volumes {
         let last = read.last_before::<Snapshots>(&(*volume, u64::MAX))?;
-        newest = newest.max(last.filter(|(key, _)| key.0 == *volume).map(|(_, row)| row.time_ns));
+        if let Some((_, last)) = last.filter(|(key, _)| key.0 == *volume) {
+            newest = newest.max(Some(last.time_ns));
+            // A directory that is missing in the newest snapshot is younger than all.
+            has_entries = has_entries
+                || settle(inode_then(&Then::new(read, last.id), InodeId(dir.inode)))?.is_ok();
+        }
     }
     let at = newest.ok_or(Errno::ESTALE)?;
     Ok(Attr {
         inode: dir.inode,
         kind: pb::FileKind::Directory.into(),
         mode: 0o555,
-        // Programs then know that the link count does not count subdirectories.
-        nlink: 1,
+        // With 1, programs know that the link count does not count subdirectories.
+        nlink: if has_entries { 1 } else { NLINK_OF_EMPTY },
         atime_ns: at,
         mtime_ns: at,
         ctime_ns: at,

@@ -1,5 +1,6 @@
 //! Shows the trash like a snapshot (rule X7). Its directories list the names that were removed from them.
 
+use super::closed::Judge;
 use super::then::{Then, inode_then};
 use crate::errno::Errno;
 use crate::ids::InodeId;
@@ -58,23 +59,24 @@ pub(super) fn names(
     then: &Then<'_>,
     dir: Inode,
     (query, by_root): (&Query, bool),
+    judge: &mut Judge,
 ) -> Outcome<QueryResult> {
     vet_query(grant, then, query, by_root)?;
     refuse_if(!dir.is_dir(), Errno::ENOTDIR)?;
     let (id, attr, removed_by) = (dir.id(), dir.attr, dir.row.removed_by);
-    // A directory that still exists may have been closed to others when it had these names.
+    // Users who may only read a directory that still exists get nothing that its writers have removed.
     if let Some(user) = grant.caller(by_root).filter(|_| dir.row.trashed == 0) {
         user.may(&dir.guarded(), WRITE)?;
     }
     let found = match query {
-        Query::Readdir(page) => Found::Readdir(list(grant, then, page, removed_by)?),
+        Query::Readdir(page) => Found::Readdir(list(grant, then, page, removed_by, judge)?),
         Query::Lookup(lookup) if lookup.name == "." => Found::Attr(attr),
         Query::Lookup(lookup) => {
             let row = trash::Entry::parse(&lookup.name).map(|asked| {
                 let row = then.get::<Trash>(&(id, asked.time_ns));
                 row.map(|row| row.filter(|row| entry(asked.time_ns, row, removed_by) == asked))
             });
-            let found = row.transpose()?.flatten().map(|row| shown(grant, then, &row));
+            let found = row.transpose()?.flatten().map(|row| shown(grant, then, (id, &row), judge));
             let Some(found) = found.transpose()?.flatten() else {
                 return Ok(QueryResult {
                     errno: Errno::ENOENT.get(),
@@ -94,7 +96,15 @@ fn entry(time_ns: u64, row: &pb::TrashRow, dir_removed_by: u32) -> trash::Entry<
 }
 
 /// The inode of a removed name. What was written to a file through its other names afterwards is not for the users of this one.
-fn shown(grant: &Grant, then: &Then<'_>, row: &pb::TrashRow) -> Outcome<Option<Attr>> {
+fn shown(
+    grant: &Grant,
+    then: &Then<'_>,
+    (dir, row): (InodeId, &pb::TrashRow),
+    judge: &mut Judge,
+) -> Outcome<Option<Attr>> {
+    if !judge.admits(then.levels(), dir.get(), &row.closed)? {
+        return Ok(None);
+    }
     let attr = inode_then(then, InodeId(row.inode))?.0.attr;
     let is_same = row.mtime_ns.is_none_or(|mtime_ns| mtime_ns == attr.mtime_ns);
     Ok((is_same && grant.covers(then, attr.volume)?).then_some(attr))
@@ -105,6 +115,7 @@ fn list(
     then: &Then<'_>,
     page: &pb::ReaddirQuery,
     removed_by: u32,
+    judge: &mut Judge,
 ) -> Outcome<pb::ReaddirResult> {
     let (dir, most) = (InodeId(page.inode), (page.limit as usize).clamp(1, ENTRIES_MAX));
     let next_cookie = newest(grant, then, dir)?.unwrap_or(0).max(crate::posix::FIRST_COOKIE) + 1;
@@ -116,7 +127,7 @@ fn list(
             break;
         }
         let ((_, cookie), row) = row?;
-        if let Some(attr) = shown(grant, then, &row)? {
+        if let Some(attr) = shown(grant, then, (dir, &row), judge)? {
             let no_xattrs = then
                 .levels()
                 .get::<Inodes>(&InodeId(row.inode))?

@@ -7,7 +7,8 @@ use crate::namespace::state::{Inode, Outcome, State};
 use crate::namespace::tables::{Counters, Expiry, Inodes, Removals, Trash, Volumes};
 use crate::namespace::volumes::outwards;
 use crate::pb::{self, History};
-use crate::posix::RULES_TRASH;
+use crate::posix::rights::refuse_if;
+use crate::posix::{RULES_DISCARD, RULES_TRASH};
 use crate::tables::{Read, TableError};
 
 /// A name is due when so many marks have followed the first one after its removal.
@@ -68,6 +69,7 @@ impl State<'_> {
             writer,
             dir_mtime_ns: dir.attr.mtime_ns,
             mtime_ns: has_others.then_some(inode.attr.mtime_ns),
+            closed: self.closed_path(dir)?,
         };
         self.db.insert::<Trash>(&(dir.id(), time_ns), &row)?;
         self.db.insert::<Removals>(&time_ns, &pb::IdRow { id: dir.attr.inode })
@@ -99,15 +101,46 @@ impl State<'_> {
                 break;
             }
             let key = (InodeId(dir.id), time_ns);
-            let id = InodeId(self.db.get::<Trash>(&key)?.ok_or(Errno::EIO)?.inode);
-            let mut inode = Inode::from_row(self.db.get::<Inodes>(&id)?.ok_or(Errno::EIO)?);
-            self.db.delete::<Trash>(&key)?;
-            self.db.delete::<Removals>(&time_ns)?;
-            self.counters.trash_expired += 1;
-            inode.row.trashed -= 1;
-            if inode.is_gone() { self.free(inode) } else { self.save(inode) }?;
-            self.write_dir()?;
+            let inode = self.trashed(key)?.ok_or(Errno::EIO)?;
+            self.untrash(key, inode)?;
         }
         Ok(self.counters.trash_expired - before.trash_expired)
+    }
+
+    /// Takes a name out of the trash for the owner of its inode. The names in a removed directory must go first (ENOTEMPTY).
+    pub(in crate::namespace) fn discard(
+        &mut self,
+        op: &pb::DiscardOp,
+        grant: pb::Grant,
+        by_root: bool,
+    ) -> Outcome<pb::OpResult> {
+        refuse_if(self.rules < RULES_DISCARD, Errno::EINVAL)?;
+        refuse_if(grant.read_only, Errno::EROFS)?;
+        self.write_dir()?;
+        let key = (InodeId(op.dir), op.time_ns);
+        let inode = self.trashed(key)?.ok_or(Errno::ENOENT)?;
+        refuse_if(!grant.covers(self.db, inode.attr.volume)?, Errno::ENOENT)?;
+        if let Some(user) = grant.caller(by_root).filter(|user| user.is_bound_by(&inode.attr)) {
+            refuse_if(!user.may_own(&inode.attr), Errno::EPERM)?;
+        }
+        let last = self.db.last_before::<Trash>(&(inode.id(), u64::MAX))?;
+        refuse_if(last.is_some_and(|(key, _)| key.0 == inode.id()), Errno::ENOTEMPTY)?;
+        self.untrash(key, inode)?;
+        Ok(pb::OpResult::default())
+    }
+
+    /// The inode of a name in the trash.
+    fn trashed(&self, key: (InodeId, u64)) -> Outcome<Option<Inode>> {
+        let Some(row) = self.db.get::<Trash>(&key)? else { return Ok(None) };
+        Ok(Some(Inode::from_row(self.db.get::<Inodes>(&InodeId(row.inode))?.ok_or(Errno::EIO)?)))
+    }
+
+    fn untrash(&mut self, key: (InodeId, u64), mut inode: Inode) -> Outcome<()> {
+        self.db.delete::<Trash>(&key)?;
+        self.db.delete::<Removals>(&key.1)?;
+        self.counters.trash_expired += 1;
+        inode.row.trashed -= 1;
+        if inode.is_gone() { self.free(inode) } else { self.save(inode) }?;
+        Ok(self.write_dir()?)
     }
 }

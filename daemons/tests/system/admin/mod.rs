@@ -4,6 +4,7 @@ mod backups;
 mod commands;
 mod faults;
 mod moves;
+mod past;
 mod quotas;
 mod serving;
 mod snapshots;

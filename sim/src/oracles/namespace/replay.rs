@@ -275,6 +275,7 @@ impl Replay {
             Op::Clone(_) | Op::SetAcl(_) => {
                 unreachable!("scenarios with clones or ACLs have models of their own")
             }
+            Op::Discard(_) => unreachable!("scenarios with a trash have a model of their own"),
             Op::MakeVolume(_) => unreachable!("scenarios with volumes are judged by O17"),
             Op::Reserve(_) => unreachable!("scenarios with quotas are judged by O22"),
             Op::AllocInodes(_) | Op::SealOwn(_) | Op::Rewrite(_) => Err(Errno::EINVAL),

@@ -146,6 +146,7 @@ fn check(world: &World, masters: &Masters, ledger: &Ledger) {
                 query: Some(query::Query::Lookup(lookup)),
                 by_root: false,
                 snapshot: None,
+                viewer: None,
             };
             let found = namespace::query(&view, &query).expect("tables");
             let found = found.errno == 0;

@@ -217,6 +217,7 @@ fn check(world: &World, masters: &Masters, done: &Done) {
                 query: Some(query::Query::Lookup(lookup)),
                 by_root: false,
                 snapshot: None,
+                viewer: None,
             };
             let found = namespace::query(&view, &query).expect("tables");
             if found.errno != 0 {

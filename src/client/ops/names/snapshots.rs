@@ -1,57 +1,93 @@
-//! The way into snapshots: the name `.snapshots`, and the names in that directory (rule X5).
+//! The way into snapshots and the trash: the name `.snapshots`, and the names in that directory (rules X5, X7).
 
 use crate::client::Client;
 use crate::errno::Errno;
 use crate::ids::InodeId;
-use crate::pb::Attr;
-use crate::posix::{SNAPSHOTS_DIR, rights, trash};
+use crate::pb::{self, Attr, op::Op};
+use crate::posix::rights::{WRITE, refuse_if};
+use crate::posix::{HISTORY_DIR, NLINK_OF_EMPTY, RULES_DISCARD, SNAPSHOTS_DIR, trash};
+use std::time::Duration;
 
 impl Client {
     /// Whether a lookup of this name leads into snapshots, at least if the directory has no such entry.
     pub(super) fn enters_snapshots(&self, dir: InodeId, name: &[u8]) -> bool {
-        (name == SNAPSHOTS_DIR.as_bytes() && !dir.is_past())
+        ([SNAPSHOTS_DIR, HISTORY_DIR].map(str::as_bytes).contains(&name) && !dir.is_past())
             || self.queries.views.lists_snapshots(dir)
     }
 
     /// Looks up a name that [`Client::enters_snapshots`].
     pub(super) async fn enter_snapshots(&self, dir: InodeId, name: &[u8]) -> Result<Attr, Errno> {
+        if dir.is_past() {
+            return self.enter_view(dir, name).await;
+        }
+        let real = match self.cache.find(dir, name) {
+            Some(Ok(attr)) if attr.nlink > 0 => Ok(attr),
+            Some(Err(Errno::ENOENT)) => Err(Errno::ENOENT),
+            _ => self.ask_name(dir, name, Duration::ZERO).await,
+        };
+        if real != Err(Errno::ENOENT) {
+            return real;
+        }
+        let by_second_name = name == HISTORY_DIR.as_bytes();
+        let id = InodeId(self.queries.views.snapshots_in(dir.get(), by_second_name)?);
+        // The cache keeps the attributes of a directory that has gone, with its last snapshot in this case. An empty
+        // `.snapshots` would only be in the way of a real one.
+        let exists =
+            |attr: &Attr| attr.nlink > 0 && (by_second_name || attr.nlink != NLINK_OF_EMPTY);
+        let mut listing = self.getattr(id).await;
+        if !listing.as_ref().is_ok_and(exists) {
+            self.session.early_applied().await?;
+            listing = self.loader.getattr_fresh(id).await;
+        }
+        match listing {
+            Ok(attr) if !exists(&attr) => Err(Errno::ENOENT),
+            Err(Errno::ESTALE) => Err(Errno::ENOENT),
+            listing => listing,
+        }
+    }
+
+    /// Finds a snapshot or the trash. Always asks the leader: no notice tells that a name leads to another snapshot by now.
+    async fn enter_view(&self, listing: InodeId, name: &[u8]) -> Result<Attr, Errno> {
         // A user who has just removed a name must find it in the trash.
-        let is_trash = name == trash::NAME.as_bytes();
-        let (views, cached) =
-            (&self.queries.views, self.cache.find(dir, name).filter(|_| !is_trash));
-        if is_trash {
+        if name == trash::NAME.as_bytes() {
             self.session.early_applied().await?;
         }
-        let is_known = |attr: &Attr| !dir.is_past() || views.above(InodeId(attr.inode)).is_some();
-        let found = match cached {
-            Some(Ok(attr)) if attr.nlink > 0 && is_known(&attr) => Ok(attr),
-            Some(Err(Errno::ENOENT)) if !dir.is_past() => Err(Errno::ENOENT),
-            _ => self.ask_name(dir, name, std::time::Duration::ZERO).await,
+        let (views, top) =
+            (&self.queries.views, self.ask_name(listing, name, Duration::ZERO).await?);
+        let id = InodeId(top.inode);
+        let (past, above) = (views.past(id)?, views.above(id).ok_or(Errno::EIO)?);
+        let is_trash = past.snapshot == trash::SNAPSHOT;
+        refuse_if(
+            !self.masters.may_enter(&above, if is_trash { WRITE } else { 0 }),
+            Errno::EACCES,
+        )?;
+        let Some(user) = is_trash.then(|| self.masters.ordinary_caller()).flatten() else {
+            return Ok(top);
         };
-        match found {
-            Ok(top) if dir.is_past() => {
-                let above = views.above(InodeId(top.inode)).ok_or(Errno::EIO)?;
-                let is_trash = views.past(InodeId(top.inode))?.snapshot == trash::SNAPSHOT;
-                if self.masters.may_enter(&above, if is_trash { rights::WRITE } else { 0 }) {
-                    Ok(top)
-                } else {
-                    Err(Errno::EACCES)
-                }
-            }
-            Err(Errno::ENOENT) if !dir.is_past() => {
-                let id = InodeId(views.snapshots_in(dir.get())?);
-                let mut listing = self.getattr(id).await;
-                if !listing.is_ok_and(|attr| attr.nlink > 0) {
-                    self.session.early_applied().await?;
-                    listing = self.loader.getattr_fresh(id).await;
-                }
-                // The cache keeps the attributes of a directory that has gone, with its last snapshot in this case.
-                match listing {
-                    Ok(Attr { nlink: 0, .. }) | Err(Errno::ESTALE) => Err(Errno::ENOENT),
-                    listing => listing,
-                }
-            }
-            found => found,
+        let own = views.for_user(past, user)?;
+        match self.getattr_cached(own) {
+            Some(known) if known.change == top.change => Ok(known),
+            _ => self.loader.getattr_fresh(own).await,
         }
+    }
+
+    /// Refuses the present task a new name in this directory, which the kernel has not checked.
+    pub(in crate::client) async fn permit_unchecked(&self, dir: InodeId) -> Result<(), Errno> {
+        let dir = self.guarded(self.getattr(dir).await?).await?;
+        refuse_if(!self.masters.may_enter(&[dir], WRITE), Errno::EACCES)
+    }
+
+    /// Removes a name from a directory of the past. Only the trash allows that, to the inode's owner, and only by the second
+    /// name: a script that removes a `.snapshots` of its own must not empty the trash.
+    pub(super) async fn discard(&self, dir: InodeId, name: &[u8]) -> Result<(), Errno> {
+        let past = self.queries.views.past(dir)?;
+        let is_purged = past.snapshot == trash::SNAPSHOT && past.by_second_name;
+        refuse_if(!is_purged || self.session.rules() < RULES_DISCARD, Errno::EROFS)?;
+        let owner = self.lookup_now(dir, name).await?.uid;
+        refuse_if(self.masters.ordinary_caller().is_some_and(|it| it.0 != owner), Errno::EPERM)?;
+        let time_ns = trash::Entry::parse(name).ok_or(Errno::ENOENT)?.time_ns;
+        self.session.run(Op::Discard(pb::DiscardOp { dir: past.inode, time_ns })).await?;
+        // The new attributes void the cached names.
+        self.loader.getattr_fresh(dir).await.map(drop)
     }
 }

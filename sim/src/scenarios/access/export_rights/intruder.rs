@@ -180,8 +180,10 @@ impl Intruder {
         let subject = mooseng::posix::rights::subject(&query).map_or(0, |inode| inode.get());
         let needs_root = [volume.secret, volume.closed].contains(&subject)
             || (by_root && subject == volume.private);
-        let (since, queries) =
-            (trace::now_ns(), vec![pb::Query { query: Some(query), by_root, snapshot: None }]);
+        let (since, queries) = (
+            trace::now_ns(),
+            vec![pb::Query { query: Some(query), by_root, snapshot: None, viewer: None }],
+        );
         let Some(mut reply) = self
             .call::<calls::Query>(&pb::QueryRequest { session: 0, queries, ..Default::default() })
             .await
