@@ -21,12 +21,14 @@ use std::time::Instant;
 
 #[test]
 fn mounts_that_take_turns_equal_a_local_directory() {
-    search("generated::mounts_that_take_turns_equal_a_local_directory", 40, turns::run);
+    let test = "generated::mounts_that_take_turns_equal_a_local_directory";
+    search(test, 40, Program::draw_long, turns::run);
 }
 
 #[test]
 fn calls_at_once_end_and_show_only_written_bytes() {
-    search("generated::calls_at_once_end_and_show_only_written_bytes", 8, at_once::run);
+    let test = "generated::calls_at_once_end_and_show_only_written_bytes";
+    search(test, 16, Program::draw_loops, at_once::run);
 }
 
 /// A shrunk failure.
@@ -38,36 +40,38 @@ struct Finding {
 }
 
 /// Runs programs, by default those of the first `seeds` seeds. Goes on after a failure, and fails at the end.
-fn search(test: &str, seeds: u64, run: fn(&mut Stage, &Program) -> Result<(), Failure>) {
-    let (first, minutes) = (knob("MOOSENG_SEED", 1), knob("MOOSENG_MINUTES", 0));
-    let seeds = if std::env::var_os("MOOSENG_SEED").is_some() { 1 } else { seeds };
-    let seeds = knob("MOOSENG_SEEDS", if minutes > 0 { u64::MAX } else { seeds });
+fn search(
+    test: &str,
+    seeds: u64,
+    draw: fn(u64) -> Program,
+    run: fn(&mut Stage, &Program) -> Result<(), Failure>,
+) {
     if !is_apart(test) {
         return;
     }
     need_fuse();
-    let without = std::env::var("MOOSENG_WITHOUT").unwrap_or_default();
+    let (first, minutes) = (knob("MOOSENG_SEED", 1), knob("MOOSENG_MINUTES", 0));
+    let seeds = if std::env::var_os("MOOSENG_SEED").is_some() { 1 } else { seeds };
+    let seeds = knob("MOOSENG_SEEDS", if minutes > 0 { u64::MAX } else { seeds });
+    let (with, without) = (kinds_in("MOOSENG_WITH"), kinds_in("MOOSENG_WITHOUT"));
     let (mut stage, start) = (Stage::start(), Instant::now());
     let (mut findings, mut count) = (Vec::<Finding>::new(), 0);
-    while count < seeds && (minutes == 0 || start.elapsed().as_secs() < minutes * 60) {
-        let seed = first.wrapping_add(count);
+    let programs = (first..=u64::MAX)
+        .take_while(|_| minutes == 0 || start.elapsed().as_secs() < minutes * 60)
+        .map(|seed| (seed, draw(seed)))
+        .filter(|(_, program)| with.is_subset(&program.kinds()));
+    for (seed, mut program) in programs.take(seeds as usize) {
         count += 1;
-        let mut program = Program::draw(seed);
-        program.steps.retain(|step| !without.split(',').any(|kind| step.kinds().contains(kind)));
+        program.steps.retain(|step| without.is_disjoint(&step.kinds()));
         let Err(failure) = run(&mut stage, &program) else { continue };
         let (kind, uses) = (failure.fault.kind.clone(), program.kinds());
-        if let Some(known) =
-            findings.iter_mut().find(|f| f.kind == kind && f.needs.is_subset(&uses))
-        {
+        let explains = |known: &&mut Finding| known.kind == kind && known.needs.is_subset(&uses);
+        if let Some(known) = findings.iter_mut().find(explains) {
             known.seeds.push(seed);
             continue;
         }
         let (program, failure) = shrink::shrink(program, failure, |less| run(&mut stage, less));
-        println!("\nSeed {seed}: {kind}. {}", failure.fault.detail);
-        failure.traces.iter().for_each(|trace| println!("{}", trace.replace('\n', "\n    ")));
-        let without =
-            if without.is_empty() { "".into() } else { format!("MOOSENG_WITHOUT={without} ") };
-        println!("{without}MOOSENG_SEED={seed} cargo test --test system -- {test}");
+        report(test, seed, &failure);
         findings.push(Finding { kind, needs: program.kinds(), seeds: vec![seed] });
     }
     // A panic would print the logs of all daemons.
@@ -75,4 +79,24 @@ fn search(test: &str, seeds: u64, run: fn(&mut Stage, &Program) -> Result<(), Fa
     println!("\n{count} programs in {} s", start.elapsed().as_secs());
     let line = |found: &Finding| format!("{}: seeds {:?}", found.kind, found.seeds);
     assert!(findings.is_empty(), "{}", findings.iter().map(line).collect::<Vec<_>>().join("\n"));
+}
+
+/// The verbs, ways, flags and hand-overs that an environment variable lists.
+fn kinds_in(variable: &str) -> BTreeSet<String> {
+    let list = std::env::var(variable).unwrap_or_default();
+    let listed: BTreeSet<String> = list.split_terminator(',').map(str::to_owned).collect();
+    for kind in &listed {
+        let is_drawn = (0..1_000).any(|seed| Program::draw_long(seed).kinds().contains(kind));
+        assert!(is_drawn, "{variable}: no step is called {kind}; the names are in program.rs");
+    }
+    listed
+}
+
+fn report(test: &str, seed: u64, failure: &Failure) {
+    println!("\nSeed {seed}: {}. {}", failure.fault.kind, failure.fault.detail);
+    failure.traces.iter().for_each(|trace| println!("{}", trace.replace('\n', "\n    ")));
+    if let Ok(without) = std::env::var("MOOSENG_WITHOUT") {
+        print!("MOOSENG_WITHOUT={without} ");
+    }
+    println!("MOOSENG_SEED={seed} cargo test --test system -- {test}");
 }

@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 pub const PAGE: usize = 4096;
 /// Actors are numbered below this. Even ones use the first mount, odd ones the second.
 pub const ACTORS: usize = 8;
+const ON_ONE_MOUNT: [usize; 4] = [0, 2, 4, 6];
+const ON_BOTH_MOUNTS: [usize; 4] = [0, 1, 2, 3];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Verb {
@@ -197,7 +199,8 @@ pub struct Program {
 }
 
 impl Program {
-    pub fn draw(seed: u64) -> Program {
+    /// A program that runs once.
+    pub fn draw_long(seed: u64) -> Program {
         let mut dice = Dice(seed);
         let swarm = Swarm::draw(&mut dice);
         let mut actor = 0;
@@ -214,6 +217,22 @@ impl Program {
         Program { scale: swarm.scale, steps }
     }
 
+    /// A program whose actors repeat their steps. Each has few verbs, so that some loops are quick.
+    pub fn draw_loops(seed: u64) -> Program {
+        let mut dice = Dice(seed);
+        let swarm = Swarm::draw(&mut dice);
+        let actors = if dice.below(4) == 0 { &ON_ONE_MOUNT } else { &swarm.actors };
+        let mut steps = Vec::new();
+        for actor in actors {
+            let verbs = dice.one_of(&[1, 2, 3, 8]);
+            let verbs: Vec<Verb> = (0..verbs).map(|_| dice.one_of(&swarm.verbs)).collect();
+            for verb in verbs.repeat(2) {
+                steps.push(swarm.step(&mut dice, verb, *actor));
+            }
+        }
+        Program { scale: swarm.scale, steps }
+    }
+
     pub fn kinds(&self) -> BTreeSet<String> {
         self.steps.iter().flat_map(Step::kinds).collect()
     }
@@ -222,7 +241,7 @@ impl Program {
 /// What one program draws from. Each seed leaves much out, so that the rest meets often.
 struct Swarm {
     scale: usize,
-    actors: Vec<usize>,
+    actors: [usize; 4],
     files: Vec<usize>,
     verbs: Vec<Verb>,
     ways: Vec<Way>,
@@ -240,7 +259,7 @@ impl Swarm {
         let flags = [libc::O_APPEND, libc::O_DIRECT, libc::O_DSYNC, libc::O_SYNC, libc::O_TRUNC];
         Swarm {
             scale,
-            actors: if dice.below(5) == 0 { vec![0, 2, 4, 6] } else { vec![0, 1, 2, 3] },
+            actors: if dice.below(5) == 0 { ON_ONE_MOUNT } else { ON_BOTH_MOUNTS },
             files: [vec![0, 0], dice.some_of(&[0, 1, 2], 2)].concat(),
             verbs,
             ways: dice.some_of(&WAYS, 3),

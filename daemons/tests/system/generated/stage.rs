@@ -54,7 +54,7 @@ impl Stage {
     pub fn in_new_dir(
         &mut self,
         is_tight: bool,
-        run: impl FnOnce(&mut Stage, &Dirs) -> Result<(), Failure>,
+        run: impl FnOnce(&mut Stage, &Dirs) -> Result<Vec<String>, Failure>,
     ) -> Result<(), Failure> {
         if self.is_broken {
             *self = Stage::start();
@@ -63,43 +63,34 @@ impl Stage {
         let name = format!("{}{}", if is_tight { "tight/" } else { "" }, self.programs);
         let [a, b, judge] = self.mounts.each_ref().map(|mount| mount.path(&name));
         let dirs = Dirs { mounts: [a, b], judge, local: self.cluster.temp.dir("local") };
-        let outcome = run(self, &dirs);
+        let outcome = run(self, &dirs).map(drop);
         std::fs::remove_dir_all(&dirs.local).unwrap();
         if self.is_broken {
             return outcome;
         }
         let emptied = self.watch(vec![Box::new(|trace| empty_files(trace, &dirs.judge))]);
-        outcome.and(emptied)
+        outcome.and(emptied.map(drop))
     }
 
-    /// Runs each job in a process of its own, all at once.
-    pub fn watch(&mut self, jobs: Vec<Job>) -> Result<(), Failure> {
+    /// Runs each job in a process of its own, all at once. Returns their traces.
+    pub fn watch(&mut self, jobs: Vec<Job>) -> Result<Vec<String>, Failure> {
         let path = |index| self.cluster.temp.path().join(format!("trace{index}"));
         let paths: Vec<PathBuf> = (0..jobs.len()).map(path).collect();
         let children: Vec<Forked> = jobs.into_iter().zip(&paths).map(start).collect();
-        let mut fault = None;
-        if all_end(&children, &paths) {
-            for code in children.into_iter().map(|child| child.end(1)).filter(|code| *code != 0) {
-                fault = Some(Fault { kind: "a process dies".into(), detail: format!("{code}") });
-            }
-        } else {
-            fault = Some(Fault { kind: "a call hangs".into(), detail: String::new() });
+        self.is_broken = !all_end(&children, &paths);
+        let (mut fault, mut traces) = (None, Vec::new());
+        for (child, path) in children.into_iter().zip(&paths) {
+            let (trace, found) = conclude(child, path);
+            traces.push(trace);
+            fault = fault.or(found);
         }
-        let mut traces = Vec::new();
-        for path in &paths {
-            let text = std::fs::read_to_string(path).unwrap();
-            let mut parts = text.split(FAULT).map(str::to_owned);
-            traces.extend(parts.next());
-            if let (Some(kind), Some(detail)) = (parts.next(), parts.next()) {
-                traces.last_mut().unwrap().push_str("   <-- wrong");
-                fault.get_or_insert(Fault { kind, detail });
-            }
-        }
-        if fault.as_ref().is_some_and(|fault| fault.kind == "a call hangs") {
+        if self.is_broken {
             self.mounts.iter().for_each(abort);
-            self.is_broken = true;
         }
-        fault.map_or(Ok(()), |fault| Err(Failure { fault, traces }))
+        match fault {
+            Some(fault) => Err(Failure { fault, traces }),
+            None => Ok(traces),
+        }
     }
 }
 
@@ -111,6 +102,19 @@ fn start((job, path): (Job, &PathBuf)) -> Forked {
         }
         Ok(())
     })
+}
+
+/// The trace of a process, and what was wrong with its last call. Kills it if it has not ended.
+fn conclude(child: Forked, path: &Path) -> (String, Option<Fault>) {
+    let text = std::fs::read_to_string(path).unwrap();
+    let parts: Vec<&str> = text.split(FAULT).collect();
+    let (kind, detail) = match (child.has_ended().then(|| child.end(1)), &parts[..]) {
+        (None, _) => ("a call hangs", String::new()),
+        (_, [_, kind, detail]) => (*kind, (*detail).to_owned()),
+        (Some(0), _) => return (text, None),
+        (Some(code), _) => ("a process dies", format!("by signal {}", -code)),
+    };
+    (format!("{}   <-- wrong", parts[0]), Some(Fault { kind: kind.to_owned(), detail }))
 }
 
 /// Waits for the end of all processes. Gives up if no trace grows for `MOOSENG_HANG_SECONDS`.

@@ -15,7 +15,7 @@ pub const SOURCE: &str = "source";
 
 pub const PATTERN_START: usize = ACTORS * PAGE;
 /// No truncation or hole reaches below this offset.
-pub const SPARED: usize = PATTERN_START + PAGE + 100;
+pub const SPARED: usize = PATTERN_START + 1_000;
 pub const RECORD_BYTES: usize = 64;
 pub const LINE_BYTES: usize = 16;
 /// Most lines of one actor.

@@ -29,8 +29,9 @@ pub fn run(stage: &mut Stage, program: &Program) -> Result<(), Failure> {
             })
         };
         let busy = (0..ACTORS).filter(|actor| steps_of(*actor).next().is_some());
-        stage.watch(busy.map(job).collect()).map_err(shorten)?;
-        stage.watch(vec![Box::new(|trace| check_all(trace, dirs, &board))])
+        let traces = stage.watch(busy.map(job).collect()).map_err(shorten)?;
+        let checked = stage.watch(vec![Box::new(|trace| check_all(trace, dirs, &board))]);
+        checked.map_err(|last| shorten(Failure { traces: [traces, last.traces].concat(), ..last }))
     })
 }
 
@@ -49,7 +50,7 @@ fn prepare(trace: &Trace, dirs: &Dirs, scale: usize) -> Verdict {
 
 /// Repeats the steps for `MOOSENG_RACE_MS`, and at least twice.
 fn repeat(trace: &Trace, mut actor: Actor, steps: &[Step]) -> Verdict {
-    let end = Instant::now() + Duration::from_millis(knob("MOOSENG_RACE_MS", 1_000));
+    let end = Instant::now() + Duration::from_millis(knob("MOOSENG_RACE_MS", 500));
     let mut rounds = 0;
     while rounds < 2 || Instant::now() < end {
         steps.iter().try_for_each(|step| actor.step(step))?;

@@ -44,7 +44,9 @@ impl Turns<'_> {
             result => self.trace.must(result)?,
         };
         if verb != Verb::OverQuota {
-            self.trace.check(written <= good, "writes too much", String::new)?;
+            // The kernel compares the limit with its own estimate of an append's offset.
+            let most = if verb == Verb::SizeLimit && self.appends(index, way) { len } else { good };
+            self.trace.check(written <= most, "writes too much", String::new)?;
             self.descriptors[index].has_written = true;
             self.hand_over(step.mount(), step.file, Handover::ByFsync)?;
         } else {

@@ -27,7 +27,10 @@ pub fn run(stage: &mut Stage, program: &Program) -> std::result::Result<(), Fail
         stage.watch(vec![Box::new(|trace| {
             match Turns::new(trace, dirs).run(program) {
                 // The manual lets a write fail before the limit, while another mount has room set aside.
-                Err(fault) if is_tight && fault.kind.ends_with("gives EDQUOT") => Ok(()),
+                Err(fault) if is_tight && fault.kind.ends_with("gives EDQUOT") => {
+                    println!("A program ends without a verdict: {}", fault.kind);
+                    Ok(())
+                }
                 verdict => verdict,
             }
         })])
