@@ -35,7 +35,7 @@ impl MooseFilesystem {
 
     pub(crate) fn set_attributes(
         &self,
-        call: Call,
+        (call, group): (Call, u32),
         (mode, uid, gid, size): (Option<u32>, Option<u32>, Option<u32>, Option<u64>),
         (atime, mtime): (Option<TimeOrNow>, Option<TimeOrNow>),
         kills_setid: bool,
@@ -54,6 +54,12 @@ impl MooseFilesystem {
             kill_priv,
         };
         self.spawn_for(call, (reply, attr), move |shared| async move {
+            // The kernel lets an owner give a file the group that it has, and a virtual `.snapshots` has root's.
+            let is_virtual = shared.frontend.holder_of(call.ino).is_some();
+            if is_virtual && gid == Some(0) && call.caller.user != 0 && group != 0 {
+                return Err(mooseng::errno::Errno::EPERM);
+            }
+            let call = shared.changing(call, group).await?;
             shared.root.shown(shared.frontend.setattr(call, set).await)
         });
     }

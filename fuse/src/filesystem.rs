@@ -34,7 +34,15 @@ impl MooseFilesystem {
         // has the id `u32::MAX`, so such a request would not get the rights of root.
         let user = request.uid().unwrap_or(u32::MAX);
         let caller = Caller { thread: request.pid(), user };
-        self.shared.frontend.begin(caller, kind, self.shared.root.inner(ino))
+        let frontend = &self.shared.frontend;
+        frontend.begin(caller, kind, frontend.meant(self.shared.root.inner(ino)))
+    }
+
+    /// The same for a request through an open directory.
+    fn begin_in(&self, request: &Request, ino: INodeNo, open: FileHandle, kind: Kind) -> Call {
+        let mut call = self.begin(request, ino, kind);
+        call.ino = self.shared.frontend.opened_as(self.shared.root.inner(ino), open.0);
+        call
     }
 
     /// Counts a request that was answered without waiting.
@@ -45,6 +53,11 @@ impl MooseFilesystem {
 
 pub(crate) fn bytes(name: &OsStr) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
+}
+
+/// The caller's group. No group has the id `u32::MAX`.
+fn group(request: &Request) -> u32 {
+    request.gid().unwrap_or(u32::MAX)
 }
 
 impl Filesystem for MooseFilesystem {
@@ -66,7 +79,7 @@ impl Filesystem for MooseFilesystem {
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let call = self.begin(request, parent, Kind::Lookup);
         if name == SNAPSHOTS_DIR && !call.ino.is_past() {
-            return self.look_up_snapshots(call, request.gid().unwrap_or(u32::MAX), reply);
+            return self.look_up_snapshots(call, reply);
         }
         if let Some(outcome) = self.shared.frontend.lookup_cached(call, name.as_bytes()) {
             self.inline();
@@ -126,7 +139,7 @@ impl Filesystem for MooseFilesystem {
         let call = self.begin(request, ino, Kind::Setattr);
         let call = call.through(handle.map(|handle| Handle(handle.0)));
         let set = (mode, uid, gid, size);
-        self.set_attributes(call, set, (atime, mtime), kills_setid, reply);
+        self.set_attributes((call, group(request)), set, (atime, mtime), kills_setid, reply);
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
@@ -153,7 +166,7 @@ impl Filesystem for MooseFilesystem {
         let new = NewNode { kind, mode: with_umask(mode, umask), uid, gid, rdev };
         let name = bytes(name);
         self.spawn_for(call, (reply, entry), move |shared| async move {
-            shared.frontend.mknod(call, &name, new).await
+            shared.frontend.mknod(shared.changing(call, gid).await?, &name, new).await
         });
     }
 
@@ -172,7 +185,7 @@ impl Filesystem for MooseFilesystem {
             NewNode { kind: FileKind::Directory, mode: with_umask(mode, umask), uid, gid, rdev: 0 };
         let name = bytes(name);
         self.spawn_for(call, (reply, entry), move |shared| async move {
-            shared.frontend.mkdir(call, &name, new).await
+            shared.frontend.mkdir(shared.changing(call, gid).await?, &name, new).await
         });
     }
 
@@ -204,7 +217,10 @@ impl Filesystem for MooseFilesystem {
         let call = self.begin(request, parent, Kind::Symlink);
         let (name, target) = (bytes(link_name), bytes(target.as_os_str()));
         self.spawn_for(call, (reply, entry), move |shared| async move {
-            shared.frontend.symlink(call, &name, &target, uid, gid).await
+            shared
+                .frontend
+                .symlink(shared.changing(call, gid).await?, &name, &target, uid, gid)
+                .await
         });
     }
 
@@ -226,9 +242,9 @@ impl Filesystem for MooseFilesystem {
             (false, _) => None,
         };
         let flags = flags.difference(RenameFlags::RENAME_WHITEOUT).bits();
-        let (name, new_name) = (bytes(name), bytes(new_name));
+        let (name, new_name, gid) = (bytes(name), bytes(new_name), group(request));
         self.spawn_for(call, (reply, done), move |shared| async move {
-            let new = (shared.root.inner(new_parent), new_name);
+            let new = (shared.changed(call, gid, shared.root.inner(new_parent)).await?, new_name);
             shared.frontend.rename(call, name, new, flags, whiteout).await
         });
     }
@@ -242,9 +258,10 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyEntry,
     ) {
         let call = self.begin(request, ino, Kind::Link);
-        let name = bytes(new_name);
+        let (name, gid) = (bytes(new_name), group(request));
         self.spawn_for(call, (reply, entry), move |shared| async move {
-            shared.frontend.link(call, shared.root.inner(new_parent), &name).await
+            let parent = shared.changed(call, gid, shared.root.inner(new_parent)).await?;
+            shared.frontend.link(call, parent, &name).await
         });
     }
 
@@ -413,7 +430,7 @@ impl Filesystem for MooseFilesystem {
         offset: u64,
         reply: ReplyDirectory,
     ) {
-        let call = self.begin(request, ino, Kind::Readdir);
+        let call = self.begin_in(request, ino, handle, Kind::Readdir);
         self.list(call, handle, offset, reply);
     }
 
@@ -425,7 +442,7 @@ impl Filesystem for MooseFilesystem {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let call = self.begin(request, ino, Kind::Readdirplus);
+        let call = self.begin_in(request, ino, handle, Kind::Readdirplus);
         self.list(call, handle, offset, reply);
     }
 
@@ -437,7 +454,7 @@ impl Filesystem for MooseFilesystem {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        let call = self.begin(request, ino, Kind::Releasedir);
+        let call = self.begin_in(request, ino, handle, Kind::Releasedir);
         self.shared.frontend.close_directory(call, handle.0);
         reply.ok();
     }
@@ -488,7 +505,7 @@ impl Filesystem for MooseFilesystem {
     ) {
         let call = self.begin(request, ino, Kind::Setxattr);
         self.shared.frontend.sees_xattr(call.ino, name.as_bytes());
-        self.set_xattr(call, name, value, flags, reply);
+        self.set_xattr((call, group(request)), name, value, flags, reply);
     }
 
     fn getxattr(
@@ -530,7 +547,7 @@ impl Filesystem for MooseFilesystem {
         let new = NewFile { mode: with_umask(mode, umask), uid, gid, flags };
         let name = bytes(name);
         self.spawn_for(call, (reply, created), move |shared| async move {
-            shared.frontend.create(call, &name, new).await
+            shared.frontend.create(shared.changing(call, gid).await?, &name, new).await
         });
     }
 

@@ -3,9 +3,13 @@
 
 use crate::callers;
 use crate::filesystem::MooseFilesystem;
-use crate::shared::{attr, entry};
+use crate::shared::{Shared, attr, entry};
 use fuser::{ReplyAttr, ReplyEntry};
-use mooseng::client::kernel::{Call, Seeker};
+use mooseng::client::kernel::{Call, Caller, Request};
+use mooseng::client::{NewNode, with_umask};
+use mooseng::errno::Errno;
+use mooseng::ids::InodeId;
+use mooseng::pb::FileKind;
 use mooseng::posix::{HISTORY_DIR, SNAPSHOTS_DIR};
 use mooseng::seam;
 use std::ffi::OsStr;
@@ -111,21 +115,51 @@ fn ends_in_past(path: &Path) -> bool {
     names.iter().any(|name| *name == SNAPSHOTS_DIR || *name == HISTORY_DIR)
 }
 
+impl Shared {
+    /// The directory in which a request of a thread of the group `gid` creates a name, or which it changes. A virtual `.snapshots`
+    /// becomes real for it, unless the path has come up from inside.
+    pub(crate) async fn changed(
+        &self,
+        call: Call,
+        gid: u32,
+        dir: InodeId,
+    ) -> Result<InodeId, Errno> {
+        let (dir, Caller { thread, user: uid }) = (self.frontend.meant(dir), call.caller);
+        let is_from_past =
+            call.ino.is_past() && matches!(call.kind, Request::Link | Request::Rename);
+        if is_from_past || self.frontend.holder_of(dir).is_none() {
+            return Ok(dir);
+        }
+        let new = move || {
+            let path = SystemCall::of(thread).and_then(|it| it.created()).unwrap_or_default();
+            // A program that clears its umask, as rsync does, gives each mode itself.
+            let umask = callers::umask(thread).filter(|umask| *umask != 0);
+            let mode = with_umask(0o777, umask.unwrap_or(0o022));
+            let new = NewNode { kind: FileKind::Directory, mode, uid, gid, rdev: 0 };
+            Some(new).filter(|_| !path.parent().is_some_and(|dir| dir.ends_with("..")))
+        };
+        let Some(new) = seam::blocking(new).await else { return Ok(dir) };
+        // The future of each change would be larger by that of a mkdir.
+        Box::pin(self.frontend.make_real(dir, new)).await
+    }
+
+    /// The call, about the inode that [`Shared::changed`] gives for its own.
+    pub(crate) async fn changing(&self, mut call: Call, gid: u32) -> Result<Call, Errno> {
+        call.ino = self.changed(call, gid, call.ino).await?;
+        Ok(call)
+    }
+}
+
 impl MooseFilesystem {
     /// Answers a lookup of the name `.snapshots`.
-    pub(crate) fn look_up_snapshots(&self, call: Call, gid: u32, reply: ReplyEntry) {
-        let thread = call.caller.thread;
-        let seeker = move || Seeker {
-            creates: SystemCall::of(thread)
-                .and_then(|it| it.created())
-                .is_some_and(|path| path.ends_with(SNAPSHOTS_DIR)),
-            gid,
-            umask: callers::umask(thread).unwrap_or(0o022),
+    pub(crate) fn look_up_snapshots(&self, call: Call, reply: ReplyEntry) {
+        let creates = move || {
+            let path = SystemCall::of(call.caller.thread).and_then(|it| it.created());
+            path.is_some_and(|path| path.ends_with(SNAPSHOTS_DIR))
         };
         self.spawn_for(call, (reply, entry), move |shared| async move {
-            shared
-                .root
-                .shown(shared.frontend.lookup_snapshots(call, seam::blocking(seeker).await).await)
+            let creates = seam::blocking(creates).await;
+            shared.root.shown(shared.frontend.lookup_snapshots(call, creates).await)
         });
     }
 

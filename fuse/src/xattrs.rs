@@ -14,7 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 impl MooseFilesystem {
     pub(crate) fn set_xattr(
         &self,
-        call: Call,
+        (call, group): (Call, u32),
         name: &OsStr,
         value: &[u8],
         flags: i32,
@@ -47,6 +47,7 @@ impl MooseFilesystem {
                         || groups(call.caller).is_some_and(|all| all.contains(&gid))
                 };
                 return self.spawn_for(call, (reply, done), move |shared| async move {
+                    let call = shared.changing(call, group).await?;
                     shared.frontend.set_acl(call, (&name, &value), keeps_setgid).await
                 });
             }
@@ -55,6 +56,7 @@ impl MooseFilesystem {
         }
         let (name, value) = (bytes(name), Bytes::copy_from_slice(value));
         self.spawn_for(call, (reply, done), move |shared| async move {
+            let call = shared.changing(call, group).await?;
             let outcome = shared.client.setxattr(call.ino, &name, &value, flags as u32).await;
             shared.frontend.settle(call, outcome)
         });

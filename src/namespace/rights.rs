@@ -30,6 +30,8 @@ impl State<'_> {
             }
             // These only give up what the session has.
             Op::Unpin(_) | Op::Unlock(_) | Op::Release(_) => return Ok(()),
+            // It checks the grant itself, because its inode may be gone for all other operations.
+            Op::Discard(_) => return Ok(()),
             _ if grant.is_full() => return Ok(()),
             _ => {}
         }
@@ -107,9 +109,7 @@ impl State<'_> {
             // The permissions of the directories were checked above.
             (Op::Create(_) | Op::Unlink(_) | Op::Rmdir(_) | Op::Rename(_), _) => Ok(()),
             (Op::Pin(_) | Op::Unpin(_) | Op::Lock(_) | Op::Unlock(_), _) => Ok(()),
-            (Op::SetLocks(_) | Op::Reserve(_), _) => Ok(()),
-            // The operation checks the grant itself, because its inode may be gone for all others.
-            (Op::Discard(_), _) => Ok(()),
+            (Op::SetLocks(_) | Op::Reserve(_) | Op::Discard(_), _) => Ok(()),
             (Op::Hold(_), User::Mapped(_)) | (Op::Release(_) | Op::MakeVolume(_), _) => Ok(()),
             (Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_), _) => Ok(()),
         }?)

@@ -146,7 +146,7 @@ pub fn describe(op: &Op) -> Description<'_> {
         Op::Hold(op) => (one(op.inode, Touch::Uses), Grows, free, Some(RULES_LEASES)),
         Op::Release(_) => (none, Keeps, free, Some(RULES_LEASES)),
         Op::Reserve(_) => (none, Keeps, free, Some(super::RULES_QUOTAS)),
-        Op::Discard(_) => (none, Keeps, free, Some(super::RULES_DISCARD)),
+        Op::Discard(op) => (one(op.inode, Touch::Uses), Keeps, free, Some(super::RULES_DISCARD)),
         Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_) => (none, Keeps, free, ALWAYS),
     };
     Description { touches, further: further(op), grows: space == Grows, privilege, rules }

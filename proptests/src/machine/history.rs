@@ -3,10 +3,11 @@
 
 use super::{Answer, Machine, Proposal, leases, step};
 use crate::{Draw, ModelFs, OpGen, SplitMix};
+use mooseng::errno::Errno;
 use mooseng::limits::Limits;
 use mooseng::namespace::{self, tables};
 use mooseng::pb::{self, snapshot_cmd::Kind};
-use mooseng::tables::TableError;
+use mooseng::tables::{Read, TableError};
 
 impl Machine {
     pub(super) fn answer(&self, query: &pb::Query) -> Result<pb::QueryResult, TableError> {
@@ -24,6 +25,23 @@ impl Machine {
         id
     }
 
+    /// Discards any name of the trash. Exactly that one must go, unless it is a directory that has names there.
+    fn discard(&mut self, draw: &mut impl Draw) {
+        let mut names = self.keys::<tables::Trash, _>(|key| *key);
+        let Some(key) = draw.pick(&names).copied() else { return };
+        let row = self.ns.db().get::<tables::Trash>(&key).expect("tables").expect("listed");
+        let has_names = names.iter().any(|(dir, _)| dir.get() == row.inode);
+        let op = pb::op::Op::Discard(pb::DiscardOp {
+            dir: key.0.get(),
+            time_ns: key.1,
+            inode: row.inode,
+        });
+        assert_eq!(self.submit(0, op).err(), has_names.then_some(Errno::ENOTEMPTY));
+        names.retain(|name| has_names || *name != key);
+        assert_eq!(self.keys::<tables::Trash, _>(|key| *key), names);
+        self.check();
+    }
+
     /// Takes one step of the purge of any deleted snapshot. Returns whether there was one.
     fn purge_snapshot(&mut self, draw: &mut impl Draw) -> bool {
         let deleted = self.keys::<tables::Purging, _>(|id| *id);
@@ -31,7 +49,7 @@ impl Machine {
     }
 }
 
-/// Runs random operations while names are counted, sums are made, and the trash fills and expires. The checks after each step count
+/// Runs random operations while names are counted, sums are made, and the trash fills, is purged and expires. The checks after each step count
 /// all that anew. Returns how many names the trash has had at most.
 pub fn run_with_trash(seed: u64, steps: u32, limits: Limits) -> usize {
     use pb::usage_cmd::Kind as Usage;
@@ -50,6 +68,7 @@ pub fn run_with_trash(seed: u64, steps: u32, limits: Limits) -> usize {
             0..=9 if nth > steps / 3 => usage(&mut machine, Usage::Count(true)),
             10..=14 => usage(&mut machine, Usage::SumUp(true)),
             15 => _ = machine.history(Kind::Expire(draw.below(2000))),
+            16 | 17 => machine.discard(&mut draw),
             _ => machine.check(),
         }
         most = most.max(machine.keys::<tables::Removals, _>(|time| *time).len());
@@ -85,7 +104,7 @@ pub fn run_seed(seed: u64, steps: u32, limits: Limits) -> usize {
                 let (id, name, _) = taken.remove(draw.below(taken.len() as u64) as usize);
                 machine.history(Kind::Delete(name));
                 machine.snapshot = Some(id);
-                assert_eq!(machine.getattr(1), Err(mooseng::errno::Errno::ESTALE));
+                assert_eq!(machine.getattr(1), Err(Errno::ESTALE));
             }
             4..=12 => _ = machine.purge_snapshot(&mut draw),
             13..=16 if let Some((id, _, then)) = draw.pick(&taken) => {

@@ -106,7 +106,7 @@ impl Frontend {
     /// The errno that the kernel gets when the client fails a request with `error`. Records whether the kernel
     /// continues the call after it.
     pub(super) fn failed(&self, call: Call, error: Errno) -> Errno {
-        let answer = call.attempt.answer(way(call.kind), self.or_repeat(call, call.ino, error));
+        let answer = call.attempt.answer(way(call.kind), error);
         let thread = call.caller.thread;
         tracing::trace!(?call, %error, %answer, "request of the kernel failed");
         match answer {

@@ -182,7 +182,6 @@ impl Frontend {
         let _locked = self.revoker.lock(parent, true);
         self.pages.drop_listing(parent).await;
         let mut made = self.client.link(call.ino, parent, name).await;
-        made = made.map_err(|error| self.or_repeat(call, parent, error));
         self.make_way(made.as_mut().ok()).await;
         self.pages.upset(call.ino, call.caller.thread).await;
         self.entry(call, (parent, name), made)
@@ -235,7 +234,7 @@ impl Frontend {
         if renamed.is_ok() {
             self.carry_promises(&(call.ino, name), &new, flags & libc::RENAME_EXCHANGE != 0);
         }
-        self.settle(call, renamed.map_err(|error| self.or_repeat(call, new.0, error)))
+        self.settle(call, renamed)
     }
 
     /// Fails with ESTALE if the call may have reached its inode by a name that the kernel has not dropped yet, so that

@@ -35,7 +35,7 @@ pub use entries::Cacheable;
 pub use listing::OpenedDir;
 pub use opening::Opened;
 pub use requests::{Counters, Request};
-pub use snapshots::{Seeker, is_always_asked};
+pub use snapshots::is_always_asked;
 
 use crate::client::Client;
 use crate::client::cache::file::Opens;

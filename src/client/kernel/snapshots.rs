@@ -3,35 +3,26 @@
 //! The kernel looks a name up before it creates it, and the request does not say why. So there are three ways:
 //!
 //! - A system call that creates the name does not find the virtual directory.
-//! - A program that has found it with lstat(2) takes it for its own, and changes it or creates a name in it. That request gets
-//!   ESTALE. If the kernel then looks `.snapshots` up again, the mount makes the real directory, and the call goes on there.
+//! - A program that has found it takes it for its own, and changes it or creates a name in it. The mount then makes the real
+//!   directory. The program may hold the virtual one open, so its number stands for the real one until the kernel forgets it.
 //! - An overlay keeps what it has found for good, so a directory that is part of one shows no virtual `.snapshots`.
 
-use super::{Cacheable, Call, Frontend, Request};
-use crate::client::{Attempt, NewNode, with_umask};
+use super::{Cacheable, Call, Frontend};
+use crate::client::NewNode;
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::{Attr, FileKind};
 use crate::posix::{SNAPSHOTS_DIR, trash};
 use crate::seam::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Why directories need a real `.snapshots`, or none.
+/// Where `.snapshots` has given way. An entry stays until the kernel forgets the inode of its key.
 #[derive(Default)]
 pub(super) struct Claims {
-    /// Directories whose virtual one a thread of a user has tried to change, until the kernel repeats that call.
-    changed: Mutex<BTreeSet<(InodeId, u32, u32)>>,
-    /// Directories that an overlay has asked for its attributes, until the kernel forgets them.
+    /// Virtual directories, with the real ones that they have become.
+    real: Mutex<BTreeMap<InodeId, InodeId>>,
+    /// Directories that an overlay has asked for its attributes.
     layers: Mutex<BTreeSet<InodeId>>,
-}
-
-/// What is known of the program that looks `.snapshots` up.
-#[derive(Clone, Copy, Debug)]
-pub struct Seeker {
-    /// Its system call creates that name.
-    pub creates: bool,
-    pub gid: u32,
-    pub umask: u32,
 }
 
 /// Whether the kernel must ask for these attributes at each check of permissions. Only then can access(2) learn that the past is
@@ -41,37 +32,58 @@ pub fn is_always_asked(attr: &Attr) -> bool {
 }
 
 impl Frontend {
-    /// [`Frontend::lookup`] for the name `.snapshots`.
-    pub async fn lookup_snapshots(&self, call: Call, by: Seeker) -> Result<Cacheable, Errno> {
-        let (name, uid) = (SNAPSHOTS_DIR.as_bytes(), call.caller.user);
-        let was_changed = self.claims.changed.lock().remove(&(call.ino, call.caller.thread, uid));
-        if was_changed && call.attempt == Attempt::Second {
-            let mode = with_umask(0o777, by.umask);
-            let new = NewNode { kind: FileKind::Directory, mode, uid, gid: by.gid, rdev: 0 };
-            self.make_real(call.ino, new).await.map_err(|error| self.failed(call, error))?;
-        }
-        let is_hidden = by.creates || self.claims.layers.lock().contains(&call.ino);
+    /// [`Frontend::lookup`] for the name `.snapshots`. `creates`: the caller's system call creates that name.
+    pub async fn lookup_snapshots(&self, call: Call, creates: bool) -> Result<Cacheable, Errno> {
+        let name = SNAPSHOTS_DIR.as_bytes();
+        let is_hidden = creates || self.claims.layers.lock().contains(&call.ino);
         if is_hidden
             && self.client.lookup(call.ino, name).await.is_ok_and(|it| self.is_virtual(&it))
         {
             return Err(self.failed(call, Errno::ENOENT));
         }
-        self.lookup(call, name).await
+        let found = self.lookup(call, name).await?;
+        // The real one may have been removed again.
+        self.claims.real.lock().remove(&InodeId(found.attr.inode));
+        Ok(found)
     }
 
-    async fn make_real(&self, dir: InodeId, new: NewNode) -> Result<(), Errno> {
+    /// Makes a real directory in place of this virtual `.snapshots`, and returns its number.
+    pub async fn make_real(&self, ino: InodeId, new: NewNode) -> Result<InodeId, Errno> {
+        let (dir, name) = (self.holder_of(ino).ok_or(Errno::EROFS)?, SNAPSHOTS_DIR.as_bytes());
         self.client.permit_unchecked(dir).await?;
-        match self.client.mkdir(dir, SNAPSHOTS_DIR.as_bytes(), new).await {
-            Ok(_) | Err(Errno::EEXIST) => {}
-            Err(error) => return Err(error),
-        }
+        let real = match self.client.mkdir(dir, name, new).await {
+            Err(Errno::EEXIST) => {
+                // The kernel has judged the caller by the virtual directory, not by that of another user.
+                let found = self.client.lookup_now(dir, name).await?;
+                let is_own = found.kind() == FileKind::Directory && found.uid == new.uid;
+                Some(found).filter(|it| is_own && !self.is_virtual(it)).ok_or(Errno::EROFS)?
+            }
+            made => made?,
+        };
+        self.claims.real.lock().insert(ino, InodeId(real.inode));
         // The kernel knows of no mkdir.
         self.cache.drop_attributes(dir);
-        Ok(())
+        Ok(InodeId(real.inode))
+    }
+
+    /// The inode that a request of the kernel means by this number.
+    pub fn meant(&self, ino: InodeId) -> InodeId {
+        let real = ino.is_past().then(|| self.claims.real.lock().get(&ino).copied());
+        real.flatten().unwrap_or(ino)
+    }
+
+    /// The same for a request through this open directory, which stays the one that was opened.
+    pub fn opened_as(&self, ino: InodeId, handle: u64) -> InodeId {
+        if ino.is_past() { self.directories.get(handle, ino).inode() } else { ino }
+    }
+
+    /// Whether the kernel has this directory under two numbers. Notices reach only one, so it must cache nothing of it.
+    pub(super) fn has_two_numbers(&self, dir: InodeId) -> bool {
+        self.claims.real.lock().values().any(|real| *real == dir)
     }
 
     /// The directory whose virtual `.snapshots` has this number.
-    fn holder_of(&self, ino: InodeId) -> Option<InodeId> {
+    pub fn holder_of(&self, ino: InodeId) -> Option<InodeId> {
         let past = ino.is_past().then(|| self.client.queries.views.past(ino).ok())??;
         (past.snapshot == 0 && !past.by_second_name).then_some(InodeId(past.inode))
     }
@@ -90,29 +102,6 @@ impl Frontend {
         }
     }
 
-    /// The error of a request that has failed on `ino`: ESTALE in place of EROFS, if it may make `.snapshots` real.
-    pub(super) fn or_repeat(&self, call: Call, ino: InodeId, error: Errno) -> Errno {
-        use Request::{Create, Link, Mkdir, Mknod, Rename, Setattr, Setxattr, Symlink};
-        let changes = match call.kind {
-            Create | Mkdir | Mknod | Symlink | Setattr | Setxattr => true,
-            // These requests are about their source.
-            Link | Rename => !call.ino.is_past(),
-            _ => false,
-        };
-        let Some(dir) = self.holder_of(ino).filter(|_| changes && error == Errno::EROFS) else {
-            return error;
-        };
-        let (claim, mut changed) =
-            ((dir, call.caller.thread, call.caller.user), self.claims.changed.lock());
-        if call.attempt == Attempt::Second {
-            // The path has begun inside, so its program means the snapshots.
-            changed.remove(&claim);
-            return error;
-        }
-        changed.insert(claim);
-        Errno::ESTALE
-    }
-
     /// Must be called for each request that reads or sets an extended attribute.
     pub fn sees_xattr(&self, ino: InodeId, name: &[u8]) {
         let is_dir =
@@ -123,9 +112,10 @@ impl Frontend {
         }
     }
 
-    /// The kernel forgets an inode, so no overlay has it.
+    /// The kernel forgets an inode, so no overlay and no program holds it.
     pub(super) fn end_claims(&self, ino: InodeId) {
         self.claims.layers.lock().remove(&ino);
+        self.claims.real.lock().remove(&ino);
     }
 
     /// The error for a check of the permission to write in or below this directory of the past. rm(1) gives up after EROFS, and

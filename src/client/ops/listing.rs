@@ -71,6 +71,11 @@ impl OpenDir {
         OpenDir { inode, state: Mutex::default(), _open: None }
     }
 
+    /// The directory.
+    pub fn inode(&self) -> InodeId {
+        self.inode
+    }
+
     fn lock(&self) -> MutexGuard<'_, Reading> {
         self.state.lock()
     }

@@ -76,7 +76,9 @@ fn refuse_changes(shared: &Shared, batch: &mut pb::Batch) {
     if !is_restoring(shared) {
         return;
     }
-    let changes = |op: &Op| matches!(op, Op::Hold(_)) || touched(op).any(|it| it.1 != Touch::Uses);
+    let changes = |op: &Op| {
+        matches!(op, Op::Hold(_) | Op::Discard(_)) || touched(op).any(|it| it.1 != Touch::Uses)
+    };
     for op in batch.ops.iter_mut().filter(|op| op.op.as_ref().is_some_and(changes)) {
         op.op = Some(Op::Refused(pb::RefusedOp { errno: Errno::EROFS.get() }));
     }

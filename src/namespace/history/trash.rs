@@ -118,7 +118,8 @@ impl State<'_> {
         refuse_if(grant.read_only, Errno::EROFS)?;
         self.write_dir()?;
         let key = (InodeId(op.dir), op.time_ns);
-        let inode = self.trashed(key)?.ok_or(Errno::ENOENT)?;
+        let inode =
+            self.trashed(key)?.filter(|it| it.attr.inode == op.inode).ok_or(Errno::ENOENT)?;
         refuse_if(!grant.covers(self.db, inode.attr.volume)?, Errno::ENOENT)?;
         if let Some(user) = grant.caller(by_root).filter(|user| user.is_bound_by(&inode.attr)) {
             refuse_if(!user.may_own(&inode.attr), Errno::EPERM)?;

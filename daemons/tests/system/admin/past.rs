@@ -36,6 +36,7 @@ fn every_call_makes_a_real_entry_in_place_of_the_virtual_one() {
         ("echo x > .snapshots/f", "directory"),
         ("mv kept .snapshots/f", "directory"),
         ("chmod 700 .snapshots", "directory"),
+        ("(cd .snapshots; echo x > a; mv a b; mkdir c; ls | xargs | grep -vx 'b c')", "directory"),
     ]
     .into_iter()
     .flat_map(|(make, kind)| [0, ANN].map(|uid| (uid, make, kind)))
@@ -49,9 +50,12 @@ fn every_call_makes_a_real_entry_in_place_of_the_virtual_one() {
     }
     let back = "cd 1; rmdir .snapshots; cat .snapshots/trash/*gone";
     assert_eq!(said(&here, ANN, back), "old\n");
-    // Neither a user who may not write the directory makes it real, nor a path that begins inside.
+    // Neither a user who may not write the directory makes it real, nor a path that comes up from inside.
     assert!(said(&here, EVE, "touch 1/.snapshots/f").contains("Permission denied"));
-    assert!(said(&here, ANN, "cd 1/.snapshots; mkdir new").contains("Read-only file system"));
+    assert!(
+        said(&here, ANN, "cd 1/.snapshots/trash; mkdir ../new").contains("Read-only file system")
+    );
+    assert!(said(&here, ANN, "chgrp 0 1/.snapshots").contains("Operation not permitted"));
     assert_eq!(said(&here, 0, "ls -A 1"), "kept\n");
 }
 
@@ -71,13 +75,15 @@ fn git_and_rsync_bring_their_own_snapshots_directory() {
         mkdir -p .snapshots/d; echo t > .snapshots/d/t; mkdir sub; ln -s ../f sub/.snapshots; git add .; git commit";
     assert_eq!(run(make), "");
     assert_eq!(said(&here, 0, "mkdir -m 1777 all; touch all/x; rm all/x"), "");
-    assert_eq!(run("mkdir own"), "");
+    assert_eq!(run("mkdir own plain modes; chmod 750 r/.snapshots; echo u > r/.snapshots/u"), "");
     cluster.admin("snapshot create / s");
     for line in [
         "git clone -q r c; cd c; git status -s",
-        "cd r; git checkout -q bare; git checkout -q full; git status -s",
+        "cd c; git checkout -q bare; git checkout -q full; git status -s -uno -- .snapshots",
         "rsync -a --delete r/ own/; cd own; diff -r . ../r",
         "rsync -a r/.snapshots all/; cd all",
+        "rsync -rl r/ plain/; cd plain; diff -r . ../r",
+        "rsync -rlp r/ modes/; cd modes; diff -r . ../r",
     ] {
         assert_eq!(run(&format!("{line}; cat .snapshots/d/t")), "t\n", "{line}");
     }

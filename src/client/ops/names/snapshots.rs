@@ -83,10 +83,11 @@ impl Client {
         let past = self.queries.views.past(dir)?;
         let is_purged = past.snapshot == trash::SNAPSHOT && past.by_second_name;
         refuse_if(!is_purged || self.session.rules() < RULES_DISCARD, Errno::EROFS)?;
-        let owner = self.lookup_now(dir, name).await?.uid;
+        let Attr { uid: owner, inode, .. } = self.lookup_now(dir, name).await?;
         refuse_if(self.masters.ordinary_caller().is_some_and(|it| it.0 != owner), Errno::EPERM)?;
         let time_ns = trash::Entry::parse(name).ok_or(Errno::ENOENT)?.time_ns;
-        self.session.run(Op::Discard(pb::DiscardOp { dir: past.inode, time_ns })).await?;
+        let inode = self.queries.views.past(InodeId(inode))?.inode;
+        self.session.run(Op::Discard(pb::DiscardOp { dir: past.inode, time_ns, inode })).await?;
         // The new attributes void the cached names.
         self.loader.getattr_fresh(dir).await.map(drop)
     }
