@@ -14,6 +14,7 @@ mod rules;
 mod sessions;
 mod snapshots;
 mod times;
+mod trash;
 mod upkeep;
 
 use super::tables::*;

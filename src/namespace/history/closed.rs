@@ -40,7 +40,9 @@ impl State<'_> {
             }
             let Ok(above) = settle(self.inode(parent))? else { break };
             let new = described(&above);
-            if !is_searchable(&above.attr) && !closed.iter().any(|old| has_same_rights(old, &new)) {
+            if crate::guard!(TRASH_FORGETS_CLOSED_PARENT, !is_searchable(&above.attr))
+                && !closed.iter().any(|old| has_same_rights(old, &new))
+            {
                 closed.push(new);
             }
             (at, parent) = (above.id(), above.row.parent);

@@ -65,6 +65,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a name of a file that has other names does not go into the trash";
     TRASH_LACKS_CLOSED_BYTES in [trashed 4]:
         "a mount drops the bytes of a file that is removed just after its close";
+    TRASH_FORGETS_CLOSED_PARENT in [trashed 1]:
+        "a name in the trash does not record the closed directories above its own";
     HISTORY_IGNORES_WRITERS in [servers_full_then_freed 4]:
         "the trash stays although a writer finds the servers full";
     MOVED_DIRECTORY_LEAVES_SUM in [quotas 4]:

@@ -1,5 +1,6 @@
 //! A mount writes, links, replaces and removes files in a cluster with a trash, while the mover converts all data. In some runs
 //! the cluster has an identity or automatic snapshots, in some leaders fail.
+//! Then a user removes a secret, opens its directories, and purges it.
 //!
 //! Checked: the trash lists each removed name in order and with its last content, for a new mount and as the source of a clone
 //! (O3); no name leaves it early; nothing is left when its time is over (O6); O7, O10.
@@ -14,13 +15,13 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{READ_ONLY, READ_WRITE, calm, create};
 use crate::scenarios::support::strikes::strike_leaders;
 use crate::{stats, trace};
-use mooseng::client::{Client, NewFile};
+use mooseng::client::{Client, NewFile, NewNode, SetAttr, as_user};
 use mooseng::errno::Errno;
 use mooseng::ids::{InodeId, ROOT};
 use mooseng::namespace::snapshots_of;
 use mooseng::namespace::tables::{Chunks, Inodes, Past};
 use mooseng::pb::{self, admin_call::Call};
-use mooseng::posix::trash;
+use mooseng::posix::{HISTORY_DIR, trash};
 use mooseng::seam::Mutex;
 use mooseng::tables::Read;
 use std::sync::Arc;
@@ -72,6 +73,7 @@ async fn run(seed: u64) {
     sleep(Duration::from_secs(10)).await;
     let removed = removed.lock().clone();
     load::with_mount(&day, async move |client| reads(&client, &removed).await).await;
+    load::with_mount(&day, async |client| keeps_secret(&client).await).await;
     let snapshots =
         || Ok::<_, String>(snapshots_of(&cluster.leader_view(world)?, 0).expect("tables").len());
     if is_automatic {
@@ -196,4 +198,38 @@ async fn reads(client: &Arc<Client>, removed: &[(String, Vec<u8>)]) {
         client.release(handle).await;
     }
     client.release(copy).await;
+}
+
+/// O3: a name that was removed below a closed directory shows only to its owner, who alone can purge it.
+async fn keeps_secret(client: &Arc<Client>) {
+    let (owner, other) = (1001, 1002);
+    let new = |mode| NewNode { kind: pb::FileKind::Regular, mode, uid: owner, gid: owner, rdev: 0 };
+    let home = InodeId(calm(client.mkdir(ROOT, b"home", new(0o700)).await).inode);
+    let dir = InodeId(calm(client.mkdir(home, b"dir", new(0o777)).await).inode);
+    for name in [&b"secret"[..], b"public"] {
+        calm(client.mknod(dir, name, new(0o644)).await);
+        calm(client.unlink(dir, name).await);
+        calm(client.setattr(home, SetAttr { mode: Some(0o755), ..Default::default() }).await);
+    }
+    let listed = async |uid, wanted: &[&str]| {
+        let find = async |dir, name: &str| {
+            InodeId(calm(as_user(uid, client.lookup(dir, name.as_bytes())).await).inode)
+        };
+        let top = find(find(dir, HISTORY_DIR).await, trash::NAME).await;
+        let all = calm(client.list(&calm(client.open_dir(top).await), 2, 10, true).await);
+        let names = all.iter().map(|entry| trash::Entry::parse(&entry.name).map(|it| it.name));
+        if !names.eq(wanted.iter().map(|name| Some(name.as_bytes()))) {
+            violation("O3", format!("user {uid} finds {all:?} in the trash, and not {wanted:?}"));
+        }
+        (top, all[0].name.clone())
+    };
+    let (own, secret) = listed(owner, &["secret", "public"]).await;
+    let (theirs, public) = listed(other, &["public"]).await;
+    if as_user(other, client.unlink(theirs, &public)).await != Err(Errno::EPERM) {
+        violation("O3", "a user purges another user's file".to_owned());
+    }
+    calm(as_user(owner, client.unlink(own, &secret)).await);
+    listed(owner, &["public"]).await;
+    calm(client.rmdir(home, b"dir").await);
+    calm(client.rmdir(ROOT, b"home").await);
 }
