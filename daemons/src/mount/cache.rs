@@ -36,12 +36,15 @@ impl Options {
     /// Gives the client its cache, if it should have one. Makes the directory if it is missing.
     pub(super) async fn open(&self, client: &Client) -> Result<(), Fail> {
         let (Some(dir), size) = (&self.dir, self.check()?) else { return Ok(()) };
-        let opened = async { client.set_cache(RealDisk::create(dir)?, size).await };
+        let opened = async { client.set_cache(RealDisk::create_shared(dir)?, size).await };
         opened.await.map_err(|error| {
             let dir = dir.display();
             Fail::new(match error.kind() {
                 ErrorKind::WouldBlock => {
                     format!("cache_dir={dir}: another mount uses it; give each mount its own")
+                }
+                ErrorKind::PermissionDenied if error.raw_os_error().is_none() => {
+                    format!("cache_dir={dir}: {error}; remove it, or name a directory of your own")
                 }
                 _ => format!("cache_dir={dir}: {error}; name a writable directory on a local disk"),
             })

@@ -1,10 +1,11 @@
 //! The cache on a mount's local disk.
 
-use crate::common::cluster::{Cluster, Options};
+use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::image::Image;
-use crate::common::{json, need_fuse, noise, one_line, text, turn};
+use crate::common::{json, need_fuse, noise, one_line, text, turn, until};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::process::Command;
 
 #[test]
 fn a_warm_cache_serves_the_next_mount_and_damage_to_it_is_harmless() {
@@ -63,5 +64,32 @@ fn wrong_options_of_the_cache_name_the_remedy() {
     ] {
         let said = one_line("mooseng-mount", &["-o", options, "127.0.0.1:1", "/mnt"], 2);
         assert!(said.contains(remedy), "{said}");
+    }
+}
+
+#[test]
+fn the_cache_takes_no_file_that_another_user_can_read() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("cache-shared", Options::new(1, 2));
+    let (cache, dir) = (cluster.temp.dir("cache"), cluster.temp.dir("mount"));
+    let option = format!("cache_dir={}", cache.display());
+    for prepare in ["chown 1000 $0", "chmod 644 $0", "ln $0 ../other"] {
+        let line = format!("rm -f *; umask 77; touch $0; {prepare}");
+        let mut sh = Command::new("sh");
+        assert!(
+            sh.args(["-ec", &line, "mooseng-cache.blocks"])
+                .current_dir(&cache)
+                .status()
+                .unwrap()
+                .success()
+        );
+        let mut command = cluster.command("mooseng-mount");
+        command.args(["-f", "-o", &option, &cluster.masters_flag()]).arg(&dir);
+        let mut mount =
+            Mount { dir: dir.clone(), daemon: Some(cluster.run_beside("mount", &mut command)) };
+        let daemon = mount.daemon.as_mut().unwrap();
+        until("the mount is refused", 10, || (!daemon.running()).then_some(()));
+        assert!(daemon.log().contains("mooseng-cache.blocks belongs to another user"), "{prepare}");
     }
 }

@@ -17,6 +17,8 @@ const DIR_MODE: Mode = Mode::from_raw_mode(0o750);
 pub struct RealDisk {
     root: OwnedFd,
     path: PathBuf,
+    /// Other users may be able to make files in the directory.
+    is_shared: bool,
 }
 
 impl RealDisk {
@@ -29,13 +31,43 @@ impl RealDisk {
             OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC,
             Mode::empty(),
         )?;
-        Ok(Arc::new(RealDisk { root, path }))
+        Ok(Arc::new(RealDisk { root, path, is_shared: false }))
     }
 
     /// Creates the directory and its missing parents durably, then opens it. Succeeds if it exists.
     pub fn create(path: impl AsRef<Path>) -> io::Result<Arc<RealDisk>> {
         make_durable_dir(path.as_ref())?;
         RealDisk::open(path)
+    }
+
+    /// [`RealDisk::create`] for a directory in which other users may make files. It opens no file that another user
+    /// could have open, or that has a second name (`PermissionDenied`).
+    pub fn create_shared(path: impl AsRef<Path>) -> io::Result<Arc<RealDisk>> {
+        let made = RealDisk::create(path)?;
+        Ok(Arc::new(RealDisk {
+            root: made.root.try_clone()?,
+            path: made.path.clone(),
+            is_shared: true,
+        }))
+    }
+
+    /// Opens a file, and judges what was opened, because the name may lead to another file a moment later.
+    fn open_file(&self, path: &str, flags: OFlags) -> io::Result<OwnedFd> {
+        check_path(path)?;
+        let flags = flags | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+        let fd = rustix::fs::openat(&self.root, path, flags, FILE_MODE)?;
+        let stat = rustix::fs::fstat(&fd)?;
+        if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
+            return Err(Errno::ISDIR.into());
+        }
+        let is_own =
+            || stat.st_uid == rustix::process::geteuid().as_raw() && stat.st_mode & 0o077 == 0;
+        if self.is_shared && !(is_own() && stat.st_nlink == 1) {
+            let why =
+                format!("{path} belongs to another user, is open to others, or has a second name");
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+        }
+        Ok(fd)
     }
 
     fn open_dir(&self, dir: &str) -> io::Result<OwnedFd> {
@@ -67,20 +99,13 @@ fn make_durable_dir(path: &Path) -> io::Result<()> {
 
 impl Disk for RealDisk {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        check_path(path)?;
         let flags = match mode {
             OpenMode::Read => OFlags::RDONLY,
             OpenMode::Write => OFlags::RDWR,
             OpenMode::Create => OFlags::RDWR | OFlags::CREATE,
             OpenMode::CreateNew => OFlags::RDWR | OFlags::CREATE | OFlags::EXCL,
         };
-        let flags = flags | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-        let fd = rustix::fs::openat(&self.root, path, flags, FILE_MODE)?;
-        let kind = FileType::from_raw_mode(rustix::fs::fstat(&fd)?.st_mode);
-        if kind != FileType::RegularFile {
-            return Err(Errno::ISDIR.into());
-        }
-        Ok(Arc::new(RealFile::new(fd, mode != OpenMode::Read)))
+        Ok(Arc::new(RealFile::new(self.open_file(path, flags)?, mode != OpenMode::Read)))
     }
 
     fn exists(&self, path: &str) -> io::Result<bool> {
@@ -159,9 +184,7 @@ impl Disk for RealDisk {
     }
 
     fn lock(&self, path: &str) -> io::Result<Box<dyn DiskLock>> {
-        check_path(path)?;
-        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-        let fd = rustix::fs::openat(&self.root, path, flags, FILE_MODE)?;
+        let fd = self.open_file(path, OFlags::RDWR | OFlags::CREATE)?;
         rustix::fs::flock(&fd, FlockOperation::NonBlockingLockExclusive)?;
         Ok(Box::new(RealLock { _fd: fd }))
     }
