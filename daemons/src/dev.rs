@@ -234,8 +234,7 @@ async fn serve(
     let work = async {
         start_nodes(&plan, data, &fatal, &mut nodes).await?;
         wait_for_chunkservers(&plan).await?;
-        let locator =
-            Locator { masters: plan.addresses(), grpc: Vec::new(), config: None, credential: None };
+        let locator = Locator { masters: plan.addresses(), ..Locator::default() };
         if !plan.ready {
             let all = mooseng::pb::snapshot_cmd::Kind::History(mooseng::pb::History::All.into());
             locator.at_root(Path::new("/"))?.snapshots(Some(all)).await?;

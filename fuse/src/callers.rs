@@ -1,6 +1,7 @@
 //! What `/proc` tells about the thread that makes a system call, and the kernel's request does not.
 
 use mooseng::client::kernel::Caller;
+use mooseng::posix::rights::UNSEEN_GROUPS;
 use std::sync::LazyLock;
 
 /// Numbers from capabilities(7). A file keeps setuid and setgid when a process with CAP_FSETID changes it. Only
@@ -63,9 +64,24 @@ pub(crate) fn capable(caller: Caller, capability: u32) -> bool {
     effective.map_or(caller.user == 0, |set| set & (1 << capability) != 0)
 }
 
-/// The groups by which the kernel judges the thread's access to files. `None` if this process cannot see the thread, or
-/// if the thread acts under other ids than its own, as those of an NFS server do.
+tokio::task_local! {
+    /// The one group that the kernel names in the present request.
+    static GROUP: Option<u32>;
+}
+
+/// Runs the work for a request that names this group.
+pub(crate) fn in_group<F: Future>(gid: Option<u32>, work: F) -> impl Future<Output = F::Output> {
+    GROUP.scope(gid, work)
+}
+
+/// The groups by which the kernel judges the thread's access to files, as far as `/proc` or [`in_group`] tell them.
 pub(crate) fn groups(caller: Caller) -> Option<Vec<u32>> {
+    seen_groups(caller).or_else(|| Some(vec![GROUP.try_with(|gid| *gid).ok()??, UNSEEN_GROUPS]))
+}
+
+/// `None` if this process cannot see the thread, or if the thread acts under other ids than its own, as those of an NFS
+/// server do.
+fn seen_groups(caller: Caller) -> Option<Vec<u32>> {
     let status = read(caller.thread, "status")?;
     let numbers = |name: &str| -> Option<Vec<u32>> {
         field(&status, name)?.split_whitespace().map(|word| word.parse().ok()).collect()

@@ -85,9 +85,11 @@ impl Filesystem for MooseFilesystem {
             self.inline();
             return entry(reply, outcome);
         }
-        let name = bytes(name);
+        let (name, gid) = (bytes(name), request.gid());
         self.spawn_for(call, (reply, entry), move |shared| async move {
-            shared.root.shown(shared.frontend.lookup(call, &name).await)
+            shared
+                .root
+                .shown(crate::callers::in_group(gid, shared.frontend.lookup(call, &name)).await)
         });
     }
 

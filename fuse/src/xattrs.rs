@@ -1,13 +1,16 @@
 //! Requests about extended attributes. The client has those of files; the mount itself answers those that
 //! [`xattrs`] names.
 
-use crate::callers::{CAP_FSETID, CAP_SYS_ADMIN, capable, groups};
+use crate::callers::{CAP_FSETID, CAP_SYS_ADMIN, capable, groups, in_group};
 use crate::filesystem::{MooseFilesystem, bytes};
 use crate::shared::{done, xattr};
 use bytes::Bytes;
 use fuser::*;
+use mooseng::client::VolumeQuestion;
 use mooseng::client::kernel::Call;
 use mooseng::client::kernel::xattrs::{self, Get, Set};
+use mooseng::pb::FileKind;
+use mooseng::posix::rights::UNSEEN_GROUPS;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
@@ -42,13 +45,24 @@ impl MooseFilesystem {
             }
             Ok(Set::Acl) => {
                 let (name, value) = (bytes(name), Bytes::copy_from_slice(value));
-                let keeps_setgid = move |gid| {
-                    capable(call.caller, CAP_FSETID)
-                        || groups(call.caller).is_some_and(|all| all.contains(&gid))
-                };
                 return self.spawn_for(call, (reply, done), move |shared| async move {
                     let call = shared.changing(call, group).await?;
-                    shared.frontend.set_acl(call, (&name, &value), keeps_setgid).await
+                    let keeps_setgid = |gid| {
+                        let all = groups(call.caller).unwrap_or_default();
+                        // On a directory the bit is no privilege, so it stays if the caller may be a member.
+                        let is_dir = shared
+                            .client
+                            .known_attr(call.ino)
+                            .is_some_and(|it| it.kind() == FileKind::Directory);
+                        all.contains(&gid)
+                            || (is_dir && all.contains(&UNSEEN_GROUPS))
+                            || capable(call.caller, CAP_FSETID)
+                    };
+                    in_group(
+                        Some(group),
+                        shared.frontend.set_acl(call, (&name, &value), keeps_setgid),
+                    )
+                    .await
                 });
             }
             Ok(Set::Stored) => {}
@@ -65,6 +79,14 @@ impl MooseFilesystem {
     pub(crate) fn get_xattr(&self, call: Call, name: &OsStr, size: u32, reply: ReplyXattr) {
         let at_once =
             |reply, outcome| xattr((reply, size), self.shared.frontend.settle(call, outcome));
+        if let Some(question) = VolumeQuestion::parse(name.as_bytes()) {
+            return self.spawn_for(call, ((reply, size), xattr), move |shared| async move {
+                let answer = shared.client.about_volume(call.ino, question).await;
+                shared
+                    .frontend
+                    .settle(call, answer.map(|it| prost::Message::encode_to_vec(&it).into()))
+            });
+        }
         let absent = match xattrs::to_get(name.as_bytes()) {
             Ok(Get::Mount) => return at_once(reply, Ok(self.shared.about.clone().into())),
             Ok(Get::Sync) => {

@@ -188,6 +188,8 @@ struct LeaderState {
     links: jobs::transfer::Links,
     garbage: jobs::garbage::GarbageState,
     history: jobs::history::HistoryState,
+    demand: mounts::space::Demand,
+    room_made: jobs::room::RoomState,
     summed: jobs::usage::Summed,
     punch: jobs::punch::PunchState,
     waiting: admin::Waiting,

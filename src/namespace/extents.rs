@@ -399,8 +399,7 @@ impl State<'_> {
             }
         }
         for name in names {
-            self.delete_row::<Xattrs>(self.scope(inode), &(id, name))?;
-            inode.row.xattrs -= 1;
+            self.drop_xattr(inode, &name)?;
             left -= 1;
         }
         Ok(max - left)

@@ -330,10 +330,8 @@ impl State<'_> {
 
     /// Removes the file's capabilities, because they were granted to its old content or owner.
     fn drop_capabilities(&mut self, inode: &mut Inode) -> Outcome<()> {
-        let key = (inode.id(), CAPABILITY.to_vec());
-        if inode.row.xattrs > 0 && self.db.get::<Xattrs>(&key)?.is_some() {
-            self.delete_row::<Xattrs>(self.scope(inode), &key)?;
-            inode.row.xattrs -= 1;
+        if inode.row.xattrs > 0 {
+            self.drop_xattr(inode, CAPABILITY)?;
         }
         Ok(())
     }

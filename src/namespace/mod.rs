@@ -49,7 +49,7 @@ pub use query::{chunk_info, cluster, query, query_by, query_settled, time_ns};
 pub use regions::{EPOCHS, first_id};
 pub use servers::DEFAULT_CLASS;
 pub use state::apply_limits;
-pub use usage::{account, is_limited, quotas};
+pub use usage::{account, is_limited, quotas, room};
 
 use crate::errno::Errno;
 use crate::ids::{LogIndex, Term};

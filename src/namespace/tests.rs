@@ -10,6 +10,7 @@ mod leases;
 mod locks;
 mod monitor;
 mod rewrites;
+mod room;
 mod rules;
 mod sessions;
 mod snapshots;

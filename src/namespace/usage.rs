@@ -1,6 +1,7 @@
 //! Counts the inodes and bytes that files use: all that the tables hold, those of each volume, and those below each directory.
 
 mod accounts;
+pub mod room;
 mod sums;
 
 pub(super) use accounts::statfs;
@@ -40,6 +41,8 @@ pub(super) struct Weight {
     pub volume: Option<u64>,
     pub home: u64,
     pub own: pb::SumRow,
+    /// What the volume pays for: the stored bytes, and those of extended attributes.
+    pub bytes: i64,
     pub is_named: bool,
     /// Only the trash keeps it.
     pub is_trash: bool,
@@ -56,6 +59,7 @@ impl Inode {
                 bytes: attr.allocated.cast_signed(),
                 inodes: 1,
             },
+            bytes: attr.allocated.wrapping_add(row.xattr_bytes).cast_signed(),
             is_named: attr.nlink > 0,
             is_trash: row.trashed > 0 && self.is_orphan(),
         }
@@ -89,7 +93,11 @@ impl State<'_> {
             *trash = trash.wrapping_add_signed(if weight.is_trash { own.bytes } else { 0 });
             if let Some(volume) = weight.volume {
                 self.each_account(volume, |account| {
-                    account.row.used.get_or_insert_default().add([own.bytes, own.inodes])
+                    account
+                        .row
+                        .used
+                        .get_or_insert_default()
+                        .add([weight.bytes.wrapping_mul(sign), own.inodes])
                 })?;
             }
             self.add_below(weight.home, own);
@@ -102,6 +110,7 @@ impl State<'_> {
             Kind::Count(_) => self.count_names().map(|()| 0),
             Kind::SumUp(_) => self.sum_up().map(u64::from),
             Kind::Limit(limit) => self.set_limit(limit).map(|()| 0),
+            Kind::GiveUp(names) => self.give_up(&names.times),
         }
     }
 

@@ -1,11 +1,12 @@
 //! Extended attributes.
 
 use super::XATTRS_MAX;
-use super::state::{Outcome, State};
+use super::state::{Inode, Outcome, State};
 use super::tables::Xattrs;
 use crate::errno::Errno;
 use crate::limits::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use crate::pb::{OpResult, RemovexattrOp, SetxattrOp, XattrRow};
+use crate::posix::RULES_ROOM;
 use crate::tables::Read;
 
 const CREATE: u32 = 1;
@@ -15,6 +16,13 @@ const REPLACE: u32 = 2;
 pub(super) fn vet_xattr_name(name: &[u8]) -> Result<(), Errno> {
     let good = (1..=XATTR_NAME_BYTES_MAX).contains(&name.len()) && !name.contains(&0);
     if good { Ok(()) } else { Err(Errno::ERANGE) }
+}
+
+impl XattrRow {
+    /// What the attribute counts in a quota. One from before rules 15 counts nothing.
+    pub(super) fn counted_bytes(&self, name: &[u8]) -> u64 {
+        if self.counted { (name.len() + self.value.len()) as u64 } else { 0 }
+    }
 }
 
 impl State<'_> {
@@ -28,15 +36,26 @@ impl State<'_> {
         }
         let mut inode = self.unheld(op.inode)?;
         let key = (inode.id(), op.name.to_vec());
-        let exists = self.db.get::<Xattrs>(&key)?.is_some();
-        match (op.flags, exists) {
+        let old = self.db.get::<Xattrs>(&key)?;
+        match (op.flags, old.is_some()) {
             (CREATE, true) => return Err(Errno::EEXIST.into()),
             (REPLACE, false) => return Err(Errno::ENODATA.into()),
             (_, false) if inode.row.xattrs >= XATTRS_MAX => return Err(Errno::ENOSPC.into()),
             _ => {}
         }
-        self.put_row::<Xattrs>(self.scope(&inode), &key, XattrRow { value: op.value.clone() })?;
-        inode.row.xattrs += u32::from(!exists);
+        let new = XattrRow { value: op.value.clone(), counted: self.rules >= RULES_ROOM };
+        let (added, freed) = (
+            new.counted_bytes(&op.name),
+            old.as_ref().map_or(0, |old| old.counted_bytes(&op.name)),
+        );
+        if let Some(volume) = inode.weight().volume {
+            // Like an overwrite in place, a value that is no longer than the old one always fits.
+            let had = old.as_ref().map_or(0, |old| (op.name.len() + old.value.len()) as u64);
+            self.vet_quota(volume, [if added > had { added - freed } else { 0 }, 0], 0)?;
+        }
+        self.put_row::<Xattrs>(self.scope(&inode), &key, new)?;
+        inode.row.xattrs += u32::from(old.is_none());
+        inode.row.xattr_bytes = inode.row.xattr_bytes + added - freed;
         self.at.touch(&mut inode.attr);
         let attr = Some(self.save(inode)?);
         Ok(OpResult { attr, ..OpResult::default() })
@@ -45,12 +64,21 @@ impl State<'_> {
     pub fn removexattr(&mut self, op: &RemovexattrOp) -> Outcome<OpResult> {
         vet_xattr_name(&op.name)?;
         let mut inode = self.unheld(op.inode)?;
-        let key = (inode.id(), op.name.to_vec());
-        self.db.get::<Xattrs>(&key)?.ok_or(Errno::ENODATA)?;
-        self.delete_row::<Xattrs>(self.scope(&inode), &key)?;
-        inode.row.xattrs -= 1;
+        if !self.drop_xattr(&mut inode, &op.name)? {
+            return Err(Errno::ENODATA.into());
+        }
         self.at.touch(&mut inode.attr);
         let attr = Some(self.save(inode)?);
         Ok(OpResult { attr, ..OpResult::default() })
+    }
+
+    /// Deletes an attribute if the inode has it, and returns whether it had. The caller saves the inode.
+    pub fn drop_xattr(&mut self, inode: &mut Inode, name: &[u8]) -> Outcome<bool> {
+        let key = (inode.id(), name.to_vec());
+        let Some(old) = self.db.get::<Xattrs>(&key)? else { return Ok(false) };
+        self.delete_row::<Xattrs>(self.scope(inode), &key)?;
+        inode.row.xattrs -= 1;
+        inode.row.xattr_bytes -= old.counted_bytes(name);
+        Ok(true)
     }
 }

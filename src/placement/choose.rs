@@ -33,7 +33,7 @@ pub struct NoRoom {
 
 /// A server gets no new shards if its emptiest disk has no more free space than this: the rest is for deletes, seals
 /// and repairs that are under way.
-const RESERVE_BYTES: u64 = 8 << 20;
+pub const RESERVE_BYTES: u64 = 8 << 20;
 
 /// Whether a server gets new shards if its emptiest disk has this many bytes free.
 pub fn has_room(room_bytes: u64) -> bool {

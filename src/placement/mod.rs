@@ -10,7 +10,7 @@ mod regions;
 mod repair;
 
 pub use balance::Fill;
-pub use choose::{Candidate, NoRoom, choose, choose_one, has_room, writable};
+pub use choose::{Candidate, NoRoom, RESERVE_BYTES, choose, choose_one, has_room, writable};
 pub use domains::Domains;
 pub use layouts::{Conversion, conversion};
 pub use regions::Regions;

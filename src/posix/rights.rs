@@ -14,6 +14,8 @@ use crate::pb::{self, Attr, FileKind, Grant, Owner, op::Op, query::Query};
 
 /// The user and group that stand for root where it is squashed.
 pub const SQUASHED: Owner = Owner { uid: 65_534, gid: 65_534 };
+/// In a list of a caller's groups: it may have others, which the mount cannot see. No group has this id.
+pub const UNSEEN_GROUPS: u32 = u32::MAX;
 /// Permission to read, as in a mode.
 pub const READ: u32 = 4;
 /// Permission to write.
@@ -216,10 +218,21 @@ pub fn is_searchable(dir: &Attr) -> bool {
 }
 
 /// Whether a user with these groups may look names up in the directory. Unlike in Linux, one group that is denied what others
-/// may do outweighs the rest.
+/// may do outweighs the rest, also one that the user only may have.
 pub fn may_enter(dir: &Guarded, uid: u32, groups: &[u32], wanted: u32) -> bool {
     let may = |gid: &u32| User::Mapped(Owner { uid, gid: *gid }).may(dir, SEARCH | wanted).is_ok();
-    if may(&u32::MAX) { groups.iter().all(may) } else { groups.iter().any(may) }
+    match may(&UNSEEN_GROUPS) {
+        true if groups.contains(&UNSEEN_GROUPS) => groups_of(dir).iter().all(may),
+        true => groups.iter().all(may),
+        false => groups.iter().any(may),
+    }
+}
+
+/// The groups that have permissions of their own at the inode: those that its ACL names, and then its own.
+pub fn groups_of(inode: &Guarded) -> Vec<u32> {
+    let entries = Acl::parse(&inode.acl).ok().flatten().map(|acl| acl.0).unwrap_or_default();
+    let named = entries.iter().filter(|entry| entry.tag == Tag::Group).map(|entry| entry.id);
+    named.chain([inode.gid]).collect()
 }
 
 /// The inode that a query is about.

@@ -71,3 +71,5 @@ pub const RULES_REWRITES: u32 = 14;
 pub const RULES_CLOSED_PATHS: u32 = 15;
 /// From these rules on, the owner of an inode can take its names out of the trash.
 pub const RULES_DISCARD: u32 = 15;
+/// From these rules on, extended attributes count in quotas, and the leader can take any name out of the trash.
+pub const RULES_ROOM: u32 = 15;

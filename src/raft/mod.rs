@@ -492,6 +492,11 @@ impl<M: Machine> RaftNode<M> {
         self.core.space.is_low()
     }
 
+    /// By how many bytes the rows must shrink before the tables need no more of the disk.
+    pub fn excess_row_bytes(&self) -> u64 {
+        self.core.shared.lock().machine.db().excess_row_bytes()
+    }
+
     /// Disk space that new commands can use before space is low, bytes.
     pub fn spare_disk_bytes(&self) -> u64 {
         self.core.space.spare_bytes()

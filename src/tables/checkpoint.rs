@@ -157,6 +157,11 @@ impl Files {
         (pages + pages / 2 + self.slack_bytes / 4).saturating_sub(unused)
     }
 
+    /// By how many bytes the rows must shrink before the file's unused pages are enough for a small checkpoint.
+    pub(super) fn excess_row_bytes(&self, row_bytes: u64, file: u64) -> u64 {
+        (self.used_bytes_max(row_bytes) + self.slack_bytes / 4).saturating_sub(file).div_ceil(3)
+    }
+
     /// Whether this much disk space is free. If the disk cannot tell, it counts as free.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         self.disk.space().map_or(true, |space| space.free >= bytes)

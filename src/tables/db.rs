@@ -161,6 +161,12 @@ impl Db {
         self.checkpoint_bytes(0)
     }
 
+    /// By how many bytes the rows must shrink before [`Db::least_checkpoint_bytes`] is 0.
+    pub fn excess_row_bytes(&self) -> u64 {
+        let file = self.store.as_ref().map_or(0, |store| store.written_bytes());
+        self.files.as_ref().map_or(0, |files| files.excess_row_bytes(self.row_bytes, file))
+    }
+
     /// Most disk space that a checkpoint of all changes since the last durable one takes, bytes; 0 if there are none.
     pub fn pending_checkpoint_bytes(&self) -> u64 {
         let frozen = self.view.frozen.as_ref().map_or(0, |level| level.len());

@@ -9,6 +9,7 @@ use mooseng::limits::Limits;
 use mooseng::master::admin::DIRECTORY_HEADER;
 use mooseng::pb::admin_client::AdminClient;
 use mooseng::pb::{Credential, HealthRequest, NodeRole};
+use mooseng::trust::Proof;
 use mooseng::trust::credential::Place;
 use mooseng::wire::{Identity, Role, tls};
 use std::io;
@@ -32,6 +33,8 @@ pub(super) struct Login {
     pub masters: Vec<String>,
     /// `[cluster] survivor`
     pub survivor: String,
+    /// The service of a master on this machine whose credential this user can read, once another master has refused it.
+    pub own_master: Option<String>,
     keeper: Option<Keeper>,
     /// The user has named the credential, so the program uses no other and never talks in clear.
     is_named: bool,
@@ -70,20 +73,31 @@ impl Login {
         }
     }
 
-    /// The masters want another credential than the program has shown. It tries without one, and then waits until an
-    /// administrator admits it.
-    pub async fn refused(&mut self, why: &str) -> Result<(), Fail> {
+    /// The masters want another credential than the program has shown. Returns whether it has shown one; then it goes
+    /// on without.
+    pub fn refused(&mut self) -> Result<bool, Fail> {
         if self.is_named {
             return Err(Fail::new("the masters have revoked this credential: use another one"));
         }
         self.is_refused = true;
-        if self.keeper.take().is_some() {
-            return Ok(());
-        }
+        Ok(self.keeper.take().is_some())
+    }
+
+    /// Takes the service `local` as the [`Login::own_master`] if it belongs to the cluster of the service `refusing`.
+    /// Returns whether there is now a master that was not tried yet.
+    pub async fn try_local(&mut self, local: &str, refusing: &str) -> bool {
+        let Ok((_, Some(own))) = clear_with_credential(local).await else { return false };
+        let is_ours = identify(local).await.is_some_and(|shown| shown.key == own.key())
+            && identify(refusing).await.is_some_and(|shown| own.roster().has_key(&shown.key));
+        is_ours && self.own_master.replace(local.to_owned()).is_none()
+    }
+
+    /// Prints a code, and waits until an administrator admits the program.
+    pub async fn wait_for_admission(&mut self, why: String) -> Result<(), Fail> {
         if self.masters.is_empty() {
             return Err(Fail::new(why));
         }
-        let (usual, why) = (credentials::admission("mooseng", &self.survivor), why.to_owned());
+        let usual = credentials::admission("mooseng", &self.survivor);
         let announce = Arc::new(move |code: &str| {
             eprintln!("note: {why}");
             (usual.announce)(code);
@@ -140,20 +154,31 @@ async fn dial(address: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Connects with the master's own credential if this user can read it, otherwise in clear.
-async fn without_credential(address: &str) -> io::Result<Channel> {
+/// What the service at this address proves about itself.
+async fn identify(address: &str) -> Option<Proof> {
+    let (stream, unknown) = (dial(address).await.ok()?, Credential::draw(NodeRole::Tool));
+    let shake = tokio::time::timeout(CONNECT, tls::connect(stream, &unknown, tls::GRPC));
+    Some(shake.await.ok()?.ok()?.1)
+}
+
+/// Connects in clear. Also returns the master's own credential if this user can read it.
+async fn clear_with_credential(address: &str) -> io::Result<(Channel, Option<Credential>)> {
     let stream = dial(address).await?;
     let is_here = tls::is_one_machine(&stream);
     let clear = channel(address, Box::new(stream)).await?;
     if !is_here {
-        return Ok(clear);
+        return Ok((clear, None));
     }
     let health = AdminClient::new(clear.clone()).health(HealthRequest {}).await;
     let directory =
         health.ok().and_then(|reply| reply.metadata().get_bin(DIRECTORY_HEADER)?.to_bytes().ok());
-    let Some(own) = directory.and_then(|directory| master_credential(&directory)) else {
-        return Ok(clear);
-    };
+    Ok((clear, directory.and_then(|directory| master_credential(&directory))))
+}
+
+/// Connects with the master's own credential if this user can read it, otherwise in clear.
+async fn without_credential(address: &str) -> io::Result<Channel> {
+    let (clear, own) = clear_with_credential(address).await?;
+    let Some(own) = own else { return Ok(clear) };
     let shake = tls::connect(dial(address).await?, &own, tls::GRPC);
     match tokio::time::timeout(CONNECT, shake).await? {
         Ok((stream, proof)) if proof.key == own.key() => channel(address, Box::new(stream)).await,

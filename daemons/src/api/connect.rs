@@ -28,6 +28,7 @@ const USUAL_PORT: &str = "masters have port 9420 unless they are started with an
 pub(super) type Client = AdminClient<Channel>;
 
 /// What the user has said about the cluster to call. All of it may be left out.
+#[derive(Default)]
 pub(crate) struct Locator {
     /// Addresses of masters, as typed.
     pub masters: Vec<String>,
@@ -37,6 +38,8 @@ pub(crate) struct Locator {
     pub config: Option<PathBuf>,
     /// The file of an administrator's credential.
     pub credential: Option<PathBuf>,
+    /// A call that the masters refuse fails, and does not wait for an administrator.
+    pub no_wait: bool,
 }
 
 impl Locator {
@@ -57,9 +60,10 @@ impl Locator {
         let is_own = |path: &PathBuf| {
             credentials::load(path).is_ok_and(|(_, found)| found.role() == pb::NodeRole::Tool)
         };
-        let cluster = self.load()?.cluster;
+        let Config { cluster, node, .. } = self.load()?;
         let Some(path) = self.credential.clone().or(cluster.credential.filter(is_own)) else {
-            return Ok(Masters::new(&services, &masters)?.with_survivor(&cluster.survivor));
+            let found = Masters::new(&services, &masters)?.with_survivor(&cluster.survivor);
+            return Ok(Masters { local: local_service(&node), no_wait: self.no_wait, ..found });
         };
         let (place, credential) = credentials::load(&path)?;
         if masters.is_empty() {
@@ -69,11 +73,30 @@ impl Locator {
     }
 }
 
+/// Where a master with this configuration has its gRPC service.
+fn local_service(node: &config::Node) -> Option<String> {
+    let listen = address::parse(
+        node.listen.as_deref().unwrap_or(config::MASTER_LISTEN),
+        address::MASTER_PORT,
+    )
+    .ok()?;
+    match &node.grpc {
+        Some(typed) => address::parse(typed, address::port_of(&listen).saturating_add(1)).ok(),
+        None => address::grpc_of(&listen).ok(),
+    }
+}
+
 /// The gRPC services of a cluster's masters. Each of them can carry out every call.
 pub(crate) struct Masters {
     services: Vec<Service>,
+    /// The service of a master on this machine, if there is one. It may belong to another cluster.
+    local: Option<String>,
+    no_wait: bool,
     login: tokio::sync::Mutex<Login>,
 }
+
+/// Why the masters refuse this user.
+pub(super) struct Refused(String);
 
 /// A master's gRPC service.
 struct Service {
@@ -101,6 +124,8 @@ impl Masters {
             let named = |grpc: &String| Service { master: None, grpc: grpc.clone() };
             return Ok(Masters {
                 services: services.iter().map(named).collect(),
+                local: None,
+                no_wait: false,
                 login: login.into(),
             });
         }
@@ -116,6 +141,8 @@ impl Masters {
         };
         Ok(Masters {
             services: masters.iter().map(of_master).collect::<Result<_, _>>()?,
+            local: None,
+            no_wait: false,
             login: login.into(),
         })
     }
@@ -151,12 +178,38 @@ impl Masters {
         self.access(pb::access_request::Kind::List(pb::EmptyRow {})).await
     }
 
-    /// Sends a request to one master after the other until one carries it out.
+    /// Whether the user has named one of these masters.
+    pub(super) fn names_any(&self, masters: &[String]) -> bool {
+        self.services.iter().any(|it| {
+            masters.iter().any(|one| address::grpc_of(one).is_ok_and(|grpc| grpc == it.grpc))
+        })
+    }
+
+    /// [`Masters::ask`], and if the masters refuse this user, waits until an administrator admits the program.
     pub(super) async fn call<R: Clone, T, F>(
         &self,
         request: R,
         send: impl Fn(Client, R) -> F,
     ) -> Result<T, Fail>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        loop {
+            match self.ask(request.clone(), &send).await? {
+                Ok(reply) => return Ok(reply),
+                Err(Refused(why)) if self.no_wait => return Err(Fail::new(why)),
+                Err(Refused(why)) => self.login.lock().await.wait_for_admission(why).await?,
+            }
+        }
+    }
+
+    /// Sends a request to one master after the other until one carries it out. If they refuse this user, it also tries
+    /// a master of their cluster on this machine.
+    pub(super) async fn ask<R: Clone, T, F>(
+        &self,
+        request: R,
+        send: impl Fn(Client, R) -> F,
+    ) -> Result<Result<T, Refused>, Fail>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -167,8 +220,9 @@ impl Masters {
                 tokio::time::sleep(PAUSE).await;
             }
             // What a master has said explains more than the silence of a later one.
-            let mut said = None;
-            for Service { grpc, master } in &self.services {
+            let (mut said, mut refusal, mut has_shown) = (None, None, false);
+            let own = login.own_master.clone().map(|grpc| Service { master: None, grpc });
+            for Service { grpc, master } in own.iter().chain(&self.services) {
                 let failed = |reason: &str, answered| {
                     let line = format!("the last one tried was {grpc}: {reason}");
                     Failure { line, answered }
@@ -181,7 +235,7 @@ impl Masters {
                     }
                 };
                 match send(client, request.clone()).await {
-                    Ok(response) => return Ok(response.into_inner()),
+                    Ok(response) => return Ok(Ok(response.into_inner())),
                     // An error of the connection has a source. An error that the master returned has none.
                     Err(status) if status.source().is_some() => {
                         last = failed(&root_cause(&status), false);
@@ -190,8 +244,9 @@ impl Masters {
                         said = Some(failed(status.message(), true));
                     }
                     Err(status) if status.code() == Code::Unauthenticated => {
-                        login.refused(status.message()).await?;
                         said = Some(failed(status.message(), true));
+                        has_shown |= login.refused()?;
+                        refusal = Some((grpc, Refused(status.message().to_owned())));
                     }
                     Err(status) if status.code() == Code::Unimplemented => {
                         return Err(Fail::new(format!(
@@ -201,17 +256,27 @@ impl Masters {
                     Err(status) => return Err(Fail::new(status.message())),
                 }
             }
+            if let Some((by, why)) = refusal.filter(|_| !has_shown) {
+                let Some(local) = &self.local else { return Ok(Err(why)) };
+                if !login.try_local(local, by).await {
+                    return Ok(Err(why));
+                }
+            }
             last = said.unwrap_or(last);
         }
+        Err(self.failure(last).await)
+    }
+
+    async fn failure(&self, last: Failure) -> Fail {
         if last.answered {
-            return Err(Fail::new(format!(
+            return Fail::new(format!(
                 "no master could carry this out; {}; `mooseng health` shows whether one leads",
                 last.line
-            )));
+            ));
         }
         let wrong_port = self.wrong_port().await;
         let why = wrong_port.unwrap_or(format!("{}; name a running one with --masters", last.line));
-        Err(Fail::new(format!("no master answered; {why}")))
+        Fail::new(format!("no master answered; {why}"))
     }
 
     /// Finds out whether the user named the port of another service of the cluster. That is a frequent mistake, and the

@@ -2,7 +2,7 @@
 
 use super::Target;
 use crate::fail::Fail;
-use mooseng::pb::{self, snapshot_cmd::Kind};
+use mooseng::pb::{self, admin_answer::Answer, snapshot_cmd::Kind};
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -41,14 +41,38 @@ pub(crate) struct Snapshots {
 }
 
 impl Target {
+    /// The volume's snapshots as the path's mount lists them, in as many parts as it takes.
+    fn snapshots_of_mount(&self) -> Result<Option<pb::SnapshotReply>, Fail> {
+        let mut all: Vec<pb::SnapshotRow> = Vec::new();
+        loop {
+            let name = format!(
+                "{}{}",
+                mooseng::client::SNAPSHOTS_AFTER,
+                all.last().map_or(0, |last| last.id)
+            );
+            let Some(Answer::Snapshots(part)) = self.ask_about_volume(&name)? else {
+                return Ok(None);
+            };
+            if part.snapshots.is_empty() {
+                return Ok(Some(pb::SnapshotReply { snapshots: all, ..part }));
+            }
+            all.extend(part.snapshots);
+        }
+    }
+
     /// Carries out a command on the snapshots of this path's volume, or without one lists them.
     pub(crate) async fn snapshots(&self, kind: Option<Kind>) -> Result<Snapshots, Fail> {
+        let listed = if kind.is_none() { self.snapshots_of_mount()? } else { None };
         let command = Some(pb::SnapshotCmd { volume: 0, kind });
         let request = pb::SnapshotRequest { base: self.base, path: self.path.clone(), command };
-        let reply = self
-            .masters
-            .call(request, |mut to, request| async move { to.snapshot(request).await })
-            .await?;
+        let reply = match listed {
+            Some(reply) => reply,
+            None => {
+                self.masters
+                    .call(request, |mut to, request| async move { to.snapshot(request).await })
+                    .await?
+            }
+        };
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let shown = |one: &pb::SnapshotRow| Snapshot {
             name: text(&one.name),

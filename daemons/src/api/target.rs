@@ -10,7 +10,7 @@ use prost::Message;
 use rustix::io::Errno;
 use serde_json::Value;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 /// Most extents of a file that a command gets, as from the masters' own service.
 const EXTENTS_MAX: usize = 8192;
@@ -26,17 +26,40 @@ pub(crate) struct Target {
     pub(super) typed: PathBuf,
     /// The path on this machine, if its mount answers commands.
     mounted: Option<PathBuf>,
+    /// What its mount says about itself; null without a mount.
+    about: Value,
 }
 
 impl Locator {
-    /// Finds the cluster of a path that the user typed, and the path in its filesystem. With --masters or --grpc the typed
-    /// path begins at the root of that cluster's filesystem, otherwise it leads to a file on a mount.
-    pub(crate) fn resolve(&self, path: &Path) -> Result<Target, Fail> {
-        if !self.masters.is_empty() || !self.grpc.is_empty() {
-            return self.at_root(path);
+    /// Finds the cluster of a path that the user typed, and the path in its filesystem. The typed path leads to a file on a
+    /// mount. With --masters or --grpc it begins at the root of that cluster's filesystem, unless it leads to a mount of that
+    /// cluster and either begins with a dot or leads nowhere from the root.
+    pub(crate) async fn resolve(&self, path: &Path) -> Result<Target, Fail> {
+        let is_here =
+            matches!(path.components().next(), Some(Component::CurDir | Component::ParentDir));
+        self.resolve_preferring(path, is_here).await
+    }
+
+    /// [`Locator::resolve`]. With `mount` a path that leads to a mount of the cluster always stands for that.
+    pub(crate) async fn resolve_preferring(
+        &self,
+        path: &Path,
+        mount: bool,
+    ) -> Result<Target, Fail> {
+        let real = std::fs::canonicalize(path).map_err(|error| failed(path, error));
+        if self.masters.is_empty() && self.grpc.is_empty() {
+            return self
+                .on_mount(path, real?)?
+                .ok_or_else(|| failed(path, "not on a MooseNG mount"));
         }
-        let real = std::fs::canonicalize(path).map_err(|error| failed(path, error))?;
-        self.on_mount(path, real)?.ok_or_else(|| failed(path, "not on a MooseNG mount"))
+        let rooted = self.at_root(path)?;
+        let Ok(Some(mounted)) = real.and_then(|real| self.on_mount(path, real)) else {
+            return Ok(rooted);
+        };
+        if mounted.is_in(&rooted.masters).await && (mount || !rooted.is_found().await?) {
+            return Ok(Target { masters: rooted.masters, ..mounted });
+        }
+        Ok(rooted)
     }
 
     /// [`Locator::resolve`] for a directory that may not exist yet. A path that leads to no mount begins at the cluster's root.
@@ -70,6 +93,7 @@ impl Locator {
             path,
             typed: typed.to_owned(),
             mounted: None,
+            about: Value::Null,
         })
     }
 
@@ -96,6 +120,7 @@ impl Locator {
             path,
             typed: typed.to_owned(),
             mounted: (!is_older).then_some(real),
+            about,
         }))
     }
 }
@@ -125,12 +150,63 @@ fn read_xattr(path: &Path, name: &str) -> Result<Vec<u8>, Errno> {
 }
 
 fn ask_mount(path: &Path, name: &str) -> Result<Answer, Fail> {
-    let bytes = read_xattr(path, name).map_err(|error| failed(path, error))?;
+    decode(path, read_xattr(path, name))
+}
+
+fn decode(path: &Path, read: Result<Vec<u8>, Errno>) -> Result<Answer, Fail> {
+    let bytes = read.map_err(|error| failed(path, error))?;
     let answer = pb::AdminAnswer::decode(&bytes[..]).map_err(|error| failed(path, error))?;
     answer.answer.ok_or_else(|| failed(path, answer.message))
 }
 
 impl Target {
+    /// Whether the path's mount belongs to the cluster of these masters.
+    async fn is_in(&self, masters: &Masters) -> bool {
+        let own: Vec<String> =
+            serde_json::from_value(self.about["masters"].clone()).unwrap_or_default();
+        if masters.names_any(&own) {
+            return true;
+        }
+        let status = masters
+            .ask(pb::StatusRequest {}, |mut to, request| async move { to.status(request).await });
+        matches!(status.await, Ok(Ok(status)) if self.about["cluster"] == status.cluster)
+    }
+
+    /// Whether the masters show this user a file at the path.
+    async fn is_found(&self) -> Result<bool, Fail> {
+        let request = pb::FileInfoRequest {
+            path: self.path.clone(),
+            base: self.base,
+            limit: 1,
+            ..Default::default()
+        };
+        let found = self.masters.ask(request, |mut to, request| async move {
+            match to.file_info(request).await {
+                Err(status) if status.code() == tonic::Code::NotFound => {
+                    Ok(tonic::Response::new(false))
+                }
+                other => other.map(|reply| reply.map(|_| true)),
+            }
+        });
+        Ok(found.await?.unwrap_or(false))
+    }
+
+    /// What the path's mount answers to a question about the volume. `None` without a mount that can answer.
+    pub(super) fn ask_about_volume(&self, name: &str) -> Result<Option<Answer>, Fail> {
+        let Some(path) = &self.mounted else { return Ok(None) };
+        let point = mountinfo::containing(path).ok().flatten();
+        let top = point.map_or_else(|| path.clone(), |mount| mount.point);
+        // Files in snapshots do not answer, but the directory above `.snapshots` does.
+        for path in path.ancestors().take_while(|above| above.starts_with(&top)) {
+            match read_xattr(path, name) {
+                Err(Errno::NODATA) => {}
+                Err(Errno::OPNOTSUPP) => break,
+                read => return decode(&self.typed, read).map(Some),
+            }
+        }
+        Ok(None)
+    }
+
     /// The path on this machine, for a command that needs a mount.
     pub(super) fn on_mount(&self) -> Result<&Path, Fail> {
         let why = "--existing needs a path on a mount: leave out --masters and --grpc";

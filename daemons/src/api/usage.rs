@@ -2,7 +2,7 @@
 
 use super::Target;
 use crate::fail::Fail;
-use mooseng::pb;
+use mooseng::pb::{self, admin_answer::Answer};
 use rustix::io::Errno;
 use serde::Serialize;
 use std::path::Path;
@@ -58,6 +58,11 @@ impl Target {
         bytes: Option<u64>,
         inodes: Option<u64>,
     ) -> Result<Quota, Fail> {
+        if bytes.or(inodes).is_none()
+            && let Some(Answer::Quota(quota)) = self.ask_about_volume(mooseng::client::QUOTA)?
+        {
+            return Ok(quota.into());
+        }
         let request = pb::QuotaRequest { base: self.base, path: self.path.clone(), bytes, inodes };
         Ok(self
             .masters

@@ -37,7 +37,7 @@ pub(super) enum ClassCommand {
     List,
     /// Choose the class of a file, or of a directory for everything created in it from now on
     Set {
-        /// A file or directory on a mount; with --masters or --grpc, its path from the root of the cluster's filesystem
+        /// A file or directory on a mount; with --masters or --grpc, also its path from the root of the cluster's filesystem
         path: PathBuf,
         /// Name of a class, or a layout such as 4+2
         class: String,
@@ -47,7 +47,7 @@ pub(super) enum ClassCommand {
     },
     /// Show the class of a file or directory, and the bytes of a file that are stored otherwise
     Get {
-        /// A file or directory on a mount; with --masters or --grpc, its path from the root of the cluster's filesystem
+        /// A file or directory on a mount; with --masters or --grpc, also its path from the root of the cluster's filesystem
         path: PathBuf,
     },
 }
@@ -80,7 +80,13 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
         }
         ClassCommand::List => list(common, &common.connect()?.list_classes().await?),
         ClassCommand::Set { path, class, existing } => {
-            let chosen = common.locator().resolve(&path)?.set_class(&class, existing).await?;
+            let locator = common.locator();
+            let target = if existing {
+                locator.resolve_preferring(&path, true).await
+            } else {
+                locator.resolve(&path).await
+            };
+            let chosen = target?.set_class(&class, existing).await?;
             let converts = |files| {
                 format!(
                     "; {files} files are converted in the background, and `mooseng status` shows what waits"
@@ -94,7 +100,7 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
             );
         }
         ClassCommand::Get { path } => {
-            let found = common.locator().resolve(&path)?.class().await?;
+            let found = common.locator().resolve(&path).await?.class().await?;
             let mark = if found.inherited { " (the cluster's default)" } else { "" };
             let (Class { name, data, parity, .. }, policy) =
                 (&found.class, policy_text(&found.class));

@@ -7,7 +7,7 @@ use crate::fail::Fail;
 use std::path::Path;
 
 pub(super) async fn info(common: &Common, path: &Path) -> Result<(), Fail> {
-    let info = common.locator().resolve(path)?.file_info().await?;
+    let info = common.locator().resolve(path).await?.file_info().await?;
     if common.json {
         out::json(&info);
         return Ok(());

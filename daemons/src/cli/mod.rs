@@ -53,6 +53,9 @@ pub(crate) struct Common {
     /// An administrator's credential [default: the one that this user has for the cluster]
     #[arg(long, global = true, value_name = "FILE")]
     credential: Option<PathBuf>,
+    /// Fail if the masters do not know this user, and do not wait for `mooseng admit`
+    #[arg(long, global = true)]
+    no_wait: bool,
     /// Print JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
@@ -64,8 +67,8 @@ impl Common {
     }
 
     fn locator(&self) -> Locator {
-        let Common { masters, grpc, config, credential, json: _ } = self.clone();
-        Locator { masters, grpc, config, credential }
+        let Common { masters, grpc, config, credential, no_wait, json: _ } = self.clone();
+        Locator { masters, grpc, config, credential, no_wait }
     }
 
     fn connect(&self) -> Result<Masters, Fail> {
@@ -101,7 +104,7 @@ enum Command {
     Top,
     /// Show which programs have locked a file, and which wait
     Locks {
-        /// Path of a file on a mount; with --masters or --grpc, its path from the root of the cluster's filesystem
+        /// Path of a file on a mount; with --masters or --grpc, also its path from the root of the cluster's filesystem
         path: PathBuf,
     },
     /// Show the counters of one mount of this machine
@@ -201,7 +204,7 @@ enum Command {
 enum FileCommand {
     /// Show which chunks and chunkservers hold the bytes of a file
     Info {
-        /// Path of a file on a mount; with --masters or --grpc, its path from the root of the cluster's filesystem
+        /// Path of a file on a mount; with --masters or --grpc, also its path from the root of the cluster's filesystem
         path: PathBuf,
     },
     /// List the files that cannot be read now, and those that have no redundancy left

@@ -121,7 +121,7 @@ fn table(mounts: &[Mount]) {
 }
 
 pub(super) async fn locks(common: &Common, path: &Path) -> Result<(), Fail> {
-    let locks = common.locator().resolve(path)?.locks().await?;
+    let locks = common.locator().resolve(path).await?.locks().await?;
     if common.json {
         out::json(&locks);
     } else if locks.is_empty() {

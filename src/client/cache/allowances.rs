@@ -1,6 +1,6 @@
 //! What a session may still add to each volume by operations that it answers early (rule Q2).
 
-use crate::seam::Mutex;
+use crate::seam::{self, Mono, Mutex};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,6 +25,8 @@ struct Allowance {
 pub struct Allowances {
     are_needed: AtomicBool,
     volumes: Mutex<BTreeMap<u64, Allowance>>,
+    /// The bytes that the quotas of each volume had left, less those written since, and until when that counts (rule Q5).
+    rooms: Mutex<BTreeMap<u64, (u64, Mono)>>,
     /// Held from the making of a request until its answer is recorded, because a request names all that the client has.
     pub requesting: tokio::sync::Mutex<()>,
 }
@@ -58,6 +60,21 @@ impl Allowances {
             }
         }
         fits
+    }
+
+    /// Records what the volume's quotas have left.
+    pub fn note_room(&self, volume: u64, bytes: u64, until: Mono) {
+        let (mut rooms, now) = (self.rooms.lock(), seam::now());
+        rooms.retain(|_, (_, until)| now < *until);
+        rooms.insert(volume, (bytes, until));
+    }
+
+    /// Takes bytes from the room that was recorded. Returns whether it had as many.
+    pub fn take_room(&self, volume: u64, bytes: u64) -> bool {
+        let mut rooms = self.rooms.lock();
+        let room =
+            rooms.get_mut(&volume).filter(|(left, until)| bytes <= *left && seam::now() < *until);
+        room.map(|(left, _)| *left -= bytes).is_some()
     }
 
     /// Gives up what programs will hardly need, or with `all` everything. Returns what is left, and how much more is wanted.

@@ -2,7 +2,7 @@
 
 use super::Masters;
 use crate::pb::op::Op;
-use crate::posix::rights::{Guarded, User, may_enter};
+use crate::posix::rights::{Guarded, UNSEEN_GROUPS, User, may_enter};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The thread that makes a system call.
@@ -20,7 +20,8 @@ tokio::task_local! {
     static CALLER: (Caller, GroupsOf);
 }
 
-/// Finds the groups by which the kernel judges a caller's access to files; `None` if they cannot be found.
+/// Finds the groups by which the kernel judges a caller's access to files; `None` if they cannot be found. The list may end with
+/// [`UNSEEN_GROUPS`] only if a kernel checks the caller's permissions.
 type GroupsOf = fn(Caller) -> Option<Vec<u32>>;
 
 /// Runs calls of a [`Client`](crate::client::Client) for a program of this user. It matters where the export squashes root: calls outside of
@@ -40,7 +41,8 @@ impl Caller {
 /// Whether the thread that the present task works for is a member of the group; `None` if that is not known.
 fn is_in(gid: u32) -> Option<bool> {
     let (caller, groups_of) = CALLER.try_with(|found| *found).ok()?;
-    Some(groups_of(caller)?.contains(&gid))
+    let groups = groups_of(caller)?;
+    Some(groups.contains(&gid)).filter(|is_in| *is_in || !groups.contains(&UNSEEN_GROUPS))
 }
 
 /// A thread counts as a writer for this long after it has created, written or synced a file.

@@ -1,6 +1,8 @@
 //! What `mooseng file` and `mooseng class` ask about a path. They go through the mount, so a user needs no credential
 //! and has the rights of the mount.
 
+pub mod volumes;
+
 use crate::client::Client;
 use crate::errno::Errno;
 use crate::ids::InodeId;

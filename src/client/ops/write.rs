@@ -1,6 +1,8 @@
 //! Writing: bytes go into the file's dirty map, and are written back in the background. The dirty bytes of all files
 //! together are bounded.
 
+mod quota;
+
 use super::read::is_fresh;
 use crate::client::Client;
 use crate::client::cache::inode::Inode;
@@ -72,6 +74,7 @@ impl Client {
         if manner.appends {
             self.refresh_size(&open.inode).await?;
         }
+        self.vet_quota(&open, ((!manner.appends).then_some(off), data.len() as u64)).await?;
         self.wait_for_room(&open, data.len()).await?;
         let (how, mut bar) = ((manner, unfinished.then_some(handle)), None);
         while let Buffered::Refused(placing) =
@@ -126,7 +129,8 @@ impl Client {
         let must_wait = manner.synchronous
             || self.waits_for_session(&open.inode)
             || !self.has_room(data.len())
-            || (manner.appends && !knows_size(&open.inode));
+            || (manner.appends && !knows_size(&open.inode))
+            || !self.fits_quota(&open, ((!manner.appends).then_some(off), data.len() as u64));
         if must_wait {
             return None;
         }

@@ -52,6 +52,11 @@ impl Session {
         }
     }
 
+    /// The same for one volume. Afterwards the masters have applied all earlier operations, such as the release of a removed file.
+    pub async fn return_allowance(self: &Arc<Session>, volume: u64) {
+        self.reserve(&self.leases.current(), volume, true).await;
+    }
+
     /// Makes one request for the volume's allowance. With `returns` it keeps only what was promised. Returns the request, and
     /// whether it has got all that it wanted.
     async fn reserve(

@@ -1,8 +1,8 @@
-//! The history that volumes keep without being asked: lets names leave the trash, takes and thins automatic snapshots, and
-//! gives both up when disks fill (rules X6, X8 and X9).
+//! The history that volumes keep without being asked: lets names leave the trash, and takes and thins automatic snapshots
+//! (rules X6 and X8).
 
+use super::room;
 use super::snapshots::{PURGE_TIME, commit, name_at};
-use crate::guard;
 use crate::master::Shared;
 use crate::master::leadership::is_restoring;
 use crate::namespace::tables::{Counters, Expiry, Removals, Snapshots, Volumes};
@@ -14,9 +14,7 @@ use crate::wire::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// History gives way while less than this part of the chunkservers' disks is free.
-const FREE_PART: u64 = 20;
-/// How often the leader looks at automatic snapshots and free space. In this time deleted history shows in the heartbeats.
+/// How often the leader looks at automatic snapshots.
 const LOOKED_AT_EVERY: Duration = Duration::from_secs(5);
 /// Of so many periods of so many minutes, the first automatic snapshot is kept.
 const KEPT: [(usize, i64); 3] = [(15, 1), (8, 15), (24, 60)];
@@ -24,32 +22,8 @@ const KEPT: [(usize, i64); 3] = [(15, 1), (8, 15), (24, 60)];
 /// What the job remembers from round to round.
 #[derive(Default)]
 pub(crate) struct HistoryState {
-    /// When a writer last found the chunkservers full.
-    pub refused: Option<Mono>,
     /// When the automatic snapshots are due again.
     due: Mono,
-    /// The trash gives way until it has no more bytes than these.
-    trash_bytes_max: Option<u64>,
-}
-
-/// How many bytes history must give up.
-fn lack(shared: &Shared) -> u64 {
-    let (leader, is_low) = (shared.leader_state(), shared.raft.space_is_low());
-    let writer_waits =
-        leader.history.refused.is_some_and(|at| seam::now().since(at) < Duration::from_secs(1));
-    if is_low || guard!(HISTORY_IGNORES_WRITERS, writer_waits) {
-        return u64::MAX;
-    }
-    let alive = leader.beats.all().filter(|(id, _)| leader.beats.alive(**id, &shared.limits));
-    let (total, free) = alive.fold((0_u64, 0_u64), |(total, free), (_, beat)| {
-        (total.saturating_add(beat.total_bytes()), free.saturating_add(beat.free_bytes()))
-    });
-    // A new leader may have heard only the fullest server.
-    if leader.beats.age() < shared.limits.server_suspect {
-        0
-    } else {
-        (total / FREE_PART).saturating_sub(free)
-    }
 }
 
 pub(crate) fn status(shared: &Shared, view: &View) -> Result<pb::HistoryStatus, TableError> {
@@ -58,7 +32,7 @@ pub(crate) fn status(shared: &Shared, view: &View) -> Result<pb::HistoryStatus, 
         snapshots: counters.snapshots,
         snapshot_bytes: counters.past_bytes,
         trash_bytes: counters.trash_bytes,
-        gives_way: lack(shared) > 0
+        gives_way: room::is_missing(shared)
             && settings(view)?.iter().any(|(_, history)| *history >= History::Removals),
     })
 }
@@ -75,15 +49,11 @@ pub(super) async fn step(shared: &Shared) -> Result<(), Refusal> {
     if shared.raft.rules() < crate::posix::RULES_TRASH || is_restoring(shared) {
         return Ok(());
     }
-    let (lack, now) = (lack(shared), seam::now());
-    if lack == u64::MAX || shared.leader_state().history.due <= now {
-        let trash_bytes = counters(shared)?.trash_bytes;
-        {
-            let history = &mut shared.leader_state().history;
-            history.due = now + LOOKED_AT_EVERY;
-            history.trash_bytes_max = (lack > 0).then(|| trash_bytes.saturating_sub(lack));
-        }
-        let commands = automatic(&shared.raft.view(), shared.raft.clock_ns(), lack);
+    let now = seam::now();
+    if shared.leader_state().history.due <= now {
+        shared.leader_state().history.due = now + LOOKED_AT_EVERY;
+        let has_room = !room::is_missing(shared) && !shared.raft.space_is_low();
+        let commands = automatic(&shared.raft.view(), shared.raft.clock_ns(), has_room);
         let commands = commands.map_err(|error| shared.broken(&error))?;
         for some in commands.chunks(16) {
             futures_util::future::try_join_all(
@@ -93,44 +63,25 @@ pub(super) async fn step(shared: &Shared) -> Result<(), Refusal> {
         }
     }
     while seam::now() < now + PURGE_TIME
-        && let Some(kind) = for_trash(shared, lack == u64::MAX)?
+        && let Some(kind) = for_trash(shared)?
     {
         let _ = commit(shared, 0, kind).await?;
     }
     Ok(())
 }
 
-fn counters(shared: &Shared) -> Result<pb::CountersRow, Refusal> {
-    Ok(shared
-        .raft
-        .view()
-        .get::<Counters>(&0)
-        .map_err(|error| shared.broken(&error))?
-        .unwrap_or_default())
-}
-
-/// The next command that the trash needs. With `all` every name must go.
-fn for_trash(shared: &Shared, all: bool) -> Result<Option<Kind>, Refusal> {
+/// The next command that the trash needs.
+fn for_trash(shared: &Shared) -> Result<Option<Kind>, Refusal> {
     let (view, broken) = (shared.raft.view(), |error| shared.broken(&error));
     let Some((oldest_ns, _)) =
         view.range::<Removals>(&0, None).next().transpose().map_err(broken)?
     else {
         return Ok(None);
     };
-    let (expiry, trash_bytes) = (
-        view.get::<Expiry>(&0).map_err(broken)?.unwrap_or_default(),
-        counters(shared)?.trash_bytes,
-    );
-    let (history, time) = (&mut shared.leader_state().history, shared.limits.trash_time);
-    history.trash_bytes_max.take_if(|most| trash_bytes <= *most);
-    let too_many = if all || time.is_zero() {
-        u64::MAX
-    } else {
-        history.trash_bytes_max.map_or(0, |most| trash_bytes - most)
-    };
-    crate::maybe!(too_many > 0, "trash gives way");
-    if too_many > 0 || oldest_ns <= expiry.due_ns {
-        return Ok(Some(Kind::Expire(too_many)));
+    let (expiry, time) =
+        (view.get::<Expiry>(&0).map_err(broken)?.unwrap_or_default(), shared.limits.trash_time);
+    if time.is_zero() || oldest_ns <= expiry.due_ns {
+        return Ok(Some(Kind::Expire(if time.is_zero() { u64::MAX } else { 0 })));
     }
     // After the clock was set back, commands keep the later time (rule B3), and so do marks. They wait for the clock then.
     let since_mark =
@@ -139,7 +90,7 @@ fn for_trash(shared: &Shared, all: bool) -> Result<Option<Kind>, Refusal> {
 }
 
 /// The commands that take and delete automatic snapshots, each with its volume.
-fn automatic(view: &View, now_ns: u64, lack: u64) -> Result<Vec<(u64, Kind)>, TableError> {
+fn automatic(view: &View, now_ns: u64, has_room: bool) -> Result<Vec<(u64, Kind)>, TableError> {
     let (mut taken, mut commands) = (BTreeMap::<u64, Vec<SnapshotRow>>::new(), Vec::new());
     for row in view.range::<Snapshots>(&(0, 0), None) {
         let (_, one) = row?;
@@ -150,11 +101,8 @@ fn automatic(view: &View, now_ns: u64, lack: u64) -> Result<Vec<(u64, Kind)>, Ta
     let name = name_at(Period::Automatic, now_ns);
     for (volume, history) in settings(view)? {
         let all = taken.remove(&volume).unwrap_or_default();
-        let mut kept =
-            if history == History::All && lack < u64::MAX { kept(&all) } else { BTreeSet::new() };
-        if lack > 0 {
-            kept.pop_first();
-        } else if history == History::All && !all.iter().any(|one| one.name == name) {
+        let kept = if history == History::All { kept(&all) } else { BTreeSet::new() };
+        if has_room && history == History::All && !all.iter().any(|one| one.name == name) {
             let new = SnapshotRow {
                 name: name.clone().into(),
                 period: Period::Automatic.into(),

@@ -11,6 +11,7 @@ pub(super) mod moves;
 pub(super) mod pace;
 pub(super) mod punch;
 pub(super) mod repair;
+pub(super) mod room;
 pub(super) mod scan;
 pub(super) mod snapshots;
 pub(super) mod transfer;
@@ -44,7 +45,7 @@ struct Job {
 }
 
 /// The jobs, in the order in which a round takes their steps.
-const JOBS: [Job; 10] = [
+const JOBS: [Job; 11] = [
     Job { name: "dead servers", step: |shared| Box::pin(chunkservers::declare_dead(shared)) },
     Job { name: "silent sessions", step: |shared| Box::pin(sessions::expire(shared)) },
     Job {
@@ -55,6 +56,7 @@ const JOBS: [Job; 10] = [
     },
     Job { name: "repair", step: |shared| Box::pin(repair::step(shared)) },
     Job { name: "history", step: |shared| Box::pin(history::step(shared)) },
+    Job { name: "room", step: |shared| Box::pin(room::step(shared)) },
     Job { name: "usage", step: |shared| Box::pin(usage::step(shared)) },
     Job { name: "snapshots", step: |shared| Box::pin(snapshots::step(shared)) },
     Job { name: "garbage", step: |shared| Box::pin(garbage::step(shared)) },

@@ -61,7 +61,7 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
 }
 
 /// The least garbage in a chunk that is worth a command, bytes.
-fn threshold(shared: &Shared) -> u64 {
+pub(super) fn threshold(shared: &Shared) -> u64 {
     if space::runs_full(shared) { BLOCK_BYTES as u64 } else { shared.limits.punch_garbage_bytes }
 }
 

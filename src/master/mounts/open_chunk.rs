@@ -162,7 +162,7 @@ fn refuse(errno: Errno, patience: Duration) -> Answer {
 /// For how long the client should repeat its request.
 ///
 /// - There are enough servers, but their disks are full: `server_suspect`. In this time the space of files that were
-///   just removed becomes free, and history gives way (rule X9).
+///   just removed becomes free. The time is longer while history may make the room (rule X9).
 /// - Servers are missing for copies: 2 × `server_suspect`. In this time a slow server answers again.
 /// - Servers are missing for k+m: the whole `operation_deadline`, because such a chunk needs all its shards.
 fn patience(shared: &Shared, layout: &pb::Layout, no_room: NoRoom) -> Result<Duration, Refusal> {
@@ -173,14 +173,18 @@ fn patience(shared: &Shared, layout: &pb::Layout, no_room: NoRoom) -> Result<Dur
     // Servers are missing if too few are alive, or if the silent ones would make up for those that are full.
     let missing = alive.len() < no_room.needed || no_room.usable + silent.len() >= no_room.needed;
     let limits = &shared.limits;
-    if !missing {
-        shared.leader_state().history.refused = Some(seam::now());
-    }
-    Ok(match (missing, layout.data) {
+    let usual = match (missing, layout.data) {
         (false, _) => limits.server_suspect,
         (true, 1) => limits.server_suspect * 2,
         (true, _) => limits.operation_deadline,
-    })
+    };
+    // A new leader may not have heard yet from the servers that have room.
+    let is_new = shared.leader_state().beats.age() < limits.server_suspect;
+    if alive.len() < no_room.needed || (missing && is_new) {
+        return Ok(usual);
+    }
+    let longer = space::refused(shared, no_room.needed).map_err(|error| shared.broken(&error))?;
+    Ok(usual.max(longer.unwrap_or_default()))
 }
 
 /// Makes a new chunk due if its class has a policy, or if it is crowded because servers were silent or full.

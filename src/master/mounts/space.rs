@@ -14,8 +14,8 @@ use crate::errno::Errno;
 use crate::ids::{ServerId, SessionId};
 use crate::master::Shared;
 use crate::master::chunkservers::beats::Beat;
-use crate::master::leadership::clock;
-use crate::namespace::tables::{Counters, Removals, Sessions};
+use crate::master::leadership::{clock, upkeep};
+use crate::namespace::tables::{Counters, Removals, Sessions, Snapshots};
 use crate::namespace::{history_of, is_limited};
 use crate::pb::{self, op};
 use crate::placement;
@@ -23,11 +23,11 @@ use crate::posix;
 use crate::seam::Mono;
 use crate::tables::{Read, TableError};
 use crate::wire::Refusal;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A chunkserver is nearly full when fewer chunks than this fit on it.
-const FULL_CHUNKS: u64 = 4;
+pub(crate) const FULL_CHUNKS: u64 = 4;
 
 /// Most operations that a client has answered early and the masters have not applied yet.
 const EARLY_OPS_MAX: u64 = 4096;
@@ -35,6 +35,39 @@ const EARLY_OPS_MAX: u64 = 4096;
 const OP_BYTES: u64 = 2048;
 /// How long the result of [`has_space`] is used again.
 const ROOM_KNOWN_FOR: Duration = Duration::from_millis(200);
+
+/// A writer waits for history to give way for so many times `server_suspect`.
+const PATIENCE: u32 = 20;
+
+/// What the mounts want of the job that lets history give way, and what it has achieved (rule X9).
+#[derive(Default)]
+pub(crate) struct Demand {
+    /// When a writer last found fewer servers with room than this number.
+    pub refused: BTreeMap<usize, Mono>,
+    /// History cannot make room on so many servers.
+    pub hopeless: Option<usize>,
+    /// When history last gave way to writers, and how often their room was doubled by then.
+    pub gave_way: Option<(Mono, u32)>,
+    /// A user has removed bytes while the leader's disk was nearly full. That frees no rows beside a snapshot.
+    pub has_removal: bool,
+}
+
+/// Notes that a writer has found fewer than `needed` servers with room. Returns for how long it should wait if history
+/// may make the room.
+pub(super) fn refused(shared: &Shared, needed: usize) -> Result<Option<Duration>, TableError> {
+    let (view, patience) = (shared.raft.view(), shared.limits.server_suspect * PATIENCE);
+    let may_hold_room = view.last_before::<Removals>(&u64::MAX)?.is_some()
+        || view.get::<Counters>(&0)?.unwrap_or_default().snapshots > 0
+        || upkeep(shared).keep_ms() > 0;
+    let has_job = shared.raft.rules() >= posix::RULES_TRASH;
+    let (demand, now) = (&mut shared.leader_state().demand, clock());
+    if crate::guard!(HISTORY_IGNORES_WRITERS, true) {
+        demand.refused.insert(needed, now);
+    }
+    let has_hope = may_hold_room || demand.gave_way.is_some_and(|(at, _)| now.since(at) < patience);
+    Ok((has_job && has_hope && demand.hopeless.is_none_or(|from| needed < from))
+        .then_some(patience))
+}
 
 /// The last result of [`has_space`], and when it was found.
 #[derive(Default)]
@@ -112,7 +145,15 @@ pub(super) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) {
     // While a snapshot keeps the old rows, a removal needs space too.
     let counters = || shared.raft.view().get::<Counters>(&0).ok().flatten().unwrap_or_default();
     let all_grow = shared.raft.space_is_low() && counters().snapshots > 0;
-    let changes = |op: &op::Op| posix::touched(op).any(|(_, touch)| touch != posix::Touch::Uses);
+    let mut ops = batch.ops.iter().filter_map(|op| op.op.as_ref());
+    let may_remove = all_grow && ops.any(removes) && are_all_automatic(shared);
+    if may_remove {
+        shared.leader_state().demand.has_removal = true;
+    }
+    let changes = |op: &op::Op| {
+        !(may_remove && removes(op))
+            && posix::touched(op).any(|(_, touch)| touch != posix::Touch::Uses)
+    };
     let grows = |op: &pb::Op| {
         op.op.as_ref().is_some_and(|op| posix::describe(op).grows || (all_grow && changes(op)))
     };
@@ -122,4 +163,18 @@ pub(super) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) {
             op.op = Some(op::Op::Refused(refused));
         }
     }
+}
+
+fn removes(op: &op::Op) -> bool {
+    matches!(
+        op,
+        op::Op::Unlink(_) | op::Op::Rmdir(_) | op::Op::Setattr(pb::SetattrOp { size: Some(_), .. })
+    )
+}
+
+/// Whether all snapshots give way to a removal (rule X9).
+fn are_all_automatic(shared: &Shared) -> bool {
+    let view = shared.raft.view();
+    let mut all = view.range::<Snapshots>(&(0, 0), None);
+    all.all(|row| row.is_ok_and(|(_, one)| one.period() == pb::Period::Automatic))
 }

@@ -11,6 +11,7 @@ use crate::tables::Read;
 const EXTENT: &str = "extents of the inode";
 const CUT: &str = "cuts of the inode";
 const XATTR: &str = "xattrs of the inode";
+const XATTR_BYTES: &str = "counted bytes of xattrs of the inode";
 const ORPHAN: &str = "rows in `Orphans` for the inode";
 
 /// The extents of one inode that were read so far.
@@ -46,6 +47,7 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
         tally.due(EXTENT, id, inode.row.extents);
         tally.due(CUT, id, inode.row.cuts.into());
         tally.due(XATTR, id, inode.row.xattrs.into());
+        tally.due(XATTR_BYTES, id, inode.row.xattr_bytes);
         tally.due(ORPHAN, id, (inode.awaits_purge() || !cuts.is_empty()).into());
         (count, bytes) = (count + 1, bytes.saturating_add(inode.attr.allocated));
     }
@@ -53,7 +55,11 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
         tally.stored(EXTENT, row?.0.0);
     }
     all_cuts.keys().for_each(|(id, _)| tally.stored(CUT, id));
-    each::<Xattrs>(read)?.try_for_each(|row| row.map(|((id, _), _)| tally.stored(XATTR, id)))?;
+    for row in each::<Xattrs>(read)? {
+        let ((id, name), row) = row?;
+        tally.stored(XATTR, id);
+        tally.due(XATTR_BYTES, id, row.counted_bytes(&name).wrapping_neg());
+    }
     each::<Orphans>(read)?.try_for_each(|row| row.map(|(id, _)| tally.stored(ORPHAN, id)))?;
     let counters = read.get::<Counters>(&0)?.unwrap_or_default();
     hold!(counters.inodes == count, "{} inodes counted, there are {count}", counters.inodes);

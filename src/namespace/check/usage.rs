@@ -26,7 +26,7 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
         tally.due(TRASHED, id, inode.row.trashed.into());
         trash_bytes = trash_bytes.wrapping_add(if weight.is_trash { weight.own.bytes } else { 0 });
         if let Some(volume) = weight.volume {
-            used.entry(volume).or_default().add([weight.own.bytes, 1]);
+            used.entry(volume).or_default().add([weight.bytes, 1]);
         }
         if weight.home != 0 {
             let below = if inode.is_dir() { read.get::<Sums>(&id)? } else { None };

@@ -6,9 +6,11 @@ mod faults;
 mod moves;
 mod past;
 mod quotas;
+mod room;
 mod serving;
 mod snapshots;
 mod trash;
+mod without_credential;
 
 use crate::common::cluster::Cluster;
 use crate::common::{Daemon, text, until};

@@ -3,6 +3,9 @@
 use super::snapshots::said;
 use crate::common::cluster::{Cluster, Options};
 use crate::common::{need_fuse, turn, until};
+use rustix::fs::XattrFlags;
+use rustix::io::Errno;
+use std::fs::{File, OpenOptions};
 
 #[test]
 fn a_volume_takes_no_more_than_its_quota() {
@@ -42,7 +45,7 @@ fn a_volume_takes_no_more_than_its_quota() {
         ""
     );
     let problems = cluster.status()["problems"].to_string();
-    assert!(problems.contains("volume /home has used 95% of its quota of bytes"), "{problems}");
+    assert!(problems.contains("volume /home has used 100% of its quota of bytes"), "{problems}");
     assert_eq!(run("rm home/ann/f; head -c 20M /dev/zero > home/g"), "");
     assert!(run("$M undo home/ann/f").contains("Disk quota exceeded"));
     assert!(run("rm home/g; $M undo home/ann/f; ls -A home/ann").ends_with("is back\nf\ng\n"));
@@ -64,4 +67,49 @@ fn a_volume_takes_no_more_than_its_quota() {
         (format!("{}\n{}\n", sum[0]["size"], sum[0]["inodes"]) == wanted).then_some(())
     });
     assert_eq!(cluster.admin("check")["violations"].as_array().map(Vec::len), Some(0));
+}
+
+#[test]
+fn extended_attributes_count_in_the_quota() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("quota-xattrs", Options::new(1, 2));
+    let here = cluster.mount("here");
+    cluster.admin("quota / --bytes 100K");
+    let (path, used) = (here.path("f"), || cluster.admin("quota /")["bytes"].clone());
+    File::create(&path).unwrap();
+    let set = |name, len| rustix::fs::setxattr(&path, name, &vec![1; len], XattrFlags::empty());
+    assert_eq!([set("user.a", 60_000), set("user.b", 60_000)], [Ok(()), Err(Errno::DQUOT)]);
+    assert_eq!([set("user.a", 30_000), set("user.b", 60_000)], [Ok(()); 2]);
+    assert_eq!(used(), 90_012);
+    std::fs::remove_file(&path).unwrap();
+    until("the removed file counts no more", 10, || (used() == 0).then_some(()));
+    assert_eq!(cluster.admin("check")["violations"].as_array().map(Vec::len), Some(0));
+}
+
+#[test]
+fn on_a_full_volume_the_write_itself_fails() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("quota-write", Options::new(1, 2));
+    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    cluster.admin("volume create /v");
+    cluster.admin("quota /v --bytes 2M");
+    let write = |file: &File, off| rustix::io::pwrite(file, &[7; 1 << 16], off);
+    let file = File::create(here.path("v/f")).unwrap();
+    let fitting = (0..64).take_while(|nth| write(&file, nth << 16).is_ok()).count();
+    file.sync_all().expect("what write(2) has accepted is stored");
+    assert_eq!((fitting, file.metadata().unwrap().len()), (32, 2 << 20));
+    for (mount, name) in [(&here, "v/g"), (&there, "v/h")] {
+        let sparse = File::create(mount.path(name)).unwrap();
+        sparse.set_len(1 << 20).unwrap();
+        let open = |options: &mut OpenOptions| options.open(mount.path("v/f")).unwrap();
+        assert_eq!(write(&sparse, 0), Err(Errno::DQUOT));
+        assert_eq!(write(&open(File::options().append(true)), 0), Err(Errno::DQUOT));
+        assert_eq!(write(&open(File::options().write(true)), 0), Ok(1 << 16));
+        assert!(said(mount, 0, "echo text > v/note || echo refused").ends_with("refused\n"));
+    }
+    drop(file);
+    assert_eq!(said(&there, 0, "truncate -s 1M v/f; echo text > v/note; cat v/note"), "text\n");
+    assert_eq!(said(&here, 0, "echo more >> v/note; cat v/note"), "text\nmore\n");
 }

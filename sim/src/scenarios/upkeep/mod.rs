@@ -4,6 +4,7 @@ mod cloned;
 mod compacted;
 mod converted;
 mod delayed_freeing;
+mod history_gives_way;
 mod load;
 mod mover_chaos;
 mod mutants;
@@ -36,6 +37,7 @@ pub(super) static SUBJECT: Subject = Subject {
         cloned::SCENARIO,
         snapshots::SCENARIO,
         trashed::SCENARIO,
+        history_gives_way::SCENARIO,
         quotas::SCENARIO,
     ],
     planted: mutants::ALL,

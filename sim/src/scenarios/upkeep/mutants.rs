@@ -69,6 +69,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "a name in the trash does not record the closed directories above its own";
     HISTORY_IGNORES_WRITERS in [servers_full_then_freed 4]:
         "the trash stays although a writer finds the servers full";
+    HISTORY_GOES_FOR_NOTHING in [history_gives_way 4]:
+        "a name leaves the trash for room although a clone keeps its bytes";
+    WRITE_IGNORES_QUOTA in [quotas 4]:
+        "a write to a full volume succeeds, and only its close fails";
     MOVED_DIRECTORY_LEAVES_SUM in [quotas 4]:
         "a directory that moves leaves its sum in its old parent";
     PROMISED_ROOM_IS_FREE in [quotas 8]:

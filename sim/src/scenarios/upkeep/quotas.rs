@@ -2,7 +2,7 @@
 //! they use already; in some leaders fail.
 //!
 //! Checked (O22): what is used never grows above the quota; the only error is EDQUOT, and no session ends; each file whose close
-//! has succeeded is whole (O3); the quota can be used up, and a removal makes room at once; allowances go back; the sums of
+//! has succeeded is whole (O3); the quota can be used up, and a removal makes room at once; a full volume refuses write(2) itself and new extended attributes; allowances go back; the sums of
 //! directories become those of the files. Not checked: mounts that know no allowances.
 
 use super::insist;
@@ -16,7 +16,7 @@ use crate::scenarios::support::files::{READ_ONLY, READ_WRITE, calm};
 use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
 use crate::{stats, trace};
 use futures_util::future::join_all;
-use mooseng::client::{Client, NewFile, NewNode};
+use mooseng::client::{Client, NewFile, NewNode, SetAttr};
 use mooseng::errno::Errno;
 use mooseng::ids::{InodeId, ROOT};
 use mooseng::namespace::account;
@@ -165,6 +165,30 @@ async fn writers(machine: Machine, limit: [u64; 2]) {
                 format!("a file of {len} bytes, in a quota of {limit:?}: fits is not {fits}"),
             );
         }
+    }
+    if limit[0] < 2_000_000 {
+        full_volume_refuses(&all[0], &reader).await;
+    }
+}
+
+/// O22: the file `whole` has taken all the room. What adds bytes fails at once, and what adds none succeeds.
+async fn full_volume_refuses(writer: &Writer, other: &Arc<Client>) {
+    let file = InodeId(calm(other.lookup(writer.dir, b"whole").await).inode);
+    let (size, handle) =
+        (calm(other.getattr(file).await).size, calm(other.open(file, READ_WRITE).await));
+    let write = async |off| allowed(other.write(handle, off, vec![1; 50].into()).await).is_some();
+    let set =
+        async |len| allowed(other.setxattr(file, b"user.a", &vec![1; len], 0).await).is_some();
+    let mut fits = vec![write(size).await, write(size - 50).await, set(0).await];
+    let size = size - 100;
+    calm(other.setattr(file, SetAttr { size: Some(size), ..SetAttr::default() }).await);
+    fits.extend([set(95).await, set(94).await, write(size).await]);
+    calm(other.removexattr(file, b"user.a").await);
+    fits.push(write(size).await);
+    calm(other.flush(handle).await);
+    other.release(handle).await;
+    if fits != [false, true, false, false, true, false, true] {
+        violation("O22", format!("writes and extended attributes on a full volume fit: {fits:?}"));
     }
 }
 

@@ -48,7 +48,7 @@ impl Monitor {
     }
 
     /// Records something that has no end, such as an administrator's command.
-    pub(super) fn happened(&self, check: &str, severity: Severity, text: &str) {
+    pub(in crate::master) fn happened(&self, check: &str, severity: Severity, text: &str) {
         tracing::info!("{}", text.escape_debug());
         let (check, text, severity) = (check.to_owned(), text.to_owned(), severity.into());
         let mut all = self.happened.lock();

@@ -1,0 +1,69 @@
+//! What `mooseng quota` and `mooseng snapshot list` ask about the volume of a path.
+
+use crate::client::Client;
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::limits::XATTR_VALUE_BYTES_MAX;
+use crate::pb::{self, admin_answer::Answer, admin_call::Call};
+use crate::posix::RULES_ROOM;
+use prost::Message;
+
+/// Read this extended attribute for the volume's quota, as the message `AdminAnswer`.
+pub const QUOTA: &str = "mooseng.quota";
+/// Read it, with the id of a snapshot or 0 at its end, for the volume's next snapshots, as the message `AdminAnswer`.
+pub const SNAPSHOTS_AFTER: &str = "mooseng.snapshots.";
+
+/// A question about a volume.
+#[derive(Clone, Copy, Debug)]
+pub enum VolumeQuestion {
+    /// See [`QUOTA`].
+    Quota,
+    /// See [`SNAPSHOTS_AFTER`].
+    SnapshotsAfter(u64),
+}
+
+impl VolumeQuestion {
+    /// The question that the extended attribute of this name stands for.
+    pub fn parse(name: &[u8]) -> Option<VolumeQuestion> {
+        match str::from_utf8(name).ok()? {
+            QUOTA => Some(VolumeQuestion::Quota),
+            name => {
+                name.strip_prefix(SNAPSHOTS_AFTER)?.parse().ok().map(VolumeQuestion::SnapshotsAfter)
+            }
+        }
+    }
+}
+
+impl Client {
+    /// Answers a question about the inode's volume. EOPNOTSUPP while older masters are in the group; ENODATA in a snapshot.
+    pub async fn about_volume(
+        &self,
+        ino: InodeId,
+        question: VolumeQuestion,
+    ) -> Result<pb::AdminAnswer, Errno> {
+        if self.session.rules() < RULES_ROOM {
+            return Err(Errno::EOPNOTSUPP);
+        }
+        if ino.is_past() {
+            return Err(Errno::ENODATA);
+        }
+        let base = ino.get();
+        let VolumeQuestion::SnapshotsAfter(after) = question else {
+            return self
+                .command(Call::Quota(pb::QuotaRequest { base, ..Default::default() }))
+                .await;
+        };
+        let mut answer = self
+            .command(Call::Snapshot(pb::SnapshotRequest { base, ..Default::default() }))
+            .await?;
+        if let Some(Answer::Snapshots(reply)) = &mut answer.answer {
+            // The other half is for the volume's path, and for the framing of the rows.
+            let mut bytes = 0;
+            reply.snapshots.retain(|one| {
+                bytes += if one.id > after { one.encoded_len() } else { 0 };
+                one.id > after && bytes < XATTR_VALUE_BYTES_MAX / 2
+            });
+        }
+        Ok(answer)
+    }
+}
