@@ -11,7 +11,7 @@ use crate::ids::InodeId;
 use crate::pb::Attr;
 use crate::posix::effects::without_privileges;
 use crate::seam::{Mutex, MutexGuard};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
@@ -29,6 +29,8 @@ pub struct InodeState {
     pub file: Option<Box<FileData>>,
     /// The cached extended attributes.
     pub xattrs: Option<Box<Xattrs>>,
+    /// The CRCs of the names that this mount has made in this directory since it last listed it.
+    pub unlisted: BTreeSet<u32>,
 
     /// Operations that this cached state does not have, or has before the masters.
     pub ahead: Ahead,

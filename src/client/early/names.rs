@@ -154,7 +154,7 @@ impl Early {
     }
 
     /// Removes a name of a file from a directory that this mount holds.
-    pub fn unlink(&self, parent: InodeId, name: &[u8]) -> Option<()> {
+    pub fn unlink(&self, parent: InodeId, name: &[u8], writer: u32) -> Option<()> {
         let _alone = self.naming.lock();
         let dir = self.cache.table.get(parent)?;
         let mut names = dir.lock();
@@ -177,7 +177,7 @@ impl Early {
             parent: parent.get(),
             name: Bytes::copy_from_slice(name),
             pin: victim.is_some_and(|victim| victim.open),
-            writer: self.masters.writers.of_caller(),
+            writer,
         };
         let changed = changes(std::iter::once(&dir).chain(&inode));
         let place = self.session.submit_early(&lease, Op::Unlink(op), when.at_ns, changed)?;
@@ -192,7 +192,7 @@ impl Early {
     }
 
     /// Removes an empty directory. This mount must hold both directories.
-    pub fn rmdir(&self, parent: InodeId, name: &[u8]) -> Option<()> {
+    pub fn rmdir(&self, parent: InodeId, name: &[u8], writer: u32) -> Option<()> {
         let _alone = self.naming.lock();
         let dir = self.cache.table.get(parent)?;
         let mut names = dir.lock();
@@ -207,11 +207,7 @@ impl Early {
         if !state.dir().is_empty() || attr.volume == attr.inode {
             return None;
         }
-        let op = pb::RmdirOp {
-            parent: parent.get(),
-            name: Bytes::copy_from_slice(name),
-            writer: self.masters.writers.of_caller(),
-        };
+        let op = pb::RmdirOp { parent: parent.get(), name: Bytes::copy_from_slice(name), writer };
         let changed = changes([&dir, &inode]);
         let place = self.session.submit_early(&lease, Op::Rmdir(op), when.at_ns, changed)?;
         names.change_names(&[(name, None)], -1, place, when);

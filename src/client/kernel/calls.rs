@@ -60,9 +60,6 @@ impl Call {
 impl Frontend {
     /// Counts a request about this inode, and finds out which attempt of a system call it belongs to.
     pub fn begin(&self, caller: Caller, kind: Kind, ino: InodeId) -> Call {
-        if matches!(kind, Kind::Create | Kind::Write | Kind::Fsync) {
-            self.client.masters.writers.note(caller.thread);
-        }
         self.counters.count(kind);
         self.revoker.unapplied.sees(caller.thread, kind);
         let attempt = match caller.thread {

@@ -3,7 +3,6 @@
 use super::Masters;
 use crate::pb::op::Op;
 use crate::posix::rights::{Guarded, UNSEEN_GROUPS, User, may_enter};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The thread that makes a system call.
 #[derive(Clone, Copy, Debug)]
@@ -43,42 +42,6 @@ fn is_in(gid: u32) -> Option<bool> {
     let (caller, groups_of) = CALLER.try_with(|found| *found).ok()?;
     let groups = groups_of(caller)?;
     Some(groups.contains(&gid)).filter(|is_in| *is_in || !groups.contains(&UNSEEN_GROUPS))
-}
-
-/// A thread counts as a writer for this long after it has created, written or synced a file.
-const WRITER_FOR_S: u64 = 60;
-
-/// The threads that have lately written files. What these remove is mostly their own journal, lock or temporary file (rule X7).
-/// Each slot has a thread's id and the second of its last write. Threads with the same slot displace each other.
-pub struct Writers(Box<[AtomicU64]>);
-
-impl Default for Writers {
-    fn default() -> Writers {
-        Writers((0..4096).map(|_| AtomicU64::new(0)).collect())
-    }
-}
-
-impl Writers {
-    fn slot(&self, thread: u32) -> (&AtomicU64, u64) {
-        (
-            &self.0[thread as usize % self.0.len()],
-            (crate::seam::now().0 / 1_000_000_000) & u64::from(u32::MAX),
-        )
-    }
-
-    /// The thread creates, writes or syncs a file now.
-    pub fn note(&self, thread: u32) {
-        let (slot, second) = self.slot(thread);
-        slot.store(second << 32 | u64::from(thread), Ordering::Relaxed);
-    }
-
-    /// The thread that the present task works for, if it is a writer; otherwise 0.
-    pub fn of_caller(&self) -> u32 {
-        let thread = CALLER.try_with(|(caller, _)| caller.thread).unwrap_or(0);
-        let (slot, second) = self.slot(thread);
-        let noted = slot.load(Ordering::Relaxed);
-        if noted as u32 == thread && second <= (noted >> 32) + WRITER_FOR_S { thread } else { 0 }
-    }
 }
 
 impl Masters {

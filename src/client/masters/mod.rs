@@ -135,8 +135,6 @@ pub struct Masters {
     grant: Mutex<pb::Grant>,
     /// Whether the session was opened while the cluster was being restored, and so can only read.
     pub restoring: Mutex<bool>,
-    /// The threads that have lately written files.
-    pub writers: caller::Writers,
     targets: Mutex<Targets>,
     closed: Mutex<bool>,
     retries: AtomicU64,
@@ -155,7 +153,6 @@ impl Masters {
             session: AtomicU64::new(0),
             grant: Mutex::default(),
             restoring: Mutex::default(),
-            writers: Default::default(),
             targets: Mutex::new(targets),
             closed: Mutex::new(false),
             retries: 0.into(),

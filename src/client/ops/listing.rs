@@ -156,6 +156,7 @@ impl Client {
             }
         };
         dir.lock().begun |= offset == 0;
+        self.lists_names(dir.inode);
         Ok(dots(dir.inode, bounds.parent, offset).chain(names).collect())
     }
 
@@ -175,6 +176,7 @@ impl Client {
             _ => return None,
         };
         dir.lock().begun |= offset == 0;
+        self.lists_names(dir.inode);
         Some(dots(dir.inode, bounds.parent, offset).chain(names).collect())
     }
 

@@ -1,5 +1,6 @@
 //! Operations on names: lookup, create, link, remove, rename.
 
+mod fleeting;
 mod snapshots;
 
 use super::opening::is_open;
@@ -130,6 +131,7 @@ impl Client {
         self.permit_name(parent, None, false).await?;
         let node = self.owned(node);
         if let Some((inode, attr)) = self.early.create(parent, name, node, &[]) {
+            self.made_name(parent, name);
             return Ok((attr, self.handles.open(inode, new.flags, seam::now())));
         }
         let op = Op::Create(create_op(parent, name, node, &[], true));
@@ -151,6 +153,7 @@ impl Client {
                 return Ok((self.getattr(ino).await?, handle));
             }
         };
+        self.made_name(parent, name);
         let inode = self.cache.table.get_or_new(InodeId(attr.inode));
         if !self.classes.knows(attr.class) {
             // The new file inherits the storage class of its directory. This class was created after the mount read the
@@ -204,11 +207,15 @@ impl Client {
     ) -> Result<Attr, Errno> {
         self.permit_name(parent, None, false).await?;
         let new = self.owned(new);
-        if let Some((_, attr)) = self.early.create(parent, name, new, target) {
-            return Ok(attr);
-        }
-        let op = Op::Create(create_op(parent, name, new, target, false));
-        self.session.run(op).await?.attr.ok_or(Errno::EIO)
+        let attr = match self.early.create(parent, name, new, target) {
+            Some((_, attr)) => attr,
+            None => {
+                let op = Op::Create(create_op(parent, name, new, target, false));
+                self.session.run(op).await?.attr.ok_or(Errno::EIO)?
+            }
+        };
+        self.made_name(parent, name);
+        Ok(attr)
     }
 
     /// Gives an inode another name. Data that was written to it is committed first (rule B5).
@@ -221,9 +228,14 @@ impl Client {
         if let Some(inode) = self.cache.table.get(ino) {
             self.writeback.commit_to_name(&inode).await?;
         }
-        let name = Bytes::copy_from_slice(name);
-        let op = Op::Link(pb::LinkOp { inode: ino.get(), parent: parent.get(), name });
-        self.session.run(Operation { session, ..op.into() }).await?.attr.ok_or(Errno::EIO)
+        let op = Op::Link(pb::LinkOp {
+            inode: ino.get(),
+            parent: parent.get(),
+            name: Bytes::copy_from_slice(name),
+        });
+        let linked = self.session.run(Operation { session, ..op.into() }).await?;
+        self.made_name(parent, name);
+        linked.attr.ok_or(Errno::EIO)
     }
 
     /// Removes a name, but not that of a directory. A file that is open on this mount stays readable and writable.
@@ -232,17 +244,13 @@ impl Client {
             return Box::pin(self.discard(parent, name)).await;
         }
         self.permit_name(parent, Some(name), false).await?;
-        if self.early.unlink(parent, name).is_some() {
+        let writer = self.takes_name(parent, name);
+        if self.early.unlink(parent, name, writer).is_some() {
             return Ok(());
         }
         let (pin, removal) = self.prepare_removal(parent, name);
         let name = Bytes::copy_from_slice(name);
-        let op = Op::Unlink(pb::UnlinkOp {
-            parent: parent.get(),
-            name,
-            pin,
-            writer: self.masters.writers.of_caller(),
-        });
+        let op = Op::Unlink(pb::UnlinkOp { parent: parent.get(), name, pin, writer });
         let result = self.session.run(op).await?;
         drop(removal);
         let victim = result.victim.or(result.attr);
@@ -256,15 +264,12 @@ impl Client {
             return Box::pin(self.discard(parent, name)).await;
         }
         self.permit_name(parent, Some(name), false).await?;
-        if self.early.rmdir(parent, name).is_some() {
+        let writer = self.takes_name(parent, name);
+        if self.early.rmdir(parent, name, writer).is_some() {
             return Ok(());
         }
         let name = Bytes::copy_from_slice(name);
-        let op = Op::Rmdir(pb::RmdirOp {
-            parent: parent.get(),
-            name,
-            writer: self.masters.writers.of_caller(),
-        });
+        let op = Op::Rmdir(pb::RmdirOp { parent: parent.get(), name, writer });
         self.session.run(op).await.map(|_| ())
     }
 
@@ -284,6 +289,19 @@ impl Client {
     /// [`Client::rename`]. With an owner, a whiteout of this owner takes the old name in the same step
     /// (`RENAME_WHITEOUT`). That gives EINVAL while older masters are in the group.
     pub async fn rename_leaving(
+        &self,
+        whiteout: Option<pb::Owner>,
+        old: (InodeId, &[u8]),
+        new: (InodeId, &[u8]),
+        flags: u32,
+    ) -> Result<(), Errno> {
+        self.move_name(whiteout, old, new, flags).await?;
+        self.takes_name(old.0, old.1);
+        self.made_name(new.0, new.1);
+        Ok(())
+    }
+
+    async fn move_name(
         &self,
         whiteout: Option<pb::Owner>,
         (parent, name): (InodeId, &[u8]),

@@ -3,7 +3,7 @@
 //! Then a user removes a secret, opens its directories, and purges it.
 //!
 //! Checked: the trash lists each removed name in order and with its last content, for a new mount and as the source of a clone
-//! (O3); no name leaves it early; nothing is left when its time is over (O6); O7, O10.
+//! (O3); it marks exactly the names that no listing has seen; no name leaves it early; nothing is left when its time is over (O6); O7, O10.
 
 use super::load::{self, Files, PATIENCE};
 use super::{insist, set_history};
@@ -24,6 +24,7 @@ use mooseng::pb::{self, admin_call::Call};
 use mooseng::posix::{HISTORY_DIR, trash};
 use mooseng::seam::Mutex;
 use mooseng::tables::Read;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -41,8 +42,8 @@ const READ: &str = "files of the trash read";
 /// Longer than the program and the reading take.
 const TRASH_S: u64 = 60;
 
-/// The removed names in their order, with their content.
-type Removed = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
+/// The removed names in their order, with their content and whether they were fleeting.
+type Removed = Arc<Mutex<Vec<(String, Vec<u8>, bool)>>>;
 
 async fn run(seed: u64) {
     let day = CalmDay::new(seed)
@@ -115,7 +116,12 @@ async fn run(seed: u64) {
 /// Makes files, and takes their names in all ways.
 async fn removes(machine: Machine, removed: Removed) {
     let (client, mut rng, mut files) = (machine.mount().await, machine.rng("load"), Files::new());
+    let mut listed = BTreeSet::new();
     for nth in 0..24 {
+        if rng.chance(1, 4) {
+            calm(client.list(&calm(client.open_dir(ROOT).await), 0, 100, false).await);
+            listed = files.keys().cloned().collect();
+        }
         let (name, len) = (format!("f{nth}"), *rng.pick(&[0, 300, 9_000, 150_000]));
         load::write(&client, &mut files, &name, 0, load::bytes(&mut rng, len)).await;
         let (other, content) = files
@@ -134,7 +140,8 @@ async fn removes(machine: Machine, removed: Removed) {
                 calm(client.rename(ROOT, name.as_bytes(), ROOT, other.as_bytes(), 0).await);
                 let new = files.remove(&name).expect("written");
                 files.insert(other.clone(), new);
-                removed.lock().push((other, content));
+                listed.remove(&other);
+                removed.lock().push((other, content, false));
             }
             2 => {
                 let (name, content) = (format!("brief{nth}"), load::bytes(&mut rng, 20_000));
@@ -143,7 +150,7 @@ async fn removes(machine: Machine, removed: Removed) {
                 calm(client.flush(handle).await);
                 client.release(handle).await;
                 calm(client.unlink(ROOT, name.as_bytes()).await);
-                removed.lock().push((name, content));
+                removed.lock().push((name, content, true));
             }
             _ => {}
         }
@@ -151,19 +158,21 @@ async fn removes(machine: Machine, removed: Removed) {
             && let Some((name, content)) = files.pop_first()
         {
             calm(client.unlink(ROOT, name.as_bytes()).await);
-            removed.lock().push((name, content));
+            let is_fleeting = !listed.contains(&name);
+            removed.lock().push((name, content, is_fleeting));
         }
         sleep(Duration::from_millis(rng.range(0, 400))).await;
     }
     for (name, content) in files {
         calm(client.unlink(ROOT, name.as_bytes()).await);
-        removed.lock().push((name, content));
+        let is_fleeting = !listed.contains(&name);
+        removed.lock().push((name, content, is_fleeting));
     }
     calm(client.shutdown().await);
 }
 
 /// O3: the trash has exactly these names.
-async fn reads(client: &Arc<Client>, removed: &[(String, Vec<u8>)]) {
+async fn reads(client: &Arc<Client>, removed: &[(String, Vec<u8>, bool)]) {
     let find = async |dir, name: &[u8]| InodeId(calm(client.lookup(dir, name).await).inode);
     let top = find(find(ROOT, b".snapshots").await, b"trash").await;
     let (dir, mut listed) = (calm(client.open_dir(top).await), Vec::new());
@@ -172,8 +181,11 @@ async fn reads(client: &Arc<Client>, removed: &[(String, Vec<u8>)]) {
     {
         listed.extend(page.iter().map(|entry| (entry.offset, entry.name.clone())));
     }
-    let names = listed.iter().map(|(_, entry)| trash::Entry::parse(entry).map(|it| it.name));
-    if !names.eq(removed.iter().map(|(name, _)| Some(name.as_bytes()))) {
+    let names = listed
+        .iter()
+        .map(|(_, entry)| trash::Entry::parse(entry).map(|it| (it.name, it.is_routine)));
+    if !names.eq(removed.iter().map(|(name, _, is_fleeting)| Some((name.as_bytes(), *is_fleeting))))
+    {
         violation(
             "O3",
             format!("the trash has {listed:?}, but {} names were removed", removed.len()),
@@ -182,7 +194,7 @@ async fn reads(client: &Arc<Client>, removed: &[(String, Vec<u8>)]) {
     let (_, copy) = calm(
         client.create_nameless(ROOT, NewFile { flags: READ_WRITE, ..Default::default() }).await,
     );
-    for ((_, entry), (name, content)) in listed.iter().zip(removed) {
+    for ((_, entry), (name, content, _)) in listed.iter().zip(removed) {
         let handle = calm(client.open(find(top, entry).await, READ_ONLY).await);
         let read = calm(client.read(handle, 0, content.len() + 1).await).concat();
         let done = match client.clone_range((handle, 0), (copy, 0), u64::MAX >> 8, false).await {

@@ -1,0 +1,30 @@
+//! Tells which names are *fleeting*: this mount has made them, and removes them before it has listed their directory (rule X7).
+
+use crate::checksum::crc32c;
+use crate::client::Client;
+use crate::ids::InodeId;
+
+impl Client {
+    /// Records that this mount has made a name.
+    pub(super) fn made_name(&self, dir: InodeId, name: &[u8]) {
+        if let Some(dir) = self.cache.table.peek(dir) {
+            dir.lock().unlisted.insert(crc32c(name));
+        }
+    }
+
+    /// Records that a program lists the directory. Opening it does not count, because a database does that to sync it.
+    pub(in crate::client::ops) fn lists_names(&self, dir: InodeId) {
+        if let Some(dir) = self.cache.table.peek(dir) {
+            dir.lock().unlisted.clear();
+        }
+    }
+
+    /// Records that a name is about to go. Returns the `writer` of its removal, which is 0 unless the name is fleeting.
+    pub(super) fn takes_name(&self, dir: InodeId, name: &[u8]) -> u32 {
+        let crc = crc32c(name);
+        let is_fleeting =
+            self.cache.table.peek(dir).is_some_and(|it| it.lock().unlisted.remove(&crc));
+        // The masters do not mark a name that has the same number as its removed directory.
+        if is_fleeting { (crc ^ dir.get() as u32).max(1) } else { 0 }
+    }
+}
