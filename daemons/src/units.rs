@@ -51,18 +51,74 @@ pub(crate) fn moment_ns(text: &str) -> Option<u64> {
     if let Some(ms) = time_ms(text.trim().trim_end_matches("ago")) {
         return Some(now_ns.saturating_sub(ms.saturating_mul(1_000_000)));
     }
-    // `date` takes single letters for time zones, and bare numbers for hours.
-    let is_time =
-        text.contains([' ', '-', ':', '@']) || ["yesterday", "today", "now"].contains(&text);
-    let text = &if ["yesterday", "today"].contains(&text) {
-        format!("{text} 00:00")
-    } else {
-        text.to_owned()
+    let text = text.to_lowercase().replace(',', " ");
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let is_plain = |nth: &usize| is_plain(&words, *nth);
+    let (plain, others): (Vec<usize>, Vec<usize>) = (0..words.len()).partition(is_plain);
+    let mut text = plain.iter().map(|nth| words[*nth]).collect::<Vec<_>>().join(" ");
+    match text.as_str() {
+        "yesterday" | "today" => text += " 00:00",
+        "now" => {}
+        // A single word may be the mistyped name of a snapshot.
+        word if !word.contains([' ', '-', ':', '@']) => return None,
+        _ => {}
+    }
+    let parsed = parse_datetime::parse_datetime(&text).ok()?;
+    let at = parsed.as_zoned()?;
+    // Names such as CST and IST stand for several zones, so only that of the user's own zone counts.
+    let zone = at.strftime("%Z").to_string().to_lowercase();
+    let ns = u64::try_from(at.timestamp().as_nanosecond()).ok()?;
+    (ns <= mooseng::seam::wall_ns() && others.iter().all(|nth| words[*nth] == zone)).then_some(ns)
+}
+
+/// Whether a word of a time has one meaning. `date` also takes letters for time zones, and bare numbers for hours or years.
+fn is_plain(words: &[&str], nth: usize) -> bool {
+    const MONTHS: &str =
+        "january february march april may june july august september october november december";
+    const DAYS: &str = "monday tuesday wednesday thursday friday saturday sunday";
+    const UNITS: &str = "sec second min minute hour day week fortnight month year am pm";
+    const OTHERS: &str = "now today yesterday last ago utc gmt z cet cest eet eest jst";
+    let begins =
+        |all: &str, word: &str| word.len() >= 3 && all.split(' ').any(|it| it.starts_with(word));
+    let is_unit = |word: &str| UNITS.split(' ').any(|it| it == word.trim_end_matches('s'));
+    let shape: String =
+        words[nth].chars().map(|c| if c.is_ascii_digit() { '9' } else { c }).collect();
+    let (shape, rest) = (shape.as_str(), shape.trim_start_matches('9'));
+    let is_offset = |it: &str| {
+        it.strip_prefix(['+', '-']).is_some_and(|it| ["99", "9999", "99:99"].contains(&it))
     };
-    let parsed =
-        parse_datetime::parse_datetime(text).ok().filter(|_| is_time && !text.trim().is_empty())?;
-    let ns = u64::try_from(parsed.as_zoned()?.timestamp().as_nanosecond()).ok()?;
-    (ns <= mooseng::seam::wall_ns()).then_some(ns)
+    let is_date = |it: &str| ["9999-99-99", "9999-99-9", "9999-9-99", "9999-9-9"].contains(&it);
+    let is_clock = |it: &str| {
+        let (clock, end) = it.split_at(it.find(|c| !"9:.".contains(c)).unwrap_or(it.len()));
+        let is_whole = ["9:99", "9:99:99"]
+            .contains(&clock.replacen("99:", "9:", usize::from(clock.starts_with("99:"))).as_str());
+        (is_whole || clock.starts_with("99:99:99."))
+            && (["", "z", "am", "pm"].contains(&end) || is_offset(end))
+    };
+    match shape.split_once('t').filter(|(date, _)| is_date(date)) {
+        Some((_, clock)) => is_clock(clock),
+        None if rest.is_empty() => {
+            words.get(nth + 1).is_some_and(|next| is_unit(next))
+                || words.iter().any(|it| begins(MONTHS, it))
+        }
+        None if is_offset(shape) => nth > 0 && words[nth - 1].contains(':'),
+        None => {
+            is_date(shape)
+                || is_clock(shape)
+                || is_unit(rest)
+                || begins(MONTHS, shape)
+                || begins(DAYS, shape)
+                || OTHERS.split(' ').any(|it| it == shape)
+                || ["@999999999", "@9999999999"].contains(&shape)
+        }
+    }
+}
+
+/// A time in nanoseconds since 1970 as [`moment_ns`] reads it, to the second.
+pub(crate) fn date(ns: i64) -> String {
+    let at = time::UtcDateTime::from_unix_timestamp_nanos(ns.into())
+        .unwrap_or(time::UtcDateTime::UNIX_EPOCH);
+    format!("{} {:02}:{:02}:{:02} UTC", at.date(), at.hour(), at.minute(), at.second())
 }
 
 /// A number of things such as `5000` or `1.5M`. Its units are powers of 1000.
@@ -127,5 +183,52 @@ mod tests {
             ["", "s", "12", "before-upgrade", "tomorrow 9:00", "2020-13-01"].map(moment_ns),
             [None; 6]
         );
+    }
+
+    #[test]
+    fn a_mistyped_name_or_an_ambiguous_zone_is_no_moment() {
+        for text in [
+            "2020-12-24 10:00 XST",
+            "2020-12-24 10:00 a",
+            "2020-12-24a",
+            "2020-12-24-1",
+            "2020-12-24 10",
+            "v-1",
+            "a-1",
+            "@2020",
+            "@2020-12-24T10.42",
+            "daily-2020-12-24",
+            "1/2/2020 10:00",
+            "release 2",
+            "day-1",
+            "may",
+        ] {
+            assert_eq!(moment_ns(text), None, "{text}");
+        }
+        for text in [
+            "2020-12-24T11:00+01:00",
+            "2020-12-24 04:00 -0600",
+            "Thu Dec 24 10:00:00 UTC 2020",
+            "24 Dec 2020 11:00 CET",
+            "@1608804000",
+        ] {
+            assert_eq!(moment_ns(text), Some(1_608_804_000_000_000_000), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_printed_date_is_read_again_but_not_with_a_stray_letter() {
+        use mooseng_proptests::{Draw, SplitMix};
+        let mut draw = SplitMix(1);
+        for _ in 0..2000 {
+            let ns = draw.below(1_700_000_000) * 1_000_000_000;
+            let mut text = date(ns.cast_signed());
+            assert_eq!(moment_ns(&text), Some(ns), "{text}");
+            text.insert(
+                draw.below(text.len() as u64 + 1) as usize,
+                ['a', 'q', 'x', 'é'][draw.below(4) as usize],
+            );
+            assert_eq!(moment_ns(&text), None, "{text}");
+        }
     }
 }

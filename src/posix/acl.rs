@@ -103,6 +103,60 @@ impl Acl {
         self.in_mode().into_iter().map(|(at, shift)| self.0[at].permissions << shift).sum()
     }
 
+    /// The ACL that says the same as this mode.
+    pub fn of_mode(mode: u32) -> Acl {
+        let entry = |tag| Entry { tag, permissions: 0, id: u32::MAX };
+        Acl([Tag::Owner, Tag::OwningGroup, Tag::Others].map(entry).into()).with_mode(mode)
+    }
+
+    /// The permissions that an entry gives under the mask.
+    fn effective(&self, entry: &Entry) -> u32 {
+        let is_masked = !matches!(entry.tag, Tag::Owner | Tag::Others);
+        entry.permissions & if is_masked { self.mode() >> 3 } else { 7 }
+    }
+
+    /// The ACL for a copy that belongs to another group. No member of either group gains a permission by it.
+    pub fn for_other_group(mut self) -> Acl {
+        let least = |tags: &[Tag]| {
+            let entries = self.0.iter().filter(|entry| tags.contains(&entry.tag));
+            entries.fold(7, |least, entry| least & self.effective(entry))
+        };
+        let (group, others) = (
+            least(&[Tag::OwningGroup, Tag::Group, Tag::Others]),
+            least(&[Tag::OwningGroup, Tag::Others]),
+        );
+        for entry in &mut self.0 {
+            match entry.tag {
+                Tag::OwningGroup => entry.permissions = group,
+                Tag::Others => entry.permissions = others,
+                Tag::Owner | Tag::User | Tag::Group | Tag::Mask => {}
+            }
+        }
+        self
+    }
+
+    /// The permissions of the owning group, of each named user and group, and of all others.
+    fn by_whom(&self, gid: u32) -> impl Iterator<Item = ((Tag, u32), u32)> {
+        self.0.iter().filter_map(move |entry| {
+            let whom = match entry.tag {
+                Tag::Owner | Tag::Mask => return None,
+                Tag::OwningGroup => (Tag::Group, gid),
+                Tag::User | Tag::Group | Tag::Others => (entry.tag, entry.id),
+            };
+            Some((whom, self.effective(entry)))
+        })
+    }
+
+    /// Whether an inode with this ACL and group gives a group or a user, except for its owner, more than the other inode does.
+    pub fn gives_more(&self, gid: u32, (other, other_gid): (&Acl, u32)) -> bool {
+        let gets = |acl: &Acl, gid, whom| {
+            let own = acl.by_whom(gid).filter(|it| it.0 == whom).map(|it| it.1);
+            own.reduce(|all, one| all | one).unwrap_or(acl.mode() & 7)
+        };
+        let mut all = self.by_whom(gid).chain(other.by_whom(other_gid));
+        all.any(|(whom, _)| gets(self, gid, whom) & !gets(other, other_gid, whom) != 0)
+    }
+
     /// The ACL after a chmod(2) to this mode.
     pub fn with_mode(mut self, mode: u32) -> Acl {
         for (at, shift) in self.in_mode() {

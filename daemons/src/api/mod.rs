@@ -6,8 +6,6 @@
 pub(crate) mod backups;
 mod channel;
 pub(crate) mod classes;
-pub(crate) mod clones;
-mod compare;
 mod connect;
 mod convert;
 pub(crate) mod exports;
@@ -19,8 +17,7 @@ pub(crate) mod regions;
 pub(crate) mod snapshots;
 pub(crate) mod status;
 mod target;
-pub(crate) mod trash;
-pub(crate) mod undo;
+pub(crate) mod trees;
 pub(crate) mod usage;
 pub(crate) mod warm;
 

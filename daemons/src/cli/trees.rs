@@ -2,81 +2,195 @@
 
 use super::Common;
 use super::out::{self, say};
-use crate::api::clones::{self, Cloned};
-use crate::api::trash;
-use crate::api::undo::{self, Change};
+use crate::api::trees::snapshots::{self, Change};
+use crate::api::trees::{Note, Report, What, clone, trash};
 use crate::fail::Fail;
+use crate::units::{date, moment_ns};
+use std::collections::BTreeSet;
+use std::mem::discriminant;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-fn made(common: &Common, path: &Path, cloned: &Cloned, verb: &str) {
-    let (path, size) = (out::path(path.as_os_str().as_bytes()), out::size(cloned.bytes));
-    out::result(
-        common.json,
-        cloned,
-        &match cloned.names {
-            1 => format!("{path}: 1 name with {size} is {verb}"),
-            names => format!("{path}: {names} names with {size} are {verb}"),
-        },
-    );
+/// So many notes of each kind are printed, except in a dry run.
+const NOTES_SHOWN: usize = 5;
+
+fn shown(path: &Path) -> String {
+    out::path(path.as_os_str().as_bytes())
+}
+
+fn text(what: &What) -> String {
+    match what {
+        What::Back { removed_ns } => {
+            format!("in the trash since {}", date(removed_ns.cast_signed()))
+        }
+        What::Missing => "missing since the snapshot".into(),
+        What::Replaced { present_ns, version_ns } => {
+            format!("the version of {} replaces that of {}", date(*version_ns), date(*present_ns))
+        }
+        What::Deleted => "newer than the snapshot, and removed".into(),
+        What::Newer => "newer than the snapshot, and stays; --delete removes it".into(),
+        What::StaysClosed => {
+            "closed to some users since the snapshot, and stays so; --all opens it".into()
+        }
+        What::Opened => "open to more users than before".into(),
+        What::Routine => "left out, because a program has removed it during its work".into(),
+        What::Older { removed_ns } => format!(
+            "left out, because it was removed earlier; --since '{}' includes it",
+            date(removed_ns.cast_signed())
+        ),
+        What::Taken { version } => format!(
+            "left out, because the name exists again; to replace it, undo {}",
+            shown(version)
+        ),
+        What::Foreign => "left out, because it was another user's".into(),
+        What::Unseen => "left out, because you may not see what was removed there".into(),
+        What::Mount => "left out, because it is another mount".into(),
+        What::Failed { error } => format!("left out: {error}"),
+    }
+}
+
+/// Prints the notes kind by kind.
+fn print_notes(notes: &[Note], most: usize) {
+    let mut kinds = Vec::new();
+    for kind in notes.iter().map(|note| discriminant(&note.what)) {
+        if kinds.contains(&kind) {
+            continue;
+        }
+        kinds.push(kind);
+        let mut same = notes.iter().filter(|note| discriminant(&note.what) == kind);
+        same.by_ref()
+            .take(most)
+            .for_each(|note| say!("{}: {}", shown(&note.path), text(&note.what)));
+        if let more @ 1.. = same.count() {
+            say!("and {more} more like these; --json lists all");
+        }
+    }
+}
+
+/// Prints a report for people. `how` ends its last line, in whose place a failure stands.
+fn print(path: &Path, report: &Report, is_dry: bool, how: &str) {
+    print_notes(&report.notes, if is_dry { usize::MAX } else { NOTES_SHOWN });
+    let (path, size) = (shown(path), out::size(report.bytes));
+    let (names, verb) = if report.names == 1 { ("name", "is") } else { ("names", "are") };
+    let verb = if is_dry { "would be" } else { verb };
+    let rest = match report.routine {
+        0 => String::new(),
+        left => format!(
+            "; {left} that programs have removed during their work, such as journals, need --all"
+        ),
+    };
+    if report.failure.is_none() {
+        say!("{path}: {} {names} with {size} {verb} {how}{rest}", report.names);
+    }
+}
+
+/// Prints all failures but the last one, which ends the program.
+fn end(mut failures: Vec<Fail>) -> Result<(), Fail> {
+    let last = failures.pop();
+    failures.iter().for_each(|fail| eprintln!("mooseng: {fail}"));
+    last.map_or(Ok(()), Err)
 }
 
 pub(super) fn clone(common: &Common, source: &Path, target: &Path) -> Result<(), Fail> {
-    clones::tree(source, target).map(|cloned| made(common, target, &cloned, "cloned"))
+    let report = clone::tree(source, target)?;
+    if common.json {
+        out::json(&report)
+    } else {
+        print(target, &report, false, "cloned")
+    }
+    report.failure.map_or(Ok(()), Err)
 }
 
 #[derive(clap::Args)]
 pub(super) struct UndoArgs {
-    /// A path on a mount, which may have been removed
-    path: PathBuf,
+    /// Paths on a mount, which may have been removed, or versions in .snapshots/trash
+    #[arg(required = true, value_name = "PATH")]
+    paths: Vec<PathBuf>,
     /// Take the files from the snapshot with this name, or from the last one up to a time such as `yesterday 14:00`
     #[arg(long, value_name = "NAME|TIME")]
     to: Option<String>,
     /// With --to: remove the files and directories that the snapshot lacks
     #[arg(long, requires = "to")]
     delete: bool,
-    /// Bring back what was removed since this time, such as `2h` [default: ten minutes before the path's removal, or before now]
+    /// Bring back what was removed since this time, such as `2h` [default: since the last pause of ten minutes between removals]
     #[arg(long, value_name = "TIME", conflicts_with = "to")]
     since: Option<String>,
-    /// Also bring back what programs have removed while they were writing, such as journals; these can harm a database
-    #[arg(long, conflicts_with = "to")]
+    /// Also bring back journals and locks, which can harm a database; with --to, also open directories that were closed since
+    #[arg(long)]
     all: bool,
+    /// Change nothing, and list what would come back, be replaced or be left out
+    #[arg(long, short = 'n')]
+    dry_run: bool,
 }
 
-pub(super) fn undo(
-    common: &Common,
-    UndoArgs { path, to, delete, since, all }: &UndoArgs,
-) -> Result<(), Fail> {
-    let Some(word) = to else {
-        let moment = |word: &str| {
-            let why =
-                "is no time in the past: give one such as 2h, 2026-12-24 or 'yesterday 14:00'";
-            crate::units::moment_ns(word)
-                .ok_or_else(|| Fail::usage(format!("--since {} {why}", out::plain(word))))
+impl UndoArgs {
+    /// Undoes one path. Returns it as the user should see it, and the end of its last line.
+    fn undo(&self, path: &Path, since_ns: Option<u64>) -> Result<(PathBuf, Report, String), Fail> {
+        let Some(word) = &self.to else {
+            let (path, report) =
+                trash::undo(path, trash::Asked { since_ns, all: self.all, is_dry: self.dry_run })?;
+            return Ok((path, report, "back".to_owned()));
         };
-        let since_ns = since.as_deref().map(moment).transpose()?;
-        let cloned = trash::undo(path, since_ns, *all)?;
-        let verb = match cloned.routine {
-            0 => "back".to_owned(),
-            left => format!(
-                "back; {left} that programs have removed during their work, such as journals, need --all"
-            ),
+        let name = snapshots::snapshot_at(path, word)?;
+        let how = if name == *word {
+            "back".to_owned()
+        } else {
+            format!("back from snapshot {}", out::plain(&name))
         };
-        made(common, path, &cloned, &verb);
-        return Ok(());
+        let asked =
+            snapshots::Asked { deletes: self.delete, reopens: self.all, is_dry: self.dry_run };
+        Ok((path.to_owned(), snapshots::undo(path, &name, asked)?, how))
+    }
+}
+
+pub(super) fn undo(common: &Common, args: &UndoArgs) -> Result<(), Fail> {
+    let moment = |word: &str| {
+        let why = "is no time in the past: give one such as 2h, 'yesterday 14:00' or '2026-12-24 10:00 +0100'";
+        moment_ns(word).ok_or_else(|| Fail::usage(format!("--since {} {why}", out::plain(word))))
     };
-    let name = undo::snapshot_at(path, word)?;
-    let verb = if name == *word {
-        "back".to_owned()
-    } else {
-        format!("back from snapshot {}", out::plain(&name))
-    };
-    undo::undo(path, &name, *delete).map(|cloned| made(common, path, &cloned, &verb))
+    let since_ns = args.since.as_deref().map(moment).transpose()?;
+    let (mut reports, mut failures) = (Vec::new(), Vec::new());
+    for path in in_order(&args.paths) {
+        match args.undo(path, since_ns) {
+            Ok((path, mut report, how)) => {
+                if !common.json {
+                    print(&path, &report, args.dry_run, &how);
+                }
+                failures.extend(report.failure.take());
+                reports.push(Undone { path: path.to_string_lossy().into_owned(), report });
+            }
+            Err(fail) => failures.push(fail),
+        }
+    }
+    match &reports[..] {
+        _ if !common.json => {}
+        all if args.paths.len() > 1 => out::json(&all),
+        one => one.iter().for_each(out::json),
+    }
+    end(failures)
+}
+
+#[derive(serde::Serialize)]
+struct Undone {
+    path: String,
+    #[serde(flatten)]
+    report: Report,
+}
+
+/// Each path once, because a second undo of a file would take the first one back. A directory comes before the paths in it.
+fn in_order(paths: &[PathBuf]) -> Vec<&PathBuf> {
+    let (whole, mut seen) =
+        (|path: &PathBuf| std::path::absolute(path).unwrap_or(path.clone()), BTreeSet::new());
+    let mut once: Vec<_> = paths.iter().filter(|path| seen.insert(whole(path))).collect();
+    once.sort_by_cached_key(|path| {
+        whole(path).ancestors().filter(|dir| seen.contains(*dir)).count()
+    });
+    once
 }
 
 pub(super) fn diff(common: &Common, path: &Path, from: &str, to: Option<&str>) -> Result<(), Fail> {
     let mut all = Vec::new();
-    undo::diff(path, from, to, |change, path| {
+    let failures = snapshots::diff(path, from, to, |change, path| {
         let sign = match change {
             _ if common.json => {
                 return all
@@ -86,10 +200,10 @@ pub(super) fn diff(common: &Common, path: &Path, from: &str, to: Option<&str>) -
             Change::Removed => '-',
             Change::Changed => 'M',
         };
-        say!("{sign} {}", out::path(path.as_os_str().as_bytes()));
+        say!("{sign} {}", shown(path));
     })?;
     if common.json {
         out::json(&all);
     }
-    Ok(())
+    end(failures)
 }

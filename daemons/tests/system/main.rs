@@ -28,4 +28,5 @@ mod regions;
 mod released;
 mod settings;
 mod stored;
+mod undo;
 mod unmounting;

@@ -4,6 +4,8 @@ use mooseng::posix::acl::Acl;
 
 pub(super) fn run(input: &[u8]) {
     let Ok(Some(acl)) = Acl::parse(input) else { return };
+    assert!(!acl.gives_more(1, (&acl, 1)));
+    assert!(!acl.clone().for_other_group().gives_more(1, (&acl, 1)));
     assert_eq!((Acl::parse(&acl.value()), acl.value().len()), (Ok(Some(acl.clone())), input.len()));
     let changed = acl.clone().with_mode(0o4123);
     assert_eq!(changed.mode(), 0o123);

@@ -130,7 +130,7 @@ fn diff_names_each_change_and_undo_takes_it_back() {
         (".snapshots/s/t --to s", "lies in a snapshot"),
         ("/proc/none --to s", "not on a MooseNG mount"),
     ] {
-        let line = run(&format!("mooseng undo {words}"));
+        let line = run(&format!("mooseng undo {words} > /dev/null"));
         assert!(line.contains(why) && line.lines().count() == 1, "{line}");
     }
     assert_eq!(run("rm t/kind; mooseng undo t --to s > /dev/null; mooseng diff t s"), "+ t/new\n");

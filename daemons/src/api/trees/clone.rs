@@ -1,0 +1,47 @@
+//! `mooseng clone`.
+
+use super::Report;
+use super::copy::{self, Job};
+use super::paths::{directory_of, is_inside, is_on_mount, present, short, stat};
+use crate::fail::Fail;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+/// Makes `target` a copy of `source`. After errors it leaves what it has made.
+pub(crate) fn tree(source: &Path, target: &Path) -> Result<Report, Fail> {
+    vet(source, target)?;
+    let (report, has_stopped) = copy::run(vec![(source.into(), target.into())], &Job::default());
+    let error = if has_stopped { report.errors().next_back() } else { report.errors().next() };
+    let failure = error.map(|(at, error)| {
+        let (at, to) = (super::paths::moved(at, target, source), target.display());
+        let rest = match has_stopped {
+            _ if stat(target).is_err() => format!("{to} was not made"),
+            true => format!("remove {to} before you try again"),
+            false => format!("{to} has all names but {}", report.errors().count()),
+        };
+        Fail::new(format!("cannot clone {}: {error}; {rest}", at.display()))
+    });
+    Ok(Report { failure, ..report })
+}
+
+/// Refuses paths between which no clone is possible.
+fn vet(source: &Path, target: &Path) -> Result<(), Fail> {
+    let named = |path: &Path, error: io::Error| Fail::new(format!("{}: {error}", path.display()));
+    let found = stat(source).map_err(|error| named(source, error))?;
+    let (from, to, dir) = (source.display(), target.display(), directory_of(target));
+    if present(target).is_ok_and(|it| it.is_some()) {
+        return Err(Fail::new(format!("{to} exists; name a path that does not")));
+    }
+    let device =
+        short(dir).and_then(|dir| dir.metadata()).map_err(|error| named(dir, error))?.dev();
+    if device != found.dev() || !is_on_mount(dir) {
+        return Err(Fail::new(format!(
+            "{from} and {to} are not on one MooseNG mount; use `cp -a`"
+        )));
+    }
+    if is_inside(dir, &found).map_err(|error| named(dir, error))? {
+        return Err(Fail::new(format!("{to} lies inside {from}; name a path outside of it")));
+    }
+    Ok(())
+}

@@ -1,0 +1,400 @@
+//! Copies trees. It follows no link, leaves the directories of other mounts empty, and goes on after an error that concerns one name.
+
+use super::attributes::{self, Found, chmod, is_more_open, open_to_owner};
+use super::compare::{Version, is_equal, is_unchanged, mtime_ns, version};
+use super::paths::{self, DESCRIPTORS, Entered, directory_of, present, short, stat};
+use super::{Report, What, files, journals};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::fs::{self, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+/// A file with more bytes that may have changed is cloned again, which is quicker than reading it twice.
+const COMPARED_MAX: u64 = 16 << 20;
+
+/// Each clone waits for a commit, and those of several threads share one. So many threads work on so many names of a directory.
+const THREADS: usize = 16;
+const BATCH: usize = 256;
+
+/// With a number: where a name is made before it takes its place. A later undo goes on with what an interrupted one has left there.
+pub(super) const UNFINISHED: &str = ".mooseng-undo";
+
+/// A source and its target.
+pub(super) type Pair = (PathBuf, PathBuf);
+/// The entries of a source directory by the names of their copies.
+pub(super) type Entries = BTreeMap<OsString, OsString>;
+
+/// What becomes of the names that the target has already.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) enum Existing {
+    /// The target must not exist.
+    #[default]
+    Refused,
+    /// The source is the target's past. Files that have changed since are replaced, and newer names stay.
+    Replaced,
+    /// The same, but newer names are removed.
+    Deleted,
+}
+
+/// How to copy.
+#[derive(Default)]
+pub(super) struct Job {
+    pub existing: Existing,
+    /// A directory gets its permissions back although it was closed since.
+    pub reopens: bool,
+    /// Nothing is changed.
+    pub is_dry: bool,
+    /// For sources in the trash: the entries that count, by the entry of their directory.
+    pub chosen: Option<BTreeMap<OsString, Entries>>,
+}
+
+/// A directory that still lacks its attributes.
+struct Dir {
+    source: Entered,
+    target: PathBuf,
+    found: Metadata,
+    entries: Entries,
+    /// The target's attributes, if it was there before.
+    old: Option<Metadata>,
+    /// Whether the source is open to more users than that.
+    is_closed: bool,
+}
+
+/// The work that is left, the next step last.
+enum Step {
+    /// Names that may be copied at the same time. `is_new` tells that their directory was missing.
+    Names {
+        pairs: Vec<Pair>,
+        is_new: bool,
+    },
+    /// A directory, or a file with several names.
+    Name {
+        pair: Pair,
+        is_new: bool,
+    },
+    Finish(Box<Dir>),
+}
+
+struct Copier<'a> {
+    job: &'a Job,
+    /// Of the mount.
+    device: u64,
+    report: Report,
+    steps: Vec<Step>,
+    has_stopped: bool,
+    /// The first target of each inode that has several names.
+    linked: BTreeMap<Version, PathBuf>,
+    /// The inodes with several names that the target has kept.
+    kept: BTreeSet<u64>,
+}
+
+/// Copies each source to its target. Also returns whether the report's last error has stopped the work.
+pub(super) fn run(pairs: Vec<Pair>, job: &Job) -> (Report, bool) {
+    let Some((source, target)) = pairs.first().cloned() else { return Default::default() };
+    let mut copier = Copier::new(job, stat(&source).map_or(0, |found| found.dev()));
+    copier.add(pairs, false);
+    while let Some(step) = copier.steps.pop().filter(|_| !copier.has_stopped) {
+        match step {
+            Step::Names { pairs, is_new } => copier.at_once(&pairs, is_new),
+            Step::Name { pair, is_new } => {
+                copier.attempt(&pair.1, |it| it.one(&pair, is_new, true))
+            }
+            Step::Finish(dir) => copier.attempt(&dir.target, |it| it.finish(&dir)),
+        }
+    }
+    // The mount's root has no parent on the mount.
+    let dir =
+        if stat(&target).is_ok_and(|it| it.is_dir()) { &target } else { directory_of(&target) };
+    if !copier.has_stopped
+        && let Err(error) = paths::sync(dir)
+    {
+        copier.report.failed(&target, &error);
+        copier.has_stopped = true;
+    }
+    (copier.report, copier.has_stopped)
+}
+
+/// The bytes of a file without its holes, to a block.
+fn allocated(found: &Metadata) -> u64 {
+    if found.is_file() { found.size().min(found.blocks() * 512) } else { 0 }
+}
+
+impl<'a> Copier<'a> {
+    fn new(job: &'a Job, device: u64) -> Copier<'a> {
+        let (report, steps, linked, kept) = Default::default();
+        Copier { job, device, report, steps, has_stopped: false, linked, kept }
+    }
+
+    fn add(&mut self, mut pairs: Vec<Pair>, is_new: bool) {
+        while !pairs.is_empty() {
+            self.steps.push(Step::Names {
+                pairs: pairs.split_off(pairs.len().saturating_sub(BATCH)),
+                is_new,
+            });
+        }
+    }
+
+    /// Does the work for one target, and reports its error. Only an error that all others would meet too stops them.
+    fn attempt(&mut self, target: &Path, work: impl FnOnce(&mut Self) -> io::Result<()>) {
+        use ErrorKind::{NotConnected, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+        if !self.has_stopped
+            && let Err(error) = work(self)
+        {
+            self.has_stopped = matches!(
+                error.kind(),
+                NotConnected | QuotaExceeded | ReadOnlyFilesystem | StorageFull
+            );
+            self.report.failed(target, &error);
+        }
+    }
+
+    fn at_once(&mut self, pairs: &[Pair], is_new: bool) {
+        let (job, device) = (self.job, self.device);
+        let work = move |part: &[Pair]| {
+            let mut copier = Copier::new(job, device);
+            part.iter().for_each(|pair| copier.attempt(&pair.1, |it| it.one(pair, is_new, false)));
+            copier
+        };
+        let parts = pairs.chunks(pairs.len().div_ceil((*DESCRIPTORS / 16).clamp(1, THREADS)));
+        let mut done: Vec<Copier> = std::thread::scope(|scope| {
+            let start =
+                |part| (std::thread::Builder::new().spawn_scoped(scope, move || work(part)), part);
+            let threads: Vec<_> = parts.map(start).collect();
+            let ended = threads.into_iter().map(|(thread, part)| match thread {
+                Ok(thread) => {
+                    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+                }
+                // The user may start no more threads.
+                Err(_) => work(part),
+            });
+            ended.collect()
+        });
+        done.sort_by_key(|part| part.has_stopped);
+        self.steps.extend(done.iter_mut().rev().flat_map(|part| part.steps.drain(..).rev()));
+        for part in done {
+            self.has_stopped |= part.has_stopped;
+            self.report.add(part.report);
+        }
+    }
+
+    /// Copies one name. Directories and hard links wait until no other thread works: until this one `is_alone`.
+    fn one(&mut self, pair: &Pair, is_new: bool, is_alone: bool) -> io::Result<()> {
+        let source = short(&pair.0)?;
+        let found = source.symlink_metadata()?;
+        let is_first = self.job.existing == Existing::Refused || is_new;
+        let mut old = if is_first { None } else { present(&pair.1)? };
+        if !is_alone && (found.is_dir() || found.nlink() > 1) {
+            self.steps.push(Step::Name { pair: pair.clone(), is_new });
+            return Ok(());
+        }
+        if old.as_ref().is_some_and(|old| old.dev() != self.device) {
+            self.report.note(&pair.1, What::Mount);
+            return Ok(());
+        }
+        if old.take_if(|old| old.is_dir() != found.is_dir()).is_some() {
+            if self.job.existing != Existing::Deleted {
+                return Err(io::Error::other(
+                    "it is of another kind now; move it away, or let --delete replace it",
+                ));
+            }
+            self.delete(&pair.1)?;
+        }
+        if self.job.is_dry && !is_first && old.is_none() {
+            self.report.note(&pair.1, What::Missing);
+        }
+        if found.is_dir() {
+            return self.enter(pair, (&source, &found), old);
+        }
+        match old {
+            None => self.make((&source, &found), &pair.1)?,
+            Some(old) if self.keeps((&source, &found), (&short(&pair.1)?, &old)) => {}
+            Some(old) => self.replace((&source, &found), (&pair.1, &old))?,
+        }
+        if found.nlink() > 1 {
+            self.linked.entry(version(&found)).or_insert_with(|| pair.1.clone());
+        }
+        Ok(())
+    }
+
+    fn delete(&mut self, target: &Path) -> io::Result<()> {
+        if !self.job.is_dry {
+            files::remove(target, self.device)?;
+        }
+        self.report.note(target, What::Deleted);
+        Ok(())
+    }
+
+    fn entries(&mut self, (source, target): &Pair, found: &Metadata) -> io::Result<Entries> {
+        match &self.job.chosen {
+            Some(chosen) => {
+                Ok(source.file_name().and_then(|it| chosen.get(it)).cloned().unwrap_or_default())
+            }
+            None if found.dev() != self.device => {
+                self.report.note(target, What::Mount);
+                Ok(Entries::new())
+            }
+            None => {
+                Ok(paths::names(source)?.into_iter().map(|name| (name.clone(), name)).collect())
+            }
+        }
+    }
+
+    /// Makes or opens the copy of a directory, and plans the rest of it.
+    fn enter(&mut self, pair: &Pair, (at, found): Found, old: Option<Metadata>) -> io::Result<()> {
+        let (source, target) = (Entered::plain(pair.0.clone()).descend(), pair.1.clone());
+        let entries = match self.entries(pair, found) {
+            // As with `cp -a`, the copy of a closed directory is empty.
+            Err(error) if self.job.existing == Existing::Refused => {
+                self.report.failed(&target, &error);
+                Entries::new()
+            }
+            entries => entries?,
+        };
+        let mut is_closed = false;
+        if let Some(old) = &old {
+            is_closed =
+                !is_unchanged(found, old) && is_more_open((at, found), (&short(&target)?, old))?;
+        }
+        if !self.job.is_dry {
+            let to = short(&target)?;
+            if old.is_none() {
+                fs::DirBuilder::new().mode(0o700).create(&*to)?;
+            }
+            // Even a new directory may be closed to its owner, by the umask or a default ACL.
+            open_to_owner((&to, &to.symlink_metadata()?), 0o700)?;
+        }
+        self.report.names += u64::from(old.is_none());
+        let pairs = entries
+            .iter()
+            .map(|(name, entry)| (source.path.join(entry), target.join(name)))
+            .collect();
+        let (is_new, found) = (old.is_none(), found.clone());
+        self.steps.push(Step::Finish(Box::new(Dir {
+            source,
+            target,
+            found,
+            entries,
+            old,
+            is_closed,
+        })));
+        self.add(pairs, is_new);
+        Ok(())
+    }
+
+    /// New entries change a directory's mtime, and need a mode that allows them. So its attributes come last.
+    fn finish(&mut self, dir: &Dir) -> io::Result<()> {
+        let copy =
+            || attributes::copy((&short(&dir.source.path)?, &dir.found), &short(&dir.target)?);
+        let Some(old) = &dir.old else { return if self.job.is_dry { Ok(()) } else { copy() } };
+        let has_newer = self.newer_names(dir)?;
+        let reopens = self.job.reopens || (self.job.existing == Existing::Deleted && !has_newer);
+        if dir.is_closed {
+            self.report.note(&dir.target, if reopens { What::Opened } else { What::StaysClosed });
+        }
+        let is = stat(&dir.target)?;
+        let set = match dir.is_closed && !reopens {
+            _ if self.job.is_dry || is_unchanged(&dir.found, &is) => Ok(()),
+            true if is.mode() == old.mode() => Ok(()),
+            true => chmod(&short(&dir.target)?, old.mode()),
+            false => copy(),
+        };
+        // A user may get files back in a directory that belongs to another one.
+        set.or_else(
+            |error| if error.kind() == ErrorKind::PermissionDenied { Ok(()) } else { Err(error) },
+        )
+    }
+
+    /// Removes or reports the names that the source lacks. Returns whether any stay.
+    fn newer_names(&mut self, dir: &Dir) -> io::Result<bool> {
+        let names = match paths::names(&dir.target) {
+            Err(error)
+                if error.kind() == ErrorKind::PermissionDenied
+                    && self.job.existing != Existing::Deleted =>
+            {
+                return Ok(true);
+            }
+            names => names?,
+        };
+        let mut any_stay = false;
+        for name in names.into_iter().filter(|name| !dir.entries.contains_key(name)) {
+            let (path, mut stays) = (dir.target.join(&name), true);
+            if self.job.existing == Existing::Deleted {
+                self.attempt(&path, |it| it.delete(&path).map(|()| stays = false));
+            } else {
+                self.report.note(&path, What::Newer);
+                if journals::database_of(&name).is_some_and(|db| dir.entries.contains_key(db)) {
+                    self.report.failure =
+                        self.report.failure.take().or_else(|| journals::warning(&path));
+                }
+            }
+            any_stay |= stays;
+        }
+        Ok(any_stay)
+    }
+
+    /// Whether the target's file can stay: it equals the source, and is a hard link of the same names so far.
+    fn keeps(&mut self, source: Found, target: Found) -> bool {
+        let (found, old) = (source.1, target.1);
+        if let Some(first) = self.linked.get(&version(found)) {
+            return stat(first).is_ok_and(|first| first.ino() == old.ino())
+                && (!self.job.is_dry || self.kept.contains(&old.ino()));
+        }
+        let is_same = is_unchanged(found, old)
+            || (allocated(found).max(allocated(old)) <= COMPARED_MAX
+                && old.nlink() <= found.nlink()
+                && is_equal(source, target).unwrap_or(false));
+        is_same && (old.nlink() == 1 || self.kept.insert(old.ino()))
+    }
+
+    /// Makes anything but a directory.
+    fn make(&mut self, source: Found, target: &Path) -> io::Result<()> {
+        let first = self.linked.get(&version(source.1));
+        self.report.bytes += match (first, self.job.is_dry) {
+            (Some(_), true) => 0,
+            (Some(first), false) => fs::hard_link(&*short(first)?, &*short(target)?).map(|()| 0)?,
+            (None, true) if source.1.is_file() => {
+                files::open(source.0).map(|_| allocated(source.1))?
+            }
+            (None, true) => 0,
+            (None, false) => files::make(source, &short(target)?)?,
+        };
+        self.report.names += 1;
+        Ok(())
+    }
+
+    /// Puts a copy of the source in the target's place. If the caller may write the file but not its directory, only the content changes.
+    fn replace(&mut self, source: Found, (target, old): Found) -> io::Result<()> {
+        let (found, before) = (source.1, (self.report.names, self.report.bytes));
+        let new = target.with_file_name(format!("{UNFINISHED}-{}", found.ino() as u32));
+        let replaced = if self.job.is_dry {
+            self.make(source, target)
+        } else {
+            files::remove(&new, self.device)?;
+            let renamed =
+                self.make(source, &new).and_then(|()| fs::rename(&*short(&new)?, &*short(target)?));
+            // A rename between two names of one inode leaves both.
+            renamed.and(files::remove(&new, self.device))
+        };
+        if let Err(error) = replaced {
+            (self.report.names, self.report.bytes) = before;
+            let at = short(target)?;
+            let fits = found.is_file() && old.is_file() && old.nlink() <= found.nlink();
+            if error.kind() != ErrorKind::PermissionDenied
+                || self.job.is_dry
+                || !fits
+                || is_more_open((&at, old), source)?
+            {
+                return Err(error);
+            }
+            self.report.bytes += files::overwrite(source, &at)?;
+            self.report.names += 1;
+        }
+        self.report.note(
+            target,
+            What::Replaced { present_ns: mtime_ns(old), version_ns: mtime_ns(found) },
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,201 @@
+//! Compares a path with its snapshots, and gives it its past back.
+
+use super::compare::is_equal;
+use super::copy::{self, Existing, Job};
+use super::paths::{self, Entered, dirs_on_mount, look, past_of, present, real, short};
+use super::{Report, What, files, journals};
+use crate::fail::Fail;
+use mooseng::posix::{SNAPSHOT_BEFORE, SNAPSHOTS_DIR, trash};
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// The snapshot that has this name, or else the last one before this time.
+pub(crate) fn snapshot_at(path: &Path, word: &str) -> Result<String, Fail> {
+    let path = real(path);
+    let dir = dirs_on_mount(&path)?[0];
+    let listing = past_of(dir).ok().flatten().unwrap_or(dir.join(SNAPSHOTS_DIR));
+    let named = look(&listing.join(word)).ok().flatten();
+    if word == trash::NAME && named.as_ref().is_some_and(|it| it.nlink() == 1) {
+        return Err(Fail::usage(
+            "the trash is no snapshot: `mooseng undo` without --to takes names from it",
+        ));
+    }
+    // A directory that is newer than a snapshot does not list it.
+    let is_named = || {
+        dirs_on_mount(&path).is_ok_and(|dirs| dirs.iter().any(|dir| top_of(dir, word).is_some()))
+    };
+    let Some(time_ns) = crate::units::moment_ns(word).filter(|_| !is_named()) else {
+        return Ok(word.to_owned());
+    };
+    let (attribute, mut name) = (format!("{SNAPSHOT_BEFORE}{time_ns}"), [0; 255]);
+    let found =
+        short(&listing).and_then(|at| Ok(rustix::fs::getxattr(&*at, attribute, &mut name)?));
+    let len = found.map_err(|_| {
+        Fail::new(format!(
+            "{} has no snapshot {word}, and none up to that time: {}",
+            path.display(),
+            how_to_list(dir)
+        ))
+    })?;
+    Ok(String::from_utf8_lossy(&name[..len]).into_owned())
+}
+
+fn how_to_list(dir: &Path) -> String {
+    let usual = dir.join(SNAPSHOTS_DIR);
+    let other = present(&usual).ok().flatten().and_then(|_| past_of(dir).ok().flatten());
+    format!("`ls {}` shows the snapshots", other.unwrap_or(usual).display())
+}
+
+/// The directory in the snapshot of this name.
+fn top_of(dir: &Path, snapshot: &str) -> Option<PathBuf> {
+    let is_name = !matches!(snapshot, "" | "." | "..") && !snapshot.contains('/');
+    let top = past_of(dir).ok()?.filter(|_| is_name)?.join(snapshot);
+    look(&top).ok()?.map(|_| top)
+}
+
+/// The path `rest` below `top`, if it exists there and passes no symbolic link. Such a link may lead into the present.
+fn find(top: PathBuf, rest: &Path) -> io::Result<Option<Entered>> {
+    let mut at = Entered::plain(top).enter();
+    for name in rest {
+        if !look(&at.path)?.is_some_and(|found| found.is_dir()) {
+            return Ok(None);
+        }
+        at = at.descend().below(name.as_ref());
+    }
+    Ok(look(&at.path)?.map(|_| at))
+}
+
+/// Where the snapshot has what was at this path. The outermost directory comes first, because those below it may have been
+/// made anew or renamed since.
+fn then(path: &Path, snapshot: &str) -> Result<Entered, Fail> {
+    let (dirs, shown) = (dirs_on_mount(path)?, path.display());
+    let mut why = format!(
+        "has no snapshot {snapshot}, and that is no past time such as 2h, 'yesterday 14:00' or '2026-12-24 10:00 +0100'"
+    );
+    for dir in dirs.iter().rev() {
+        let Some(top) = top_of(dir, snapshot) else { continue };
+        match find(top, path.strip_prefix(dir).unwrap_or(path)) {
+            Ok(Some(past)) => return Ok(past),
+            Ok(None) => why = format!("did not exist at snapshot {snapshot}"),
+            Err(error) => {
+                return Err(Fail::new(format!("{shown} in snapshot {snapshot}: {error}")));
+            }
+        }
+    }
+    Err(Fail::new(format!("{shown} {why}: {}", how_to_list(dirs[0]))))
+}
+
+/// How to go back to a snapshot.
+#[derive(Clone, Copy)]
+pub(crate) struct Asked {
+    /// Newer names are removed.
+    pub deletes: bool,
+    /// Directories that were closed since are opened again.
+    pub reopens: bool,
+    pub is_dry: bool,
+}
+
+/// Gives the path the files that it had at the snapshot. A database comes back with its side files.
+pub(crate) fn undo(typed: &Path, snapshot: &str, asked: Asked) -> Result<Report, Fail> {
+    let path = real(typed);
+    dirs_on_mount(&path)?;
+    paths::need_directory(&path)?;
+    let past = then(&path, snapshot)?;
+    let source = &past.path;
+    let (mut pairs, mut newer) = (vec![(source.clone(), path.clone())], Vec::new());
+    let file = |path: &Path| look(path).ok().flatten().filter(|found| found.is_file());
+    for side in
+        path.file_name().filter(|_| file(source).is_some()).into_iter().flat_map(journals::sides_of)
+    {
+        let (was, is) = (source.with_file_name(&side), path.with_file_name(&side));
+        match file(&was) {
+            Some(_) => pairs.push((was, is)),
+            None => newer.extend(file(&is).map(|found| (is, found.dev()))),
+        }
+    }
+    let existing = if asked.deletes { Existing::Deleted } else { Existing::Replaced };
+    let job = Job { existing, reopens: asked.reopens, is_dry: asked.is_dry, chosen: None };
+    let (mut report, has_stopped) = copy::run(pairs, &job);
+    let deletes = asked.deletes && report.errors().next().is_none();
+    for (side, device) in newer {
+        if deletes && (asked.is_dry || files::remove(&side, device).is_ok()) {
+            report.note(&side, What::Deleted);
+        } else {
+            report.note(&side, What::Newer);
+            report.failure = report.failure.or_else(|| journals::warning(&side));
+        }
+    }
+    Ok(report.of_undo((&path, typed), has_stopped))
+}
+
+/// How a name differs between two times.
+#[derive(Clone, Copy, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Change {
+    Added,
+    Removed,
+    Changed,
+}
+
+/// Reports each name from `path` on that differs between a snapshot and a later one, or the present. A directory that was added
+/// or removed stands for all below it. Returns a failure for each name that cannot be compared.
+pub(crate) fn diff(
+    path: &Path,
+    from: &str,
+    to: Option<&str>,
+    mut report: impl FnMut(Change, &Path),
+) -> Result<Vec<Fail>, Fail> {
+    let now = real(path);
+    let then = |word| then(&now, &snapshot_at(&now, word)?);
+    let tops = [then(from)?, to.map_or(Ok(Entered::plain(now.clone())), then)?];
+    let (mut left, mut failures) = (vec![(path.to_owned(), tops)], Vec::new());
+    while let Some((shown, both)) = left.pop() {
+        match compare(&both[0].path, (&both[1].path, to.is_none()), |change| report(change, &shown))
+        {
+            Ok(names) if names.is_empty() => {}
+            Ok(names) => {
+                let both = both.map(Entered::descend);
+                let inside = |name: OsString| {
+                    (shown.join(&name), both.each_ref().map(|dir| dir.below(name.as_ref())))
+                };
+                left.extend(names.into_iter().rev().map(inside));
+            }
+            Err(error) => {
+                failures.push(Fail::new(format!("cannot compare {}: {error}", shown.display())))
+            }
+        }
+    }
+    Ok(failures)
+}
+
+/// Reports how one name has changed. Returns the names in it, if it is a directory at both times.
+fn compare(
+    old: &Path,
+    (new, is_present): (&Path, bool),
+    changed: impl FnOnce(Change),
+) -> io::Result<BTreeSet<OsString>> {
+    let change = match (look(old)?, if is_present { present(new)? } else { look(new)? }) {
+        (Some(was), Some(is)) if was.dev() == is.dev() => {
+            let (old, new) = (short(old)?, short(new)?);
+            if !is_equal((&old, &was), (&new, &is))? {
+                changed(Change::Changed);
+            }
+            let are_dirs = was.is_dir() && is.is_dir();
+            return Ok(if are_dirs {
+                &paths::names(&old)? | &paths::names(&new)?
+            } else {
+                BTreeSet::new()
+            });
+        }
+        (Some(_), None) => Some(Change::Removed),
+        (None, Some(_)) => Some(Change::Added),
+        _ => None,
+    };
+    if let Some(change) = change {
+        changed(change);
+    }
+    Ok(BTreeSet::new())
+}

@@ -1,0 +1,189 @@
+//! Brings removed names back from the trash.
+
+mod plan;
+
+use super::compare::{ctime_ns, is_equal, mtime_ns};
+use super::copy::{self, Existing, Job, Pair, UNFINISHED};
+use super::paths::{self, directory_of, is_past, look, present, short, stat};
+use super::{Report, What, files, journals};
+use crate::fail::Fail;
+use mooseng::posix::trash;
+use plan::{Plan, Removed};
+use rustix::fs::{CWD, RenameFlags};
+use std::ffi::OsStr;
+use std::fs::Metadata;
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// Which removals to take back.
+#[derive(Clone, Copy)]
+pub(crate) struct Asked {
+    /// Nanoseconds since 1970; without it, those since the last pause.
+    pub since_ns: Option<u64>,
+    /// Routine ones too.
+    pub all: bool,
+    pub is_dry: bool,
+}
+
+/// The path that an entry of the trash had; `None` for a path outside of the trash.
+fn origin(entry: &Path) -> Option<PathBuf> {
+    let name = |path: &Path| {
+        Some(OsStr::from_bytes(trash::Entry::parse(path.file_name()?.as_bytes())?.name).to_owned())
+    };
+    let names: Vec<_> = entry.ancestors().map_while(name).collect();
+    let top = entry
+        .ancestors()
+        .nth(names.len())
+        .filter(|top| top.ends_with(trash::NAME) && !names.is_empty())?;
+    let dir = top.parent()?.parent()?;
+    let is_trash =
+        stat(top).is_ok_and(|it| is_past(&it)) && stat(dir).is_ok_and(|it| !is_past(&it));
+    is_trash.then(|| names.iter().rev().fold(dir.to_owned(), |path, name| path.join(name)))
+}
+
+/// Whether the present file has taken the name by the rename that removed this version, and has not changed since. A rename
+/// gives both files one ctime. That of the version rises if a program goes on to use it.
+fn is_successor(present: &Metadata, (version, removed_ns): (&Metadata, u64)) -> bool {
+    let (is, was) = (ctime_ns(present), ctime_ns(version));
+    is == was || is <= was.min(removed_ns.cast_signed())
+}
+
+/// Plans the undo of a path, to this version or else to its last one.
+fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result<()> {
+    let (is, name) = (present(path)?, path.file_name().unwrap_or_default());
+    let (is_dir, is_named) = (is.as_ref().is_some_and(Metadata::is_dir), named.is_some());
+    let mut around = match plan.removed_from(directory_of(path)) {
+        Err(_) if is_dir || is_named => Default::default(),
+        around => around?,
+    };
+    let last = named.or(around.get(name).cloned().filter(|_| path.file_name().is_some()));
+    if is_dir {
+        if is_named && last.as_ref().is_some_and(|it| !it.is_dir) {
+            return Err(io::Error::other("it is a directory now; move it away"));
+        }
+        last.iter().filter(|_| is_named).for_each(|last| plan.begins_at(last.time_ns));
+        return plan.add_below(path, last.filter(|it| it.is_dir));
+    }
+    let Some(last) = last else { return Ok(()) };
+    plan.begins_at(last.time_ns);
+    let Some(is) = is.filter(|_| plan.covers(last.time_ns)) else {
+        around.retain(|other, _| {
+            !is_named && (other == name || journals::database_of(other) == Some(name))
+        });
+        plan.add_path(path, last, &around);
+        return Ok(());
+    };
+    let was = stat(&last.entry)?;
+    plan.has_found = true;
+    if last.is_dir {
+        return Err(io::Error::other("it was a directory and is none now; move it away"));
+    }
+    if is_equal((&short(&last.entry)?, &was), (&short(path)?, &is)).unwrap_or(false) {
+        return Ok(());
+    }
+    if !is_named && !is_successor(&is, (&was, last.time_ns)) {
+        let (version, date) =
+            (last.shown().display().to_string(), crate::units::date(last.time_ns.cast_signed()));
+        return Err(io::Error::other(format!(
+            "it has changed since its last version went into the trash at {date}; to replace it anyway, undo {version}"
+        )));
+    }
+    plan.replaced = Some(What::Replaced { present_ns: mtime_ns(&is), version_ns: mtime_ns(&was) });
+    plan.add_path(path, last, &Default::default());
+    Ok(())
+}
+
+/// Brings back a path that was removed or replaced, and the names below it that were removed with it. The path may be an entry
+/// of the trash. Also returns the path as the user should see it.
+pub(crate) fn undo(typed: &Path, asked: Asked) -> Result<(PathBuf, Report), Fail> {
+    let given = paths::real(typed);
+    let origin = origin(&given);
+    let (path, typed) = origin.as_ref().map_or((&given, typed), |path| (path, path));
+    let failed = |error| Fail::new(format!("cannot undo {}: {error}", typed.display()));
+    let dir = paths::dirs_on_mount(path)?[0];
+    paths::need_directory(path)?;
+    // The mount may still be storing files that were removed just after their close.
+    paths::sync(dir).map_err(|error| {
+        Fail::new(format!("{}: {error}; the command can be repeated", typed.display()))
+    })?;
+    let named = origin.as_ref().map(|_| Removed::at(&given)).transpose().map_err(failed)?;
+    let mut plan = Plan::new(asked);
+    make_plan(&mut plan, path, named).map_err(failed)?;
+    plan.choose();
+    let mut report = std::mem::take(&mut plan.report);
+    if plan.missing.is_empty() && !plan.has_found && report.routine == 0 {
+        report.failure = Some(Fail::new(format!(
+            "the trash has nothing of {} from that time: try --since or --to, and see whether `mooseng history` is off",
+            typed.display()
+        )));
+    }
+    for (removed, name) in
+        plan.missing.iter().filter(|it| asked.is_dry || (it.1 == *path && !it.0.is_dir))
+    {
+        report.note(name, What::Back { removed_ns: removed.time_ns });
+    }
+    let mut has_stopped = restore(&mut plan, asked.is_dry, &mut report);
+    if !has_stopped && let Err(error) = paths::sync(dir) {
+        report.failed(path, &error);
+        has_stopped = true;
+    }
+    if report.errors().any(|(at, _)| at == path) {
+        report.notes.retain(|note| note.path != *path || !matches!(note.what, What::Back { .. }));
+    } else if let Some(replaced) = plan.replaced.take() {
+        report.note(path, replaced);
+        let mut sides = journals::sides_of(path.file_name().unwrap_or_default());
+        report.failure = sides.find_map(|side| journals::warning(&path.with_file_name(side)));
+    }
+    Ok((typed.to_owned(), report.of_undo((path, typed), has_stopped)))
+}
+
+/// Makes each missing name under another one first, so that a repeated undo can tell what an interrupted one has left unfinished.
+/// Returns whether an error has stopped the work.
+fn restore(plan: &mut Plan, is_dry: bool, report: &mut Report) -> bool {
+    let unfinished = |(removed, name): &(Removed, PathBuf)| {
+        (removed.entry.clone(), name.with_file_name(format!("{UNFINISHED}-{}", removed.time_ns)))
+    };
+    let pairs: Vec<Pair> = plan.missing.iter().map(unfinished).collect();
+    let names: std::collections::BTreeMap<&Path, &Path> =
+        pairs.iter().zip(&plan.missing).map(|(pair, it)| (&*pair.1, &*it.1)).collect();
+    let job = Job {
+        existing: Existing::Deleted,
+        reopens: true,
+        is_dry,
+        chosen: Some(std::mem::take(&mut plan.chosen)),
+    };
+    let (mut copied, has_stopped) = copy::run(pairs.clone(), &job);
+    copied.notes.retain(|note| matches!(note.what, What::Failed { .. }));
+    for note in &mut copied.notes {
+        let top = note.path.ancestors().find_map(|new| names.get_key_value(new));
+        note.path =
+            top.map_or(note.path.clone(), |(new, name)| paths::moved(&note.path, new, name));
+    }
+    report.add(copied);
+    let flags = if plan.replaced.is_some() { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
+    for (new, name) in names.iter().filter(|_| !has_stopped && !is_dry) {
+        let rename = || {
+            Ok::<_, io::Error>(rustix::fs::renameat_with(
+                CWD,
+                &*short(new)?,
+                CWD,
+                &*short(name)?,
+                flags,
+            )?)
+        };
+        match rename() {
+            // The copy has reported why it has left the name out.
+            Err(error)
+                if error.kind() == ErrorKind::NotFound && report.errors().next().is_some() => {}
+            Err(error) => {
+                report.failed(name, &error);
+                let removed = look(new).ok().flatten().map(|found| files::remove(new, found.dev()));
+                removed.and_then(Result::err).inspect(|error| report.failed(new, error));
+            }
+            Ok(()) => {}
+        }
+    }
+    has_stopped
+}

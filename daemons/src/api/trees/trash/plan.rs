@@ -1,0 +1,357 @@
+//! Chooses the names that come back from the trash, and says why the others do not.
+
+use super::Asked;
+use crate::api::trees::attributes::{STICKY, is_more_open};
+use crate::api::trees::compare::mtime_ns;
+use crate::api::trees::copy::{Entries, UNFINISHED};
+use crate::api::trees::paths::{Entered, directory_of, look, past_of, present, short, stat};
+use crate::api::trees::{Report, What, journals};
+use mooseng::posix::trash;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+/// An entry of the trash.
+#[derive(Clone)]
+pub(super) struct Removed {
+    /// Nanoseconds since 1970.
+    pub time_ns: u64,
+    pub entry: PathBuf,
+    pub is_dir: bool,
+    /// One mount has made and removed the name without a listing between.
+    is_fleeting: bool,
+    /// When the last name that is not fleeting was removed from its directory or from one around it, of those that are gone.
+    emptied_ns: u64,
+    /// The directory of the trash that lists it.
+    dir: Rc<Listing>,
+}
+
+/// A directory of the trash.
+struct Listing {
+    entered: Entered,
+    /// Its path for the user.
+    shown: PathBuf,
+}
+
+/// The last removal of each name of a directory.
+type Removals = BTreeMap<OsString, Removed>;
+
+impl Removed {
+    /// The entry that the user has named.
+    pub fn at(entry: &Path) -> io::Result<Removed> {
+        let parsed = trash::Entry::parse(entry.file_name().unwrap_or_default().as_bytes());
+        let (time_ns, is_dir) = (parsed.map_or(0, |it| it.time_ns), stat(entry)?.is_dir());
+        let shown = directory_of(entry).to_owned();
+        let dir = Rc::new(Listing { entered: Entered::plain(shown.clone()), shown });
+        Ok(Removed { time_ns, entry: entry.into(), is_dir, is_fleeting: false, emptied_ns: 0, dir })
+    }
+
+    fn text(&self) -> &OsStr {
+        self.entry.file_name().unwrap_or_default()
+    }
+
+    /// The entry's path for the user.
+    pub fn shown(&self) -> PathBuf {
+        self.dir.shown.join(self.text())
+    }
+
+    /// What was removed from this directory before the directory itself.
+    fn inside(&self) -> io::Result<Removals> {
+        let entered = self.dir.entered.below(self.text().as_ref()).descend();
+        let mut all = list(Listing { entered, shown: self.shown() })?;
+        let listed = all.values().filter(|it| !it.is_fleeting).map(|it| it.time_ns);
+        let emptied_ns = listed.fold(self.emptied_ns, u64::max);
+        all.values_mut().for_each(|it| it.emptied_ns = emptied_ns);
+        Ok(all)
+    }
+
+    /// Whether a program has removed the name in its own work, so that it would not fit the files around it.
+    fn is_routine(&self, path: &Path, around: &Removals) -> bool {
+        let name = path.file_name().unwrap_or_default();
+        if let Some(database) = journals::database_of(name).filter(|_| !self.is_dir) {
+            match around.get(database).filter(|it| !it.is_dir) {
+                _ if present(&path.with_file_name(database))
+                    .is_ok_and(|it| it.is_some_and(|it| it.is_file())) =>
+                {
+                    return true;
+                }
+                // The side file has outlived its database, so it may hold a part of it.
+                Some(database) if database.time_ns < self.time_ns => return false,
+                Some(_) if journals::rolls_back(name) => return true,
+                Some(database)
+                    if stat(&database.entry)
+                        .is_ok_and(|it| mtime_ns(&it) > self.time_ns.cast_signed()) =>
+                {
+                    return true;
+                }
+                Some(_) => return self.is_fleeting,
+                None => {}
+            }
+        }
+        let is_work =
+            self.time_ns < self.emptied_ns || journals::is_for_programs(path, self.is_dir);
+        (self.is_fleeting && is_work) || journals::locks_git(path)
+    }
+}
+
+/// Reads a directory of the trash.
+fn list(dir: Listing) -> io::Result<Removals> {
+    let (dir, mut all) = (Rc::new(dir), Removals::new());
+    for found in short(&dir.entered.path)?.read_dir()? {
+        let (text, is_dir) = found.and_then(|it| Ok((it.file_name(), it.file_type()?.is_dir())))?;
+        if let Some(trash::Entry { time_ns, is_routine: is_fleeting, name }) =
+            trash::Entry::parse(text.as_bytes())
+            && !name.starts_with(UNFINISHED.as_bytes())
+        {
+            let removed = Removed {
+                time_ns,
+                entry: dir.entered.path.join(&text),
+                is_dir,
+                is_fleeting,
+                emptied_ns: 0,
+                dir: dir.clone(),
+            };
+            keep_later(&mut all, OsStr::from_bytes(name).into(), removed);
+        }
+    }
+    Ok(all)
+}
+
+fn keep_later(all: &mut Removals, name: OsString, removed: Removed) {
+    if all.get(&name).is_none_or(|other| other.time_ns < removed.time_ns) {
+        all.insert(name, removed);
+    }
+}
+
+/// A removal that may be taken back.
+struct Candidate {
+    removed: Removed,
+    path: PathBuf,
+    /// The entry of its directory, if that is gone too.
+    within: Option<Rc<OsStr>>,
+    /// Why it is left out.
+    objection: Option<What>,
+}
+
+/// What an undo brings back.
+pub(super) struct Plan {
+    asked: Asked,
+    /// Removals from this time on count.
+    since_ns: u64,
+    /// By the time of the removal, which no other one has.
+    candidates: BTreeMap<u64, Candidate>,
+    /// The chosen entries whose directories exist, each with the path that it gets.
+    pub missing: Vec<(Removed, PathBuf)>,
+    /// The chosen entries of the directories that are gone.
+    pub chosen: BTreeMap<OsString, Entries>,
+    /// The note for the present file that the only missing name replaces.
+    pub replaced: Option<What>,
+    /// Whether the trash has any name of that time, missing or not.
+    pub has_found: bool,
+    pub report: Report,
+}
+
+impl Plan {
+    pub fn new(asked: Asked) -> Plan {
+        let (candidates, missing, chosen, report) = Default::default();
+        let mut plan = Plan {
+            asked,
+            since_ns: asked.since_ns.unwrap_or(u64::MAX),
+            candidates,
+            missing,
+            chosen,
+            replaced: None,
+            has_found: false,
+            report,
+        };
+        plan.begins_at(mooseng::seam::wall_ns());
+        plan
+    }
+
+    /// The mistake includes a removal at this time, and so all that came less than a pause before it.
+    pub fn begins_at(&mut self, time_ns: u64) {
+        if self.asked.since_ns.is_none() {
+            self.since_ns = self.since_ns.min(time_ns.saturating_sub(trash::MISTAKE_NS));
+        }
+    }
+
+    pub fn covers(&self, time_ns: u64) -> bool {
+        time_ns >= self.since_ns
+    }
+
+    /// What was removed from a directory that exists.
+    pub fn removed_from(&self, dir: &Path) -> io::Result<Removals> {
+        let Some(top) = past_of(dir)?.map(|past| past.join(trash::NAME)) else {
+            return Ok(Removals::new());
+        };
+        if look(&top)?.is_none() {
+            return Ok(Removals::new());
+        }
+        list(Listing { entered: Entered::plain(top.clone()).enter(), shown: top })
+    }
+
+    fn add(&mut self, candidate: Candidate) {
+        self.candidates.insert(candidate.removed.time_ns, candidate);
+    }
+
+    fn objection(&self, removed: &Removed, path: &Path, around: &Removals) -> Option<What> {
+        (!self.asked.all && removed.is_routine(path, around)).then_some(What::Routine)
+    }
+
+    /// Adds the path that the user has named. A database brings the side files among `around` that belong to it.
+    pub fn add_path(&mut self, path: &Path, removed: Removed, around: &Removals) {
+        for (name, side) in around.iter().filter(|_| !removed.is_dir) {
+            let path = path.with_file_name(name);
+            if side.time_ns != removed.time_ns
+                && !side.is_routine(&path, around)
+                && matches!(present(&path), Ok(None))
+            {
+                self.add(Candidate { removed: side.clone(), path, within: None, objection: None });
+            }
+        }
+        self.add(Candidate { removed, path: path.into(), within: None, objection: None });
+    }
+
+    /// Adds the names that are missing in and below a directory that exists. `earlier` is a removed directory of its name.
+    pub fn add_below(&mut self, top: &Path, earlier: Option<Removed>) -> io::Result<()> {
+        let (device, mut left) = (stat(top)?.dev(), vec![(top.to_owned(), earlier)]);
+        while let Some((dir, earlier)) = left.pop() {
+            match self.add_in(&dir, earlier, device) {
+                Ok(below) => left.extend(below),
+                Err(error) if dir == top => return Err(error),
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                    self.report.note(&dir, What::Unseen)
+                }
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => self.report.failed(&dir, &error),
+            }
+        }
+        Ok(())
+    }
+
+    /// What was removed from a directory that exists, and from the earlier one.
+    fn removed_from_both(&mut self, dir: &Path, earlier: Option<Removed>) -> io::Result<Removals> {
+        let mut all = Removals::new();
+        for removed in [Some(self.removed_from(dir)), earlier.as_ref().map(Removed::inside)]
+            .into_iter()
+            .flatten()
+        {
+            match removed {
+                // The caller may still write directories below this one.
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                    self.report.note(dir, What::Unseen)
+                }
+                removed => {
+                    removed?.into_iter().for_each(|(name, one)| keep_later(&mut all, name, one))
+                }
+            }
+        }
+        if let Some(earlier) = earlier.filter(|it| self.covers(it.time_ns)) {
+            let (is, was) = (short(dir)?, short(&earlier.entry)?);
+            if is_more_open((&is, &stat(&is)?), (&was, &stat(&was)?)).unwrap_or(false) {
+                self.report.note(dir, What::Opened);
+            }
+        }
+        Ok(all)
+    }
+
+    /// [`Plan::add_below`] for one directory. Returns those in it.
+    fn add_in(
+        &mut self,
+        dir: &Path,
+        earlier: Option<Removed>,
+        device: u64,
+    ) -> io::Result<Vec<(PathBuf, Option<Removed>)>> {
+        let (all, mut below) = (self.removed_from_both(dir, earlier)?, Vec::new());
+        // In a directory such as /tmp the copy of another user's file would keep that user from the name.
+        let (found, me) = (stat(dir)?, rustix::process::geteuid().as_raw());
+        let is_shared = found.mode() & STICKY != 0 && ![0, found.uid()].contains(&me);
+        for (name, removed) in &all {
+            let path = dir.join(name);
+            let objection = match present(&path)? {
+                None if is_shared && !stat(&removed.entry).is_ok_and(|it| it.uid() == me) => {
+                    Some(What::Foreign)
+                }
+                None => self.objection(removed, &path, &all),
+                Some(is) => {
+                    let version =
+                        |it: &std::fs::Metadata| (!it.is_dir()).then(|| (it.size(), mtime_ns(it)));
+                    let is_other =
+                        || stat(&removed.entry).is_ok_and(|was| version(&was) != version(&is));
+                    self.has_found |= self.covers(removed.time_ns);
+                    if !self.covers(removed.time_ns)
+                        || journals::is_for_programs(&path, removed.is_dir)
+                        || !is_other()
+                    {
+                        continue;
+                    }
+                    Some(What::Taken { version: removed.shown() })
+                }
+            };
+            self.add(Candidate { removed: removed.clone(), path, within: None, objection });
+        }
+        let at = short(dir)?;
+        for entry in at.read_dir()? {
+            let (entry, is_dir) =
+                entry.and_then(|it| it.file_type().map(|kind| (it, kind.is_dir())))?;
+            let name = entry.file_name();
+            if is_dir
+                && entry.metadata().is_ok_and(|it| it.dev() == device)
+                && !name.as_bytes().starts_with(UNFINISHED.as_bytes())
+            {
+                below.push((dir.join(&name), all.get(&name).filter(|it| it.is_dir).cloned()));
+            }
+        }
+        Ok(below)
+    }
+
+    /// Goes through the candidates from the latest on. A directory's names were removed before it, so they join in time.
+    pub fn choose(&mut self) {
+        while let Some((removed_ns, Candidate { removed, path, within, objection })) =
+            self.candidates.pop_last()
+        {
+            let older = (!self.covers(removed_ns)).then_some(What::Older { removed_ns });
+            if let Some(what) = older.or(objection) {
+                self.report.note(&path, what);
+                continue;
+            }
+            // The temporary files of a busy program would leave no pause.
+            if within.is_some() || !removed.is_fleeting {
+                self.begins_at(removed_ns);
+            }
+            match if removed.is_dir { removed.inside() } else { Ok(Removals::new()) } {
+                Ok(all) => {
+                    let within = Some(Rc::from(removed.text()));
+                    for (name, one) in &all {
+                        let path = path.join(name);
+                        let objection = self.objection(one, &path, &all);
+                        self.add(Candidate {
+                            removed: one.clone(),
+                            path,
+                            within: within.clone(),
+                            objection,
+                        });
+                    }
+                }
+                Err(error) => {
+                    self.report.failed(&path, &error);
+                    continue;
+                }
+            }
+            let name = |path: &Path| path.file_name().unwrap_or_default().to_owned();
+            match within {
+                Some(dir) => drop(
+                    self.chosen
+                        .entry(dir.to_os_string())
+                        .or_default()
+                        .insert(name(&path), name(&removed.entry)),
+                ),
+                None => self.missing.push((removed, path)),
+            }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Which removed names come back.
+
+use super::{ANN, BOB, Desk, ROOT, assert_says};
+use crate::common::cluster::Options;
+use crate::common::{TempDir, pause, text};
+use crate::programs::is_installed;
+use std::fs;
+use std::process::Command;
+
+#[test]
+fn a_removal_comes_back_whole_whichever_threads_have_written() {
+    let desk = Desk::new("undo-threads");
+    desk.run("mkdir pool l; touch pool/{1..40} l/{1..400}");
+    let names: Vec<_> =
+        desk.mount.path("pool").read_dir().unwrap().map(|it| it.unwrap().path()).collect();
+    std::thread::scope(|scope| {
+        for (nth, part) in names.chunks(10).enumerate() {
+            let saved = desk.mount.path(&format!("saved{nth}"));
+            scope.spawn(move || {
+                fs::write(saved, "x").unwrap();
+                part.iter().for_each(|name| fs::remove_file(name).unwrap());
+            });
+        }
+    });
+    assert_eq!(desk.run("rmdir pool; mooseng undo pool"), "pool: 41 names with 0 B are back\n");
+    assert_eq!(desk.run("rm -v l/* > log; mooseng undo l"), "l: 400 names with 0 B are back\n");
+    let by_name =
+        "mkdir -p n/s; touch n/a n/s/b; rm -v n/a n/s/b > log; rmdir n/s n; mooseng undo n";
+    assert_eq!(desk.run(by_name), "n: 4 names with 0 B are back\n");
+}
+
+#[test]
+fn a_program_that_removes_its_tree_gets_no_old_journal_back() {
+    if !is_installed("python3 with sqlite3", "python3 -c 'import sqlite3'") {
+        return;
+    }
+    let desk = Desk::new("undo-journals");
+    let python =
+        |lines: &str| desk.run(&format!("python3 -c \"import os, shutil, sqlite3\n{lines}\""));
+    let begin = "os.makedirs('d/tmp'); c = sqlite3.connect('d/db'); c.execute('create table t(a)'); c.execute('insert into t values(1)')";
+    let count = "print(sqlite3.connect('d/db').execute('select count(*) from t').fetchone()[0]); print(os.listdir('d/tmp')); shutil.rmtree('d')";
+    for rest in [
+        "c.commit(); open('d/tmp/scratch', 'w'); os.unlink('d/tmp/scratch'); shutil.rmtree('d')",
+        "os.listdir('d'); c.commit(); shutil.rmtree('d')",
+        "c.commit(); os.unlink('d/db'); os.rmdir('d/tmp'); os.rmdir('d')",
+    ] {
+        python(&format!("{begin}; {rest}"));
+        assert_says(&desk.run("mooseng undo d"), &["d/db-journal: left out", "need --all"]);
+        assert_eq!(python(count), "1\n[]\n", "{rest}");
+    }
+    let watched = "mkdir -p r/.git; touch r/Cargo.lock r/.git/index.lock; ls r/.git; rm r/.git/index.lock; rm -r r";
+    desk.run(&format!("{watched}; mooseng undo r; test -e r/Cargo.lock -a ! -e r/.git/index.lock"));
+    // The log of a killed program has committed rows.
+    for (removal, path) in [("rm -r d", "d"), ("rm d/db d/db-wal d/db-shm", "d/db")] {
+        python(&format!(
+            "{begin}; c.commit(); c.execute('pragma journal_mode=wal'); c.execute('insert into t values(2)'); c.commit(); os._exit(0)"
+        ));
+        desk.run(&format!("{removal}; mooseng undo {path}"));
+        assert_eq!(python(count), "2\n[]\n", "{removal}");
+    }
+}
+
+#[test]
+fn a_slow_removal_comes_back_whole_and_older_ones_are_named() {
+    if !is_installed("faketime", "faketime -f +0 true") {
+        return;
+    }
+    let (temp, mut options) =
+        (TempDir::new("clock"), Options { in_clear: true, ..Options::new(1, 2) });
+    let clock = temp.path().join("offset");
+    let set_clock = |offset: &str| {
+        fs::write(temp.path().join("new"), offset)
+            .and(fs::rename(temp.path().join("new"), &clock))
+            .unwrap();
+        pause(1200);
+    };
+    let library = Command::new("faketime")
+        .args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"])
+        .output()
+        .unwrap();
+    let env = [
+        ("LD_PRELOAD", text(&library.stdout).trim().to_owned()),
+        ("FAKETIME_TIMESTAMP_FILE", clock.display().to_string()),
+        ("FAKETIME_NO_CACHE", "1".into()),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
+    ];
+    options.env.extend(env.map(|(name, value)| (name.to_owned(), value)));
+    set_clock("-60m");
+    let desk = Desk::with("undo-slow", options);
+    desk.run("mkdir d kept; touch d/{old,1,2,3} kept/old; ls d kept; rm d/old kept/old; sync .");
+    for (offset, name) in [("-14m", "d/1"), ("-7m", "d/2"), ("+0", "-r d")] {
+        set_clock(offset);
+        desk.run(&format!("rm {name}; sync ."));
+    }
+    assert_says(
+        &desk.run("mooseng undo d"),
+        &["d/old: left out, because it was removed earlier", "d: 4 names"],
+    );
+    let said = desk.fails(ROOT, "mooseng undo kept");
+    let since = said.split('\'').nth(1).expect(&said);
+    assert_says(&desk.run(&format!("mooseng undo kept --since '{since}'")), &["kept: 1 name"]);
+}
+
+#[test]
+fn undo_names_what_it_leaves_out() {
+    let desk = Desk::new("undo-says");
+    desk.run("mkdir -m 1777 d; mkdir d/closed; touch d/closed/f; rm d/closed/f");
+    desk.run_as(BOB, "touch d/bobs; rm d/bobs");
+    desk.run_as(ANN, "echo old > d/taken; touch d/own; rm d/taken d/own; echo newer > d/taken");
+    let said = desk.run_as(ANN, "mooseng undo d");
+    assert_says(
+        &said,
+        &["d/bobs: left out", "d/closed: left out", "d/taken: left out", "d: 1 name"],
+    );
+    let version = said.split("undo ").nth(1).and_then(|rest| rest.lines().next()).unwrap();
+    assert_eq!(
+        desk.run_as(ANN, &format!("mooseng undo {version} > /dev/null; cat d/taken")),
+        "old\n"
+    );
+}

@@ -1,0 +1,77 @@
+//! Trees that `cp -a` and `diff -r` manage.
+
+use super::{ANN, BOB, Desk, assert_says};
+
+/// Prints all that a copy of the working directory must keep.
+const STATE: &str = "find . -mindepth 1 -printf '%d %y %m %n %s %l %f\n' | sed 's/ d \\([0-7]*\\) [0-9]* [0-9]*/ d \\1/' | sort | cksum";
+
+/// Makes a tree `t`, and has each command copy and compare it after the line `first`.
+fn is_managed(desk: &Desk, make: &str, first: &str) {
+    let run = |line: &str| desk.run_as(ANN, &format!("{first}; {line}"));
+    run(&format!("mkdir t; cd t; {make}"));
+    let wanted = run(&format!("cd t; {STATE}"));
+    desk.snapshot("s");
+    for line in ["mooseng undo t", "mooseng clone kept t", "mooseng undo t --to s"] {
+        run("test -e kept || mooseng clone t kept");
+        // Root removes read-only directories as they are.
+        desk.run("rm -r $(find . -maxdepth 3 -name t)");
+        run(line);
+        assert_eq!(run(&format!("mooseng diff t s; cd t; {STATE}")), wanted, "{line}");
+    }
+}
+
+#[test]
+fn odd_names_kinds_and_modes_are_managed() {
+    if !crate::programs::is_installed(
+        "setfacl and setfattr",
+        "setfacl --version && setfattr --version",
+    ) {
+        return;
+    }
+    let desk = Desk::new("undo-odd");
+    let make = "mkdir d; echo 1 | tee d/f $'\\xff\\n' $(printf %0255d 1); mkfifo pipe; ln pipe d/pipe; ln -s none d/l; \
+        truncate -s 4T sparse; echo end >> sparse; setfattr -n user.a -v 1 d d/f; setfacl -m u:7:r d d/f; chmod a-w d d/f";
+    is_managed(&desk, make, "umask 22");
+    assert_eq!(desk.run("getfattr --only-values -n user.a t/d t/d/f"), "11");
+    desk.run_as(ANN, "mkdir -p t/new/ro; touch t/new/ro/f; chmod -R a-w t/new; mooseng undo t --to s --delete; test ! -e t/new");
+    desk.run_as(ANN, "mkdir -m 300 box; umask 777; mooseng clone t box/t; cmp t/d/f box/t/d/f");
+}
+
+#[test]
+fn long_paths_and_deep_trees_are_managed_with_few_descriptors() {
+    let desk = Desk::new("undo-deep");
+    let make = "mkdir -p $(printf 'd/%.0s' {1..40}); touch f; f=$PWD/f; n=$(printf %0250d 1); for i in {1..20}; do mkdir $n; cd -P $n; done; ln $f hard; touch {1..40}";
+    is_managed(&desk, make, "ulimit -n 32");
+}
+
+/// In the trash each name is longer, so there this path is too long for Linux.
+#[test]
+fn a_tree_of_140_levels_is_managed() {
+    is_managed(&Desk::new("undo-levels"), "mkdir -p $(printf 'd/%.0s' {1..140})", "true");
+}
+
+#[test]
+fn a_working_directory_below_a_closed_one_is_enough() {
+    let desk = Desk::new("undo-cwd");
+    desk.run("mkdir -p closed/open; chown 1001 closed/open");
+    desk.run_as(ANN, "mkdir closed/open/t; echo 1 > closed/open/t/f");
+    desk.snapshot("s");
+    let lines = "mooseng clone t c; rm t/f; mooseng diff t s; mooseng undo t --to s; cmp t/f c/f";
+    let said = desk.run(&format!("cd closed/open; chmod 700 ..; setpriv {ANN} bash -ec '{lines}'"));
+    assert_says(&said, &["- t/f\n"]);
+}
+
+#[test]
+fn a_name_that_the_user_may_not_read_or_replace_stops_no_other() {
+    let desk = Desk::new("undo-others");
+    desk.run_as(BOB, "mkdir -p t/a t/team; echo old | tee t/a/f t/team/f t/z; chmod 700 t/a; chmod 666 t/team/f t/z");
+    desk.snapshot("s");
+    desk.run_as(ANN, "echo newer | tee t/team/f t/z");
+    assert_says(
+        &desk.fails(ANN, "mooseng diff t s"),
+        &["t/a: Permission denied", "M t/team/f\nM t/z\n"],
+    );
+    assert_says(&desk.fails(ANN, "mooseng clone t c"), &["c has all names but 1"]);
+    assert_says(&desk.fails(ANN, "mooseng undo t --to s"), &["all names but 1 are back"]);
+    assert_eq!(desk.run("cat t/team/f t/z; ls c"), "old\nold\na\nteam\nz\n");
+}
