@@ -131,12 +131,16 @@ impl State<'_> {
     }
 
     /// The inode of a name in the trash.
-    fn trashed(&self, key: (InodeId, u64)) -> Outcome<Option<Inode>> {
+    pub(in crate::namespace) fn trashed(&self, key: (InodeId, u64)) -> Outcome<Option<Inode>> {
         let Some(row) = self.db.get::<Trash>(&key)? else { return Ok(None) };
         Ok(Some(Inode::from_row(self.db.get::<Inodes>(&InodeId(row.inode))?.ok_or(Errno::EIO)?)))
     }
 
-    fn untrash(&mut self, key: (InodeId, u64), mut inode: Inode) -> Outcome<()> {
+    pub(in crate::namespace) fn untrash(
+        &mut self,
+        key: (InodeId, u64),
+        mut inode: Inode,
+    ) -> Outcome<()> {
         self.db.delete::<Trash>(&key)?;
         self.db.delete::<Removals>(&key.1)?;
         self.counters.trash_expired += 1;

@@ -339,14 +339,8 @@ impl State<'_> {
         for time_ns in times {
             let Some(dir) = self.db.get::<Removals>(time_ns)? else { continue };
             let key = (InodeId(dir.id), *time_ns);
-            let id = InodeId(self.db.get::<Trash>(&key)?.ok_or(Errno::EIO)?.inode);
-            let mut inode = Inode::from_row(self.db.get::<Inodes>(&id)?.ok_or(Errno::EIO)?);
-            self.db.delete::<Trash>(&key)?;
-            self.db.delete::<Removals>(time_ns)?;
-            self.counters.trash_expired += 1;
-            inode.row.trashed -= 1;
-            if inode.is_gone() { self.free(inode) } else { self.save(inode) }?;
-            self.write_dir()?;
+            let inode = self.trashed(key)?.ok_or(Errno::EIO)?;
+            self.untrash(key, inode)?;
         }
         Ok(0)
     }
