@@ -182,6 +182,7 @@ impl Queries {
         let (done, answer) = oneshot::channel();
         let (by_root, snapshot) = (self.masters.is_squashed_root(), past.map(|past| past.snapshot));
         let viewer = past.and_then(|past| self.views.viewer(past));
+        let demanded = viewer.as_ref().and_then(demanded_group);
         let query = pb::Query { query: Some(query), by_root, snapshot, viewer };
         let begin = {
             let mut state = self.state(to);
@@ -195,6 +196,7 @@ impl Queries {
         }
         let mut answer = answer.await.unwrap_or(Err(Errno::EIO))?;
         if let Some(past) = past {
+            demanded.inspect(|demanded| close_top(&mut answer.result, *demanded));
             self.views.renumber(past, &mut answer.result)?;
             answer.basis.shares = 0;
         }
@@ -270,6 +272,25 @@ impl Queries {
 fn fail(batch: Vec<Waiting>, errno: Errno) {
     for waiting in batch {
         let _ = waiting.done.send(Err(errno));
+    }
+}
+
+/// The top of a trash, and the group that the kernel must demand there because the mount has only assumed it (rule X11).
+fn demanded_group(viewer: &pb::Viewer) -> Option<(u64, u32)> {
+    match viewer.groups[..] {
+        [.., crate::posix::rights::UNSEEN_GROUPS, gid] => Some((viewer.top, gid)),
+        _ => None,
+    }
+}
+
+/// Shows the directory `top` with permissions by which only members of the group pass.
+fn close_top(result: &mut pb::QueryResult, (top, gid): (u64, u32)) {
+    let found = match &mut result.result {
+        Some(pb::query_result::Result::Attr(attr)) => Some(attr),
+        _ => None,
+    };
+    for attr in found.into_iter().chain(&mut result.dir).filter(|attr| attr.inode == top) {
+        (attr.gid, attr.mode, attr.has_acl) = (gid, attr.mode & !0o007, None);
     }
 }
 

@@ -2,6 +2,8 @@
 //! program without the masters, and tells the masters which operations and queries root has asked for. Only the client
 //! knows which ordinary user calls, so it decides which bits of the mode count on an inode of uid 0 or gid 0.
 
+mod past;
+
 use crate::client::Client;
 use crate::errno::Errno;
 use crate::ids::{InodeId, ROOT};

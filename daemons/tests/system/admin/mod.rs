@@ -2,6 +2,7 @@
 
 mod backups;
 mod commands;
+mod containers;
 mod faults;
 mod moves;
 mod past;

@@ -56,14 +56,10 @@ impl Client {
             (&self.queries.views, self.ask_name(listing, name, Duration::ZERO).await?);
         let id = InodeId(top.inode);
         let (past, above) = (views.past(id)?, views.above(id).ok_or(Errno::EIO)?);
-        let is_trash = past.snapshot == trash::SNAPSHOT;
-        refuse_if(
-            !self.masters.may_enter(&above, if is_trash { WRITE } else { 0 }),
-            Errno::EACCES,
-        )?;
-        let Some(user) = is_trash.then(|| self.masters.ordinary_caller()).flatten() else {
-            return Ok(top);
-        };
+        if past.snapshot != trash::SNAPSHOT {
+            return self.permit_snapshot(InodeId(past.inode), &above).await.map(|()| top);
+        }
+        let Some(user) = self.permit_trash(&above)? else { return Ok(top) };
         let own = views.for_user(past, user)?;
         match self.getattr_cached(own) {
             Some(known) if known.change == top.change => Ok(known),
