@@ -7,7 +7,7 @@ use crate::callers;
 use crate::filesystem::MooseFilesystem;
 use crate::shared::Shared;
 use mooseng::client::Handle;
-use mooseng::client::kernel::{Call, KernelCache, Request as Kind};
+use mooseng::client::kernel::{Call, Request as Kind};
 use mooseng::errno::Errno;
 use mooseng::ids::InodeId;
 use mooseng::seam;
@@ -199,7 +199,7 @@ impl Shared {
     async fn clear_up(&self, call: Call, opened: Option<Opened>) {
         if matches!(call.kind, Kind::Write | Kind::Setattr | Kind::Other | Kind::Open | Kind::Lock)
         {
-            self.kernel.drop_pages(call.ino, 0..u64::MAX).await;
+            self.frontend.orphaned(call.ino).await;
         }
         match opened {
             Some(Opened::File(ino, handle)) => {

@@ -8,24 +8,16 @@ use crate::shared::{done, pieces, written};
 use bytes::Bytes;
 use fuser::*;
 use mooseng::client::Handle;
-use mooseng::client::kernel::{Call, WriteRequest};
+use mooseng::client::kernel::{Call, ReadRequest, Route, WriteRequest};
 
 impl MooseFilesystem {
-    pub(crate) fn read_file(
-        &self,
-        call: Call,
-        handle: FileHandle,
-        offset: u64,
-        size: u32,
-        reply: ReplyData,
-    ) {
-        let (handle, len) = (Handle(handle.0), size as usize);
-        if let Some(found) = self.shared.frontend.read_cached(call, handle, offset, len) {
+    pub(crate) fn read_file(&self, call: Call, read: ReadRequest, reply: ReplyData) {
+        if let Some(found) = self.shared.frontend.read_cached(call, read) {
             self.inline();
             return pieces(reply, Ok(found));
         }
         self.spawn(call, (reply, pieces), move |shared| async move {
-            shared.frontend.read(call, handle, offset, len).await
+            shared.frontend.read(call, read).await
         });
     }
 
@@ -38,13 +30,19 @@ impl MooseFilesystem {
         (write_flags, flags): (WriteFlags, OpenFlags),
         reply: ReplyWrite,
     ) {
+        // The kernel names the owner of locks in exactly those requests that bypass its pages.
+        let route = match write_flags {
+            _ if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) => Route::Back,
+            _ if write_flags.contains(WriteFlags::FUSE_WRITE_LOCKOWNER) => Route::Direct,
+            _ => Route::Pages,
+        };
         let request = WriteRequest {
             flags: flags.0,
-            from_cache: write_flags.contains(WriteFlags::FUSE_WRITE_CACHE),
+            route,
             clears_setid: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
         let writing = self.shared.frontend.begin_write(call, Handle(handle.0), request);
-        let call = if request.from_cache { of_kernel(call) } else { call };
+        let call = if route == Route::Back { of_kernel(call) } else { call };
         if self.shared.orphans.before(call).is_none()
             && let Some(done) = self.shared.frontend.write_buffered(writing, offset, data)
         {
@@ -76,8 +74,7 @@ impl MooseFilesystem {
             Err(error) => reply.error(errno(error)),
         };
         self.spawn(call, (reply, send), move |shared| async move {
-            let found = shared.client.lseek_data_hole(Handle(handle.0), offset, whence).await;
-            shared.frontend.settle(call, found)
+            shared.frontend.seek(call, Handle(handle.0), offset, whence).await
         });
     }
 

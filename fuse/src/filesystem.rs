@@ -7,7 +7,7 @@ use crate::locks::KernelLock;
 use crate::shared::{Shared, attr, attr_with_birth, created, done, entry, opened, pieces};
 use bytes::Bytes;
 use fuser::*;
-use mooseng::client::kernel::{Call, Caller, Request as Kind, is_always_asked};
+use mooseng::client::kernel::{Call, Caller, ReadRequest, Request as Kind, is_always_asked};
 use mooseng::client::{Handle, NewFile, NewNode, with_umask};
 use mooseng::pb::FileKind;
 use mooseng::posix::SNAPSHOTS_DIR;
@@ -77,6 +77,10 @@ impl Filesystem for MooseFilesystem {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if let Some(ino) = self.shared.kernel.probed(name) {
+            let call = self.begin(request, ino, Kind::Other);
+            return entry(reply, self.shared.frontend.probed(call));
+        }
         let call = self.begin(request, parent, Kind::Lookup);
         if name == SNAPSHOTS_DIR && !call.ino.is_past() {
             return self.look_up_snapshots(call, reply);
@@ -290,11 +294,17 @@ impl Filesystem for MooseFilesystem {
         offset: u64,
         size: u32,
         _flags: OpenFlags,
-        _owner: Option<LockOwner>,
+        owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
         let call = self.begin(request, ino, Kind::Read);
-        self.read_file(call, handle, offset, size, reply);
+        // The kernel names the owner of locks in exactly those requests that bypass its pages.
+        let (handle, for_pages) = (Handle(handle.0), owner.is_none());
+        self.read_file(
+            call,
+            ReadRequest { handle, off: offset, len: size as usize, for_pages },
+            reply,
+        );
     }
 
     fn write(
@@ -415,7 +425,7 @@ impl Filesystem for MooseFilesystem {
     ) {
         let call = self.begin(request, ino, Kind::Fsync);
         self.spawn(call, (reply, done), move |shared| async move {
-            shared.frontend.settle(call, shared.client.fsync(Handle(handle.0), datasync).await)
+            shared.frontend.fsync(call, Handle(handle.0), datasync).await
         });
     }
 

@@ -2,7 +2,7 @@
 
 use crate::attach::{self, Place};
 use crate::filesystem::MooseFilesystem;
-use crate::notifier::KernelNotifier;
+use crate::notifier::{KernelNotifier, Link};
 use crate::options::{Options, split_options};
 use crate::point::{check_mount_point, clear_dead, open_mooseng};
 use crate::shared::Shared;
@@ -10,6 +10,7 @@ use fuser::{Config, Session, SessionACL};
 use mooseng::client::Client;
 use mooseng::client::kernel::Frontend;
 use std::io;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -168,7 +169,7 @@ pub fn mount(
     // Another process may have mounted here before this one locked the directory, so the check is repeated.
     let dir = check_mount_point(&dir)?;
     let failed = |e: io::Error| MountError::Failed(dir.clone(), e.to_string());
-    let notifier = Arc::new(KernelNotifier::default());
+    let notifier = Arc::new(KernelNotifier::new());
     let locks = !options.local_locks && client.has_locks();
     if !locks && !options.local_locks {
         tracing::info!("the masters keep no locks on files yet: they hold only within this mount");
@@ -206,7 +207,10 @@ pub fn mount(
     let access = SessionACL::All;
     let session = Session::from_fd(filesystem, device, access, session_config(config));
     let session = session.map_err(failed)?;
-    let _ = notifier.0.set((session.notifier(), shared.root));
+    let (device, place) =
+        (session.as_fd().try_clone_to_owned().map_err(failed)?, mounted.place.clone());
+    let link = Link { notifier: session.notifier(), device, root: shared.root, place };
+    let _ = notifier.link.set(Arc::new(link));
     let (end, ended) = oneshot::channel();
     let builder = std::thread::Builder::new().name("fuse-session".into());
     let run = move || drop(end.send(session.run()));

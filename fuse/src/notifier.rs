@@ -1,25 +1,71 @@
 //! What the client asks of the kernel.
 
+use crate::attach::Place;
 use crate::convert::Root;
 use bytes::Bytes;
-use fuser::Notifier;
-use mooseng::client::kernel::{Dropping, KernelCache, NameChange};
+use fuser::{INodeNo, Notifier};
+use mooseng::client::kernel::{Dropping, KernelCache, NameChange, Probing};
 use mooseng::ids::InodeId;
 use mooseng::limits::FILE_BYTES_MAX;
 use mooseng::seam;
+use rustix::fs::{AtFlags, StatxFlags, statx};
+use rustix::io::Errno;
 use std::ffi::OsStr;
+use std::io;
 use std::ops::Range;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
-/// Empty until the mount has started, when the kernel has cached nothing.
-#[derive(Default)]
-pub(crate) struct KernelNotifier(pub(crate) OnceLock<(Notifier, Root)>);
+/// The means to reach the kernel of one mount.
+pub(crate) struct Link {
+    pub(crate) notifier: Notifier,
+    pub(crate) device: OwnedFd,
+    pub(crate) root: Root,
+    pub(crate) place: Place,
+}
+
+pub(crate) struct KernelNotifier {
+    /// Empty until the mount has started, when the kernel has cached nothing.
+    pub(crate) link: OnceLock<Arc<Link>>,
+    /// The beginning of the unlisted names by which this process reaches a file. No other program can guess it.
+    secret: String,
+    has_warned: Arc<AtomicBool>,
+}
+
+impl KernelNotifier {
+    pub(crate) fn new() -> KernelNotifier {
+        let secret = format!(".mooseng-size-{}-", seam::rng::random_uuid());
+        KernelNotifier { link: OnceLock::new(), secret, has_warned: Arc::default() }
+    }
+
+    /// The file that this name leads to, if [`KernelCache::probe_size`] has made it.
+    pub(crate) fn probed(&self, name: &OsStr) -> Option<INodeNo> {
+        let rest = name.as_bytes().strip_prefix(self.secret.as_bytes())?;
+        str::from_utf8(rest).ok()?.split_once('-')?.0.parse().ok().map(INodeNo)
+    }
+
+    /// Makes a call that may wait for the kernel's locks on another thread.
+    fn call(
+        &self,
+        ino: InodeId,
+        what: &'static str,
+        call: impl FnOnce(&Link, INodeNo) -> io::Result<()> + Send + 'static,
+    ) -> Dropping {
+        let link = self.link.get().cloned();
+        Box::pin(seam::blocking(move || {
+            if let Some(Err(error)) = link.map(|link| call(&link, link.root.outer(ino))) {
+                tracing::debug!(%ino, %error, "cannot {what} in the kernel");
+            }
+        }))
+    }
+}
 
 impl KernelCache for KernelNotifier {
     fn drop_attributes(&self, ino: InodeId) {
-        if let Some((notifier, root)) = self.0.get()
-            && let Err(error) = notifier.inval_inode(root.outer(ino), -1, 0)
+        if let Some(link) = self.link.get()
+            && let Err(error) = link.notifier.inval_inode(link.root.outer(ino), -1, 0)
         {
             tracing::debug!(%ino, %error, "cannot invalidate the kernel's attributes");
         }
@@ -28,46 +74,51 @@ impl KernelCache for KernelNotifier {
     fn drop_pages(&self, ino: InodeId, bytes: Range<u64>) -> Dropping {
         // For the kernel a length of 0 reaches to the end of the file.
         let len = if bytes.end > FILE_BYTES_MAX { 0 } else { bytes.end - bytes.start };
-        let notifier = self.0.get().cloned();
-        Box::pin(seam::blocking(move || {
-            if let Some((notifier, root)) = notifier
-                && let Err(error) =
-                    notifier.inval_inode(root.outer(ino), bytes.start as i64, len as i64)
-            {
-                tracing::debug!(%ino, %error, "cannot invalidate the kernel's pages");
-            }
-        }))
+        self.call(ino, "drop pages", move |link, ino| {
+            link.notifier.inval_inode(ino, bytes.start as i64, len as i64)
+        })
     }
 
-    fn store(&self, ino: InodeId, off: u64, byte: u8) -> Dropping {
-        let notifier = self.0.get().cloned();
+    fn raise_size(&self, ino: InodeId, size: u64) -> Dropping {
+        self.call(ino, "raise a size", move |link, ino| {
+            seam::real::raise_fuse_size(link.device.as_fd(), ino.0, size)
+        })
+    }
+
+    fn probe_size(&self, ino: InodeId, number: usize) -> Probing {
+        let (link, has_warned) = (self.link.get().cloned(), self.has_warned.clone());
+        let name = format!("{}{}-{number}", self.secret, ino.get());
         Box::pin(seam::blocking(move || {
-            if let Some((notifier, root)) = notifier
-                && let Err(error) = notifier.store(root.outer(ino), off, &[byte])
+            let place = &link?.place;
+            // The lookup offers the kernel the attributes, and the call then shows those that it has.
+            let flags = AtFlags::STATX_DONT_SYNC | AtFlags::SYMLINK_NOFOLLOW;
+            let root = place.root().ok().flatten().ok_or(Errno::NODEV);
+            let found = root.and_then(|root| statx(root, name, flags, StatxFlags::SIZE));
+            if let Err(error @ (Errno::NODEV | Errno::ACCESS)) = found
+                && !has_warned.swap(true, Ordering::Relaxed)
             {
-                tracing::debug!(%ino, %error, "cannot store a byte in the kernel's pages");
+                tracing::warn!(
+                    point = %place.point.display(), %error,
+                    "the mount cannot reach itself at its mount point; \
+                     a read beside another mount's truncation may show zeros"
+                );
             }
+            found.ok().map(|found| found.stx_size)
         }))
     }
 
     fn drop_names(&self, dir: InodeId, mut names: Vec<(Bytes, NameChange)>) -> Dropping {
-        let notifier = self.0.get().cloned();
         if names.is_empty() {
             // No directory has this name, and the kernel takes the lock before it finds that out.
             names.push((Bytes::from_static(b"/"), NameChange::Gone));
         }
-        Box::pin(seam::blocking(move || {
-            let Some((notifier, root)) = notifier else { return };
-            for (name, change) in names {
-                let (parent, name) = (root.outer(dir), OsStr::from_bytes(&name));
-                let done = match change {
-                    NameChange::Gone => notifier.inval_entry(parent, name),
-                    NameChange::Expired => notifier.expire_entry(parent, name),
-                };
-                if let Err(error) = done {
-                    tracing::debug!(%dir, ?name, %error, "cannot invalidate a name in the kernel");
-                }
-            }
-        }))
+        self.call(dir, "invalidate a name", move |link, parent| {
+            let drops = names.iter().map(|(name, change)| match change {
+                NameChange::Gone => link.notifier.inval_entry(parent, OsStr::from_bytes(name)),
+                NameChange::Expired => link.notifier.expire_entry(parent, OsStr::from_bytes(name)),
+            });
+            // One failure must not keep the other names.
+            drops.collect::<Vec<_>>().into_iter().collect()
+        })
     }
 }

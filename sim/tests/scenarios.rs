@@ -38,6 +38,8 @@ const REGRESSIONS: &[(&str, &str, u64)] = &[
     ("a_frozen_mount_loses_its_session_under_a_new_leader_too", "error_reporting", 924_608_049),
     ("a_raised_size_shows_no_record_at_the_old_end", "shared_log", 10),
     ("a_read_of_a_later_page_makes_way_for_the_rest_of_a_record", "shared_log", 10),
+    ("an_append_on_its_way_keeps_the_old_end_hidden", "shared_log", 199_807_980),
+    ("a_reader_finds_no_record_at_the_old_end", "shared_log", 199_808_975),
     ("a_read_beside_a_longer_overwrite_may_end_at_the_old_size", "leases", 33),
     ("a_read_that_hangs_may_lose_a_file_that_was_not_pinned", "exact_caches", 21),
     ("the_disk_to_drain_is_chosen_when_a_new_leader_knows_it", "drained_disk", 356_218_607),

@@ -6,6 +6,7 @@ use super::walk::{LastLink, Try};
 use bytes::Bytes;
 use mooseng::client::{Handle, SetAttr};
 use mooseng::errno::Errno;
+use mooseng::ids::InodeId;
 use mooseng::pb::{Attr, FileKind};
 
 impl Kernel {
@@ -63,24 +64,45 @@ impl Kernel {
                 _ => return Err(Errno::EINVAL),
             }
         }
-        self.set_attributes(&inode, set, attempt.thread).await
+        self.set_attributes((&inode, None), set, attempt.thread).await
     }
 
-    /// Changes attributes of an inode. The kernel applies a new size when the thread runs again after the client's
-    /// answer, and ignores all other sizes until then.
+    /// The mount's own stat(2) of a file. Returns the size that the kernel has afterwards.
+    pub(super) async fn probe(&self, ino: InodeId) -> Option<u64> {
+        let asked = self.cache.version();
+        let found = self.ask_probed(ino).await.ok()?;
+        Some(self.cache.inode(&found, asked).await.size())
+    }
+
+    /// Changes attributes of an inode, perhaps through an open file.
     pub(super) async fn set_attributes(
         &self,
-        inode: &Inode,
+        (inode, handle): (&Inode, Option<Handle>),
         set: SetAttr,
         thread: u32,
     ) -> Result<(), Errno> {
         let _inode = inode.lock.write().await;
+        if set.size.is_some() {
+            self.check_capabilities(inode, thread).await;
+        }
+        self.set_locked((inode, handle), set, thread).await
+    }
+
+    /// The same with the inode's lock. The kernel applies a new size when the thread runs again after the client's answer,
+    /// and ignores all other sizes until then.
+    pub(super) async fn set_locked(
+        &self,
+        (inode, handle): (&Inode, Option<Handle>),
+        set: SetAttr,
+        thread: u32,
+    ) -> Result<(), Errno> {
         let resizes = set.size.is_some();
         if resizes {
-            self.check_capabilities(inode, thread).await;
             inode.state().set_resizing(true);
+            inode.set_truncating(true);
         }
-        let answer = self.ask_change(thread, inode.ino, set).await;
+        let answer = self.ask_change(thread, (inode.ino, handle), set).await;
+        inode.set_truncating(false);
         if let Ok(found) = &answer {
             let old = inode.state().learn(found, self.cache.next_version());
             // The kernel keeps the pages if only the modification time has changed.

@@ -3,17 +3,18 @@
 //! Only names that exist are cached: the client gives absent ones no time to live. The kernel keeps an inode while a
 //! cached name leads to it or a call uses it, and returns its count of lookups when it drops one (FORGET).
 
+use super::Kernel;
 use super::inode::{Group, Inode, PAGE};
 use super::locks::Signals;
 use bytes::Bytes;
-use mooseng::client::kernel::{Cacheable, Dropping, KernelCache, NameChange};
+use mooseng::client::kernel::{Cacheable, Dropping, KernelCache, NameChange, Probing};
 use mooseng::ids::{InodeId, ROOT};
 use mooseng::pb::{Attr, FileKind};
 use mooseng::seam::{Mono, Mutex, now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 /// A version for answers that count in any case.
@@ -42,6 +43,7 @@ pub struct Cache {
     /// FUSE_AUTO_INVAL_DATA: each read checks the attributes, and another modification time drops the pages.
     pub checks_reads: OnceLock<bool>,
     pub signals: Signals,
+    pub kernel: OnceLock<Weak<Kernel>>,
 }
 
 impl Cache {
@@ -57,6 +59,7 @@ impl Cache {
             minds_dropped,
             checks_reads: OnceLock::new(),
             signals: Signals::default(),
+            kernel: OnceLock::new(),
         }
     }
 
@@ -237,18 +240,23 @@ impl KernelCache for Cache {
         })
     }
 
-    fn store(&self, ino: InodeId, off: u64, byte: u8) -> Dropping {
+    fn raise_size(&self, ino: InodeId, size: u64) -> Dropping {
         let inode = self.get(ino);
-        if let Some(inode) = inode.as_ref().filter(|inode| inode.size() <= off) {
+        if let Some(inode) = inode.as_ref().filter(|inode| inode.size() < size) {
             let mut state = inode.state();
             state.changed(self.next_version(), Group::Size);
-            state.attr.size = off + 1;
+            state.attr.size = size;
         }
         Box::pin(async move {
             if let Some(inode) = inode {
-                inode.store(off, byte).await;
+                inode.wait_for_page((size - 1) / PAGE).await;
             }
         })
+    }
+
+    fn probe_size(&self, ino: InodeId, _: usize) -> Probing {
+        let kernel = self.kernel.get().and_then(Weak::upgrade);
+        Box::pin(async move { kernel?.probe(ino).await })
     }
 
     fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) -> Dropping {

@@ -6,14 +6,12 @@
 use super::inode::{Found, Group, Inode, PAGE};
 use super::opening::{OpenFile, Target};
 use super::requests::Reading;
-use super::{Kernel, O_ACCMODE, O_APPEND, O_DSYNC, O_RDONLY, O_WRONLY};
+use super::{Fault, Kernel, O_APPEND, O_DIRECT, O_DSYNC, O_RDONLY, O_WRONLY};
 use bytes::Bytes;
-use futures_util::future::join_all;
 use mooseng::client::Handle;
-use mooseng::client::kernel::Opened;
+use mooseng::client::kernel::{Opened, Route};
 use mooseng::errno::Errno;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Pages that the kernel reads ahead at a time.
 const PAGES_AHEAD: u64 = 8;
@@ -27,33 +25,22 @@ impl Kernel {
         off: u64,
         len: usize,
     ) -> Result<Vec<u8>, Errno> {
-        let Target::File(opened) = file.target else { return Err(Errno::EISDIR) };
-        if file.flags & O_ACCMODE == O_WRONLY {
-            return Err(Errno::EBADF);
+        let (opened, inode, end) = (file.opened(O_WRONLY)?, &file.inode, off + len as u64);
+        let asks = !opened.direct && (end > inode.size() || self.cache.checks_reads());
+        if asks && !inode.knows(Group::Size) {
+            self.fetch_attributes(inode, Some(opened.handle), thread).await?;
         }
-        let found = if opened.direct {
-            self.ask_bytes((thread, Reading::Itself), (file.inode.ino, opened.handle), off, len)
-                .await
+        let found = if opened.direct || file.flags() & O_DIRECT != 0 {
+            self.read_directly(file, thread, (off, len), !opened.direct).await
         } else {
-            self.read_pages(file, opened.handle, thread, (off, off + len as u64)).await
+            self.read_pages(file, opened.handle, thread, (off, end)).await
         };
         file.inode.outdate(Group::Times);
         found
     }
 
-    /// Reads one byte through a mapping. The kernel uses a cached page without a look at the attributes.
-    pub(super) async fn load(
-        self: &Arc<Kernel>,
-        file: &Arc<OpenFile>,
-        thread: u32,
-        off: u64,
-    ) -> Result<u8, Errno> {
-        let Target::File(opened) = file.target else { return Err(Errno::EISDIR) };
-        let page = self.page(file, opened.handle, thread, (off / PAGE, off / PAGE)).await?;
-        Ok(page[(off % PAGE) as usize])
-    }
-
-    async fn read_pages(
+    /// Reads through the pages, up to the size that the kernel has.
+    pub(super) async fn read_pages(
         self: &Arc<Kernel>,
         file: &Arc<OpenFile>,
         handle: Handle,
@@ -61,9 +48,6 @@ impl Kernel {
         (off, end): (u64, u64),
     ) -> Result<Vec<u8>, Errno> {
         let inode = &file.inode;
-        if (end > inode.size() || self.cache.checks_reads()) && !inode.knows(Group::Size) {
-            self.fetch_attributes(inode, Some(handle), thread).await?;
-        }
         let mut found = Vec::new();
         loop {
             let at = off + found.len() as u64;
@@ -89,7 +73,7 @@ impl Kernel {
 
     /// The content of a page. If the kernel must read it, it reads the next ones up to `last` too, and starts to read
     /// ahead. After EINTR it asks once more for this page alone.
-    async fn page(
+    pub(super) async fn page(
         self: &Arc<Kernel>,
         file: &Arc<OpenFile>,
         handle: Handle,
@@ -175,69 +159,21 @@ impl Kernel {
         off: u64,
         data: &[u8],
     ) -> Result<u64, Errno> {
-        let Target::File(opened) = file.target else { return Err(Errno::EBADF) };
-        if file.flags & O_ACCMODE == O_RDONLY {
-            return Err(Errno::EBADF);
-        }
+        let opened = file.opened(O_RDONLY)?;
         if data.is_empty() {
             return Ok(off);
         }
         if opened.direct {
-            return self.write_directly(file, opened, thread, off, data).await;
+            return self.write_directly(file, thread, (off, data), None).await;
         }
-        let end = self.write_pages(file, opened, thread, off, data).await?;
-        if file.flags & O_DSYNC != 0 {
+        let end = match file.flags() & O_DIRECT {
+            0 => self.write_pages(file, opened, thread, off, data).await?,
+            _ => self.write_directly(file, thread, (off, data), Some(Fault::None)).await?,
+        };
+        if file.flags() & O_DSYNC != 0 {
             self.fsync(file, thread).await?;
         }
         Ok(end)
-    }
-
-    async fn write_directly(
-        &self,
-        file: &OpenFile,
-        opened: Opened,
-        thread: u32,
-        off: u64,
-        data: &[u8],
-    ) -> Result<u64, Errno> {
-        let (inode, len) = (&file.inode, data.len() as u64);
-        let appends = file.flags & O_APPEND != 0;
-        // Writes that do not make the file longer may run at once (FOPEN_PARALLEL_DIRECT_WRITES).
-        let (_alone, _shared) = if appends || off + len > inode.size() {
-            (Some(inode.lock.write().await), None)
-        } else {
-            (None, Some(inode.lock.read().await))
-        };
-        let off = if appends { inode.size() } else { off };
-        if !self.is_old {
-            inode.drop_pages(off / PAGE, (off + len - 1) / PAGE).await;
-        }
-        let target = (inode.ino, opened.handle);
-        let written = self.ask_write(thread, target, file.flags, off, data).await;
-        self.written(inode, off, written)
-    }
-
-    /// An asynchronous append, whose parts the kernel sends all at once (FUSE_ASYNC_DIO). Old kernels send them in turn.
-    pub(super) async fn append_parts(
-        &self,
-        file: &OpenFile,
-        thread: u32,
-        data: &[u8],
-        part_bytes: usize,
-    ) -> Result<u64, Errno> {
-        let Target::File(opened) = file.target else { return Err(Errno::EBADF) };
-        if self.is_old {
-            return self.write(file, thread, 0, data).await;
-        }
-        let _alone = file.inode.lock.write().await;
-        let (off, target) = (file.inode.size(), (file.inode.ino, opened.handle));
-        let parts = data.chunks(part_bytes).zip((off..).step_by(part_bytes));
-        let sent = parts.map(|(part, off)| async move {
-            let taken_after = Duration::from_millis(self.rng.lock().below(10));
-            tokio::time::sleep(taken_after).await;
-            self.ask_write(thread, target, file.flags, off, part).await
-        });
-        self.written(&file.inode, off, join_all(sent).await.into_iter().sum())
     }
 
     async fn write_pages(
@@ -251,7 +187,7 @@ impl Kernel {
         let inode = &file.inode;
         let _alone = inode.lock.write().await;
         self.check_capabilities(inode, thread).await;
-        let off = if file.flags & O_APPEND != 0 { inode.size() } else { off };
+        let off = if file.flags() & O_APPEND != 0 { inode.size() } else { off };
         if off + data.len() as u64 > inode.size() {
             inode.state().set_resizing(true);
         }
@@ -261,7 +197,7 @@ impl Kernel {
             let (len, locked) = inode.copy_to_pages(at, &data[done..]).await;
             let piece = &data[done..done + len];
             let target = (inode.ino, opened.handle);
-            outcome = self.ask_write(thread, target, file.flags, at, piece).await;
+            outcome = self.ask_write(thread, target, (file.flags(), Route::Pages), at, piece).await;
             if let Some(page) = locked {
                 inode.unlock_pages(page, 1, None);
             }
@@ -275,7 +211,7 @@ impl Kernel {
     }
 
     /// Updates the attributes after a write at `off`. Returns the position after the last byte.
-    fn written(
+    pub(super) fn written(
         &self,
         inode: &Inode,
         off: u64,
@@ -291,6 +227,7 @@ impl Kernel {
     pub(super) async fn fsync(&self, file: &OpenFile, thread: u32) -> Result<(), Errno> {
         let Target::File(opened) = file.target else { return Err(Errno::EINVAL) };
         let _alone = file.inode.lock.write().await;
+        file.inode.write_pages_back(0, u64::MAX).await;
         self.ask_fsync(thread, (file.inode.ino, opened.handle)).await
     }
 }

@@ -1,15 +1,16 @@
 //! An inode in the kernel's cache: its attributes, and the pages of its content.
 //!
 //! A page is locked while it is read or written. Pages are dropped when an answer of the client shows another size, or
-//! with FUSE_AUTO_INVAL_DATA another modification time, which waits for locked pages.
+//! with FUSE_AUTO_INVAL_DATA another modification time. A drop waits for locked pages, and writes dirty ones back.
 
 use super::listing::CachedListing;
+use super::mappings::Mapper;
 use bytes::Bytes;
 use mooseng::client::kernel::Cacheable;
 use mooseng::ids::InodeId;
 use mooseng::pb::{Attr, FileKind};
 use mooseng::seam::{Mono, Mutex, MutexGuard, now};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::{Notify, RwLock};
@@ -70,6 +71,11 @@ pub struct State {
     pub target: Option<Bytes>,
     pub listing: CachedListing,
     pages: BTreeMap<u64, Page>,
+    /// The pages that programs have changed through a mapping, and the open file through which they are written back.
+    dirty: BTreeSet<u64>,
+    mapper: Option<Mapper>,
+    /// A truncation holds back all write-backs.
+    is_truncating: bool,
 }
 
 /// An inode in the kernel's cache.
@@ -98,6 +104,9 @@ impl Inode {
             target: None,
             listing: CachedListing::default(),
             pages: BTreeMap::new(),
+            dirty: BTreeSet::new(),
+            mapper: None,
+            is_truncating: false,
         };
         Inode {
             ino: InodeId(attr.inode),
@@ -185,38 +194,65 @@ impl Inode {
 
     /// Drops the pages from `first` to `last` in their order. Waits for each that is locked.
     pub async fn drop_pages(&self, first: u64, last: u64) {
-        let mut left: Vec<u64> =
-            self.state().pages.range(first..=last).map(|(at, _)| *at).collect();
+        let pages: Vec<u64> = self.state().pages.range(first..=last).map(|(at, _)| *at).collect();
         self.state().listing.drop_page();
-        self.wait_until(|state| {
-            let mut locked = false;
-            left.retain(|page| {
-                locked |= matches!(state.pages.get(page), Some(Page::Locked));
-                if !locked {
-                    state.pages.remove(page);
-                }
-                locked
-            });
-            left.is_empty().then_some(())
-        })
-        .await;
+        for page in pages {
+            self.write_back(page, false).await;
+        }
     }
 
-    /// Copies a byte to its page, which is the last one (FUSE_NOTIFY_STORE). A page that has no other byte is cached then.
-    pub async fn store(&self, off: u64, byte: u8) {
-        let (page, at) = (off / PAGE, (off % PAGE) as usize);
-        self.wait_until(|state| {
-            let mut content = match state.pages.get(&page) {
-                Some(Page::Locked) => return None,
-                Some(Page::Ready(old)) => old.to_vec(),
-                None if at == 0 && state.attr.size == off + 1 => vec![0; PAGE as usize],
-                None => return Some(()),
-            };
-            content[at] = byte;
-            state.pages.insert(page, Page::Ready(content.into()));
-            Some(())
-        })
-        .await;
+    /// Writes back the dirty pages from `first` to `last`.
+    pub async fn write_pages_back(&self, first: u64, last: u64) {
+        let pages: Vec<u64> = self.state().dirty.range(first..=last).copied().collect();
+        for page in pages {
+            self.write_back(page, true).await;
+        }
+    }
+
+    /// Writes a page back if it is dirty, up to the size. Then drops it unless it `stays`.
+    async fn write_back(&self, page: u64, stays: bool) {
+        let dirty = self.wait_until(|state| match state.pages.get(&page) {
+            Some(Page::Locked) => None,
+            Some(Page::Ready(content)) if state.dirty.remove(&page) => {
+                let content = content.clone();
+                state.pages.insert(page, Page::Locked);
+                Some(state.mapper.clone().map(|mapper| (content, mapper)))
+            }
+            _ => {
+                (!stays).then(|| state.pages.remove(&page));
+                Some(None)
+            }
+        });
+        let Some((content, mapper)) = dirty.await else { return };
+        let size = self.wait_until(|state| (!state.is_truncating).then_some(state.attr.size)).await;
+        let len = size.saturating_sub(page * PAGE).min(PAGE) as usize;
+        mapper.write_back(self.ino, page * PAGE, content.slice(..len)).await;
+        self.outdate(Group::Times);
+        self.unlock_pages(page, 1, stays.then_some(content));
+    }
+
+    /// A truncation begins or ends to hold back the write-backs.
+    pub fn set_truncating(&self, is_truncating: bool) {
+        self.state().is_truncating = is_truncating;
+        self.unlocked.notify_waiters();
+    }
+
+    /// Changes a byte through a mapping. Returns `false` if its page is not cached.
+    pub fn store(&self, off: u64, byte: u8, mapper: &Mapper) -> bool {
+        let (mut state, page) = (self.state(), off / PAGE);
+        let Some(Page::Ready(old)) = state.pages.get_mut(&page) else { return false };
+        let mut content = old.to_vec();
+        content[(off % PAGE) as usize] = byte;
+        *old = content.into();
+        state.dirty.insert(page);
+        state.mapper = Some(mapper.clone());
+        true
+    }
+
+    /// Waits until a page is not locked.
+    pub async fn wait_for_page(&self, page: u64) {
+        let is_free = |state: &mut State| !matches!(state.pages.get(&page), Some(Page::Locked));
+        self.wait_until(|state| is_free(state).then_some(())).await;
     }
 
     /// Copies the beginning of a write at `off` to the pages, as far as one request carries it. Returns its length.

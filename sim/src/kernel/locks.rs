@@ -119,7 +119,7 @@ impl Kernel {
 
 /// Whether the descriptor's access mode allows this kind of lock. flock(2) accepts any access mode.
 fn permits(file: &OpenFile, lock: FileLock) -> bool {
-    let access = file.flags & O_ACCMODE;
+    let access = file.flags() & O_ACCMODE;
     match lock.kind {
         _ if matches!(lock.call, LockCall::Flock | LockCall::FlockApart) => true,
         Some(LockKind::Shared) => access != O_WRONLY,

@@ -8,28 +8,33 @@
 //! | `process` | a program's system calls and descriptors |
 //! | `walk` | how a path leads to an inode, and the one repetition of a call after ESTALE |
 //! | `names`, `opening`, `attributes`, `content`, `listing` | what each call does with the cache and the client |
+//! | `direct`, `mappings`, `ranges` | the same for calls that bypass the pages, for mappings, and for copies, holes and seeks |
 //! | `locks` | locks on files, and signals that interrupt a process which waits for one |
 //! | `cache`, `inode` | cached names, attributes and pages: until when they are valid, and what drops them |
 //! | `requests` | the requests to the client. Sometimes one arrives late, or its thread runs only a while after the answer |
 //!
 //! The scenario `conformance` compares the model with the real kernel.
 //!
-//! Not modelled: stores through memory mappings, locks on directories, permissions of users other than root, `..` and trailing slashes
+//! Not modelled: private mappings, locks on directories, permissions of users other than root, `..` and trailing slashes
 //! in paths, lists of extended attributes, and the lock that rmdir(2) takes of the removed
-//! directory. The kernel reads a page without a second attempt for MADV_RANDOM, and after a write has filled a part of it.
+//! directory.
 
 mod attributes;
 mod cache;
 mod content;
+mod direct;
 mod inode;
 mod listing;
 mod locks;
+mod mappings;
 mod names;
 mod opening;
 mod process;
+mod ranges;
 mod requests;
 mod walk;
 
+pub use direct::Fault;
 pub use listing::DirEntry;
 pub use locks::{FileLock, LockCall};
 pub use process::{Fd, Process};
@@ -54,6 +59,7 @@ pub const O_EXCL: i32 = 0o200;
 pub const O_TRUNC: i32 = 0o1000;
 pub const O_APPEND: i32 = 0o2000;
 pub const O_DSYNC: i32 = 0o10_000;
+pub const O_DIRECT: i32 = 0o40_000;
 pub const O_DIRECTORY: i32 = 0o200_000;
 pub const O_NOFOLLOW: i32 = 0o400_000;
 /// The bits of the flags that choose between reading and writing.
@@ -102,7 +108,7 @@ impl Kernel {
             frontend.allow_direct_io();
             frontend.allow_expiry();
         }
-        Arc::new(Kernel {
+        let kernel = Arc::new(Kernel {
             is_old,
             client,
             frontend,
@@ -114,7 +120,9 @@ impl Kernel {
             calls: AtomicU64::new(0),
             watch: OnceLock::new(),
             release_late_ms: AtomicU64::new(0),
-        })
+        });
+        kernel.cache.kernel.get_or_init(|| Arc::downgrade(&kernel));
+        kernel
     }
 
     /// From now on `watch` is shown the attributes in each answer about one inode, when the client gives it. Only the

@@ -3,13 +3,16 @@
 use super::cache::ALWAYS;
 use super::inode::Inode;
 use super::walk::{LastLink, Try};
-use super::{Kernel, O_ACCMODE, O_CREAT, O_DIRECTORY, O_EXCL, O_NOFOLLOW, O_RDONLY, O_TRUNC};
+use super::{
+    Kernel, O_ACCMODE, O_APPEND, O_CREAT, O_DIRECT, O_DIRECTORY, O_EXCL, O_NOFOLLOW, O_RDONLY,
+    O_TRUNC, O_WRONLY,
+};
 use mooseng::client::SetAttr;
 use mooseng::client::kernel::{Opened, OpenedDir};
 use mooseng::errno::Errno;
 use mooseng::pb::FileKind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 
 /// What the client has opened.
 #[derive(Clone, Copy)]
@@ -22,7 +25,7 @@ pub enum Target {
 pub struct OpenFile {
     pub inode: Arc<Inode>,
     /// Flags of open(2), without those that matter only for the open itself.
-    pub flags: i32,
+    flags: AtomicI32,
     pub target: Target,
     /// Position of the next read or write; for a directory, that after the last entry. A call that uses it holds the
     /// lock.
@@ -33,9 +36,28 @@ pub struct OpenFile {
 
 impl OpenFile {
     fn new(inode: Arc<Inode>, flags: i32, target: Target) -> Arc<OpenFile> {
-        let flags = flags & !(O_CREAT | O_EXCL | O_TRUNC);
+        let flags = AtomicI32::new(flags & !(O_CREAT | O_EXCL | O_TRUNC));
         let (position, users) = (tokio::sync::Mutex::new(0), AtomicUsize::new(1));
         Arc::new(OpenFile { inode, flags, target, position, users })
+    }
+
+    pub fn flags(&self) -> i32 {
+        self.flags.load(Ordering::Relaxed)
+    }
+
+    /// Sets O_APPEND and O_DIRECT as in `flags`.
+    pub fn set_flags(&self, flags: i32) {
+        let changed = O_APPEND | O_DIRECT;
+        self.flags.store(self.flags() & !changed | flags & changed, Ordering::Relaxed);
+    }
+
+    /// What the client has opened, if this is a file that was not opened with the access mode `refused`.
+    pub fn opened(&self, refused: i32) -> Result<Opened, Errno> {
+        match self.target {
+            Target::File(opened) if self.flags() & O_ACCMODE != refused => Ok(opened),
+            Target::Directory(_) if refused == O_WRONLY => Err(Errno::EISDIR),
+            _ => Err(Errno::EBADF),
+        }
     }
 
     /// Adds a user, who must call [`Kernel::put`] at the end.
@@ -78,7 +100,7 @@ impl Kernel {
         }
         if flags & O_TRUNC != 0 {
             let empty = SetAttr { size: Some(0), ..SetAttr::default() };
-            if let Err(errno) = self.set_attributes(&inode, empty, thread).await {
+            if let Err(errno) = self.set_attributes((&inode, None), empty, thread).await {
                 self.tell_release(inode.ino, opened.handle).await;
                 return Err(errno);
             }
@@ -156,6 +178,7 @@ impl Kernel {
         if let Target::File(opened) = file.target
             && (opened.flushes || self.is_old)
         {
+            file.inode.write_pages_back(0, u64::MAX).await;
             // The kernel waits here until writes of other threads have ended.
             drop(file.inode.lock.write().await);
             outcome = self.ask_flush(thread, (file.inode.ino, opened.handle)).await;

@@ -4,7 +4,7 @@ use super::inode::Inode;
 use super::listing::DirEntry;
 use super::opening::{OpenFile, Target};
 use super::walk::{LastLink, Try};
-use super::{Kernel, O_ACCMODE, O_DIRECTORY, O_RDONLY};
+use super::{Kernel, O_DIRECTORY, O_RDONLY};
 use bytes::Bytes;
 use mooseng::client::{SetAttr, SetTime};
 use mooseng::errno::Errno;
@@ -101,11 +101,6 @@ impl Process {
         self.kernel.read(self.file(fd)?, self.thread, off, len).await
     }
 
-    /// Reads one byte through a shared mapping of the file.
-    pub async fn load(&self, fd: Fd, off: u64) -> Result<u8, Errno> {
-        self.kernel.load(self.file(fd)?, self.thread, off).await
-    }
-
     /// Writes all of `data` at the descriptor's position.
     pub async fn write(&self, fd: Fd, data: &[u8]) -> Result<(), Errno> {
         let file = self.file(fd)?;
@@ -143,16 +138,14 @@ impl Process {
 
     pub async fn ftruncate(&self, fd: Fd, size: u64) -> Result<(), Errno> {
         let file = self.file(fd)?;
-        if file.inode.is_directory() || file.flags & O_ACCMODE == O_RDONLY {
-            return Err(Errno::EINVAL);
-        }
+        let handle = file.opened(O_RDONLY).map_err(|_| Errno::EINVAL)?.handle;
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
-        self.kernel.set_attributes(&file.inode, set, self.thread).await
+        self.kernel.set_attributes((&file.inode, Some(handle)), set, self.thread).await
     }
 
     pub async fn fchmod(&self, fd: Fd, mode: u32) -> Result<(), Errno> {
         let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
-        self.kernel.set_attributes(&self.file(fd)?.inode, set, self.thread).await
+        self.kernel.set_attributes((&self.file(fd)?.inode, None), set, self.thread).await
     }
 
     /// The next entries of an open directory, at most `count`. None are left at the end.

@@ -7,7 +7,8 @@
 use super::locks::process_owner;
 use super::{Kernel, O_CREAT, O_EXCL, O_TRUNC};
 use bytes::Bytes;
-use mooseng::client::kernel::{Cacheable, Call, Caller, Opened, OpenedDir, Request, WriteRequest};
+use mooseng::client::kernel::{Cacheable, Call, Caller, Opened, OpenedDir, Request};
+use mooseng::client::kernel::{ReadRequest, Route, WriteRequest};
 use mooseng::client::{Handle, ListedEntry, NewFile, NewNode, SetAttr};
 use mooseng::errno::Errno;
 use mooseng::ids::InodeId;
@@ -29,6 +30,8 @@ const LISTING_BYTES: usize = 4096;
 pub(super) enum Reading {
     /// The thread waits for the answer, and applies it when it runs again.
     Itself,
+    /// The same for bytes that go to the program, not into pages.
+    Directly,
     /// The thread waits for the first page. The kernel applies the answer at once.
     First,
     /// The same for pages that the thread does not wait for. It has sent the request before it goes on.
@@ -120,13 +123,18 @@ impl Kernel {
         self.waited_for_attributes(self.frontend.getattr(call)).await
     }
 
+    pub(super) async fn ask_probed(&self, ino: InodeId) -> Result<Cacheable, Errno> {
+        self.dawdle().await;
+        self.waited(async { self.frontend.probed(self.begin(0, Request::Other, ino)) }).await
+    }
+
     pub(super) async fn ask_change(
         &self,
         thread: u32,
-        ino: InodeId,
+        (ino, handle): (InodeId, Option<Handle>),
         set: SetAttr,
     ) -> Result<Cacheable, Errno> {
-        let call = self.begin(thread, Request::Setattr, ino);
+        let call = self.begin(thread, Request::Setattr, ino).through(handle);
         let set = SetAttr { kill_priv: set.size.is_some() && !self.is_root(thread), ..set };
         self.waited_for_attributes(self.frontend.setattr(call, set)).await
     }
@@ -278,12 +286,17 @@ impl Kernel {
             self.dawdle().await;
         }
         let call = self.begin(thread, Request::Read, ino);
-        if let Some(found) = self.frontend.read_cached(call, handle, off, len) {
+        let read = ReadRequest { handle, off, len, for_pages: reading != Reading::Directly };
+        if let Some(found) = self.frontend.read_cached(call, read) {
             self.inline();
             return Ok(found.concat());
         }
-        let read = self.frontend.read(call, handle, off, len);
-        let found = if reading == Reading::Itself { self.waited(read).await } else { read.await };
+        let read = self.frontend.read(call, read);
+        let found = if matches!(reading, Reading::Itself | Reading::Directly) {
+            self.waited(read).await
+        } else {
+            read.await
+        };
         found.map(|pieces| pieces.concat())
     }
 
@@ -291,14 +304,13 @@ impl Kernel {
         &self,
         thread: u32,
         (ino, handle): (InodeId, Handle),
-        flags: i32,
+        (flags, route): (i32, Route),
         off: u64,
         data: &[u8],
     ) -> Result<usize, Errno> {
         self.dawdle().await;
         let call = self.begin(thread, Request::Write, ino);
-        let request =
-            WriteRequest { flags, from_cache: false, clears_setid: !self.is_root(thread) };
+        let request = WriteRequest { flags, route, clears_setid: !self.is_root(thread) };
         let writing = self.frontend.begin_write(call, handle, request);
         if let Some(done) = self.frontend.write_buffered(writing, off, data) {
             if let Some(outcome) = done.now() {
@@ -317,7 +329,7 @@ impl Kernel {
         (ino, handle): (InodeId, Handle),
     ) -> Result<(), Errno> {
         let call = self.begin(thread, Request::Fsync, ino);
-        self.settled(call, self.client.fsync(handle, false)).await
+        self.waited(self.frontend.fsync(call, handle, false)).await
     }
 
     pub(super) async fn ask_flush(

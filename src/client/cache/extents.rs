@@ -79,6 +79,11 @@ impl ExtentMap {
         (self.base..=self.change).contains(&change)
     }
 
+    /// The least and the most value for which [`ExtentMap::is_own_since`] holds.
+    pub fn own_changes(&self) -> (u64, u64) {
+        (self.base, self.change)
+    }
+
     /// Whether the whole file is known.
     pub fn is_complete(&self) -> bool {
         self.known == u64::MAX

@@ -178,6 +178,8 @@ pub struct Opens {
     page_readers: u32,
     /// Those of them that append through the page cache on old kernels.
     page_appenders: u32,
+    /// Those of them through which a mapping can change the file.
+    mappers: u32,
     /// Since when the file has been open on this mount without a break.
     since: Mono,
     /// This mount's pin on the file.
@@ -215,6 +217,11 @@ impl Opens {
         self.page_appenders > 0
     }
 
+    /// Whether the file may have a mapping that can change it.
+    pub fn any_mapper(&self) -> bool {
+        self.mappers > 0
+    }
+
     /// Since when the inode has been open without a break.
     pub fn since(&self) -> Mono {
         self.since
@@ -243,6 +250,7 @@ impl Opens {
         self.count += 1;
         self.page_readers += u32::from(reads_pages(flags));
         self.page_appenders += u32::from(appends_to_pages(flags));
+        self.mappers += u32::from(flags & libc::O_ACCMODE == libc::O_RDWR);
     }
 
     /// Undoes one [`Opens::open`].
@@ -250,6 +258,7 @@ impl Opens {
         self.count -= 1;
         self.page_readers -= u32::from(reads_pages(flags));
         self.page_appenders -= u32::from(appends_to_pages(flags));
+        self.mappers -= u32::from(flags & libc::O_ACCMODE == libc::O_RDWR);
     }
 
     /// Whether the client must ask the masters for a pin now, because the file is open. Returns true once for each

@@ -1,5 +1,5 @@
 //! A truncation (here called a cut) removes bytes from a file. The client keeps the old bytes of its own cuts for a moment,
-//! for a kernel that does not know the new size yet. For the cuts of other mounts see `kernel::races`.
+//! for a kernel that does not know the new size yet. For the cuts of other mounts see `kernel::file`.
 //!
 //! To fill its page cache the kernel sends page reads, which ask for whole pages. It fills a short answer with zeros,
 //! and returns as many bytes to the application as the size that it knows. If it still knew the size from before a cut,

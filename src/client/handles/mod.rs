@@ -64,11 +64,6 @@ impl OpenFile {
         bypasses_pages(self.flags)
     }
 
-    /// Whether the kernel reads and writes through its page cache.
-    pub fn uses_pages(&self) -> bool {
-        !self.direct.load(Ordering::Relaxed) && self.flags & libc::O_DIRECT == 0
-    }
-
     /// Whether a write returns only when it is committed.
     pub fn synchronous(&self) -> bool {
         self.flags & (libc::O_SYNC | libc::O_DSYNC) != 0

@@ -8,9 +8,7 @@
 mod unnumbered;
 
 use super::Frontend;
-use super::races::Arrival;
 use super::requests::Request as Kind;
-use super::view::ALWAYS;
 use crate::client::masters::caller::Caller;
 use crate::client::{Attempt, Handle, Way};
 use crate::errno::Errno;
@@ -38,22 +36,12 @@ pub struct Call {
     /// The open file that the call asks for attributes through, or changes them.
     pub(super) handle: Option<Handle>,
     pub(super) attempt: Attempt,
-    /// When it began, for [`KernelView::answers_question`].
-    ///
-    /// [`KernelView::answers_question`]: super::view::KernelView::answers_question
-    pub(super) asked: u64,
-    /// When it arrived, if it uses a file's size or pages.
-    arrived: Mono,
 }
 
 impl Call {
     /// The call, which uses this open file to ask for attributes or to change them.
     pub fn through(self, handle: Option<Handle>) -> Call {
         Call { handle, ..self }
-    }
-
-    pub(super) fn arrival(self) -> Arrival {
-        Arrival { thread: self.caller.thread, at: self.arrived }
     }
 }
 
@@ -66,18 +54,7 @@ impl Frontend {
             0 => self.callers.unnumbered.attempt(kind, ino),
             thread => self.callers.attempt(thread, kind, ino),
         };
-        let asks = matches!(kind, Kind::Lookup | Kind::Getattr | Kind::Readdirplus);
-        let asked = if asks { self.view.moment() } else { ALWAYS };
-        let uses_file = matches!(
-            kind,
-            Kind::Getattr | Kind::Open | Kind::Read | Kind::Write | Kind::Lock | Kind::Flush
-        );
-        let arrived = if asks || uses_file { now() } else { Mono(0) };
-        let call = Call { caller, kind, ino, handle: None, attempt, asked, arrived };
-        if uses_file {
-            self.view.races(ino, |races| races.sees(call.arrival(), kind == Kind::Read));
-        }
-        call
+        Call { caller, kind, ino, handle: None, attempt }
     }
 
     /// Whether the export may deny the caller a look into the inode although the kernel has allowed it.

@@ -1,10 +1,12 @@
 //! Names and attributes, which the kernel caches for a while.
 
+use super::file::Wait;
 use super::{Call, Frontend, Request, export, is_always_asked};
 use crate::client::{Attempt, Handle, NewNode, SetAttr};
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::{Attr, FileKind, Owner};
+use crate::seam::now;
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -35,7 +37,7 @@ impl Frontend {
             return None;
         }
         let found = self.client.lookup_cached(call.ino, name)?;
-        if found.as_ref().is_ok_and(|attr| self.is_too_early(attr)) {
+        if found.as_ref().is_ok_and(|attr| self.files.is_too_early(attr)) {
             return None;
         }
         Some(self.entry(call, (call.ino, name), found))
@@ -57,17 +59,14 @@ impl Frontend {
         } else {
             self.client.lookup(parent, name).await
         };
-        self.make_way(found.as_mut().ok()).await;
+        self.files.make_way(found.as_mut().ok()).await;
         self.entry(call, (parent, name), found)
     }
 
     /// [`Frontend::getattr`] from the client's caches; `None` if the masters must be asked.
     pub fn getattr_cached(&self, call: Call) -> Option<Result<Cacheable, Errno>> {
-        if self.reader_of_appends(call).is_some() {
-            return None;
-        }
         let attr = self.client.getattr_cached(call.ino)?;
-        let must_wait = self.is_too_early(&attr) || self.reader_behind(call, attr.size).is_some();
+        let must_wait = self.files.is_too_early(&attr) || self.is_for_unsure_read(call);
         (!must_wait).then(|| self.attributes(call, Ok(attr)))
     }
 
@@ -78,24 +77,39 @@ impl Frontend {
             self.client.land(handle).await;
         }
         let mut found = self.client.getattr(call.ino).await;
-        self.make_way(found.as_mut().ok()).await;
-        if let Ok(attr) = &mut found
-            && self.reader_behind(call, attr.size).is_some()
-        {
-            self.raise_size(call, attr.size).await;
-            *attr = self.client.known_attr(call.ino).unwrap_or(*attr);
-            self.make_way(Some(attr)).await;
+        match &mut found {
+            Ok(attr) if self.is_for_unsure_read(call) => self.files.refresh_for(attr, false).await,
+            found => self.files.make_way(found.as_mut().ok()).await,
         }
         self.attributes(call, found)
+    }
+
+    /// Whether the kernel asks for the size at which a read ends, and might keep a wrong one (rule P3).
+    fn is_for_unsure_read(&self, call: Call) -> bool {
+        let is_shared = || self.files.is(call.ino, |file| file.is_shared());
+        call.handle.is_some() && (is_shared() || self.reader_of_appends(call).is_some())
     }
 
     /// The open file for whose read the kernel asks for the size, if the file has floating bytes. The read ends at that
     /// size, so it must include them wherever they come to lie (rule K3).
     fn reader_of_appends(&self, call: Call) -> Option<Handle> {
         let open = self.client.handles.get(call.handle?).ok()?;
-        let reads_pages = open.readable() && open.uses_pages();
+        let reads_pages = open.readable() && !self.bypasses_pages(call.handle?);
         let floats = || crate::guard!(READ_ENDS_BEFORE_OWN_APPEND, open.inode.lock().floats());
         call.handle.filter(|_| reads_pages && floats())
+    }
+
+    /// The answer to the lookup by which [`super::KernelCache::probe_size`] reaches the inode of this call.
+    pub fn probed(&self, call: Call) -> Result<Cacheable, Errno> {
+        let is_probed = self.files.is(call.ino, |file| file.is_probing() || file.is_refreshing);
+        let attr = self.client.known_attr(call.ino).filter(|_| is_probed).ok_or(Errno::ENOENT)?;
+        self.names(call.ino);
+        self.view.shows(&attr, self.client.losses());
+        if self.files.is(call.ino, |file| file.tail_below(attr.size).is_some()) {
+            // The file has grown again. After a drop the kernel ignores this answer.
+            self.cache.drop_attributes(call.ino);
+        }
+        Ok(Cacheable { attr, ttl: Duration::ZERO })
     }
 
     /// Changes attributes.
@@ -103,19 +117,39 @@ impl Frontend {
         self.check_lock(call, &set)?;
         self.check_path(call)?;
         let _locked = self.revoker.lock(call.ino, true);
-        let resizing = set.size.map(|_| self.pages.waits(call.ino, 0..0, true));
-        let changed = self.client.setattr_by(call.ino, set, call.caller.thread).await;
+        let resizing = set.size.map(|_| self.files.waits(call.ino, Wait::Resize, 0..0));
+        let changed = match self.uncut_file(call, &set) {
+            Some((handle, size)) => self.client.extend(handle, size, set.kill_priv).await,
+            None => self.client.setattr_by(call.ino, set, call.caller.thread).await,
+        };
         let mut attr = self.settle(call, changed)?;
         if set.size.is_none() {
-            self.make_way(Some(&mut attr)).await;
+            self.files.make_way(Some(&mut attr)).await;
         } else {
-            self.drop_old_bytes(call.ino, attr.size).await;
+            self.drop_uncovered(call.ino, attr.size).await;
+            attr = self.client.known_attr(call.ino).unwrap_or(attr);
         }
-        self.pages.upset(call.ino, call.caller.thread).await;
-        self.view.answers_change(call.ino, &attr, call.caller.thread);
+        self.view.shows(&attr, self.client.losses());
+        self.files.with(call.ino, |file| file.resizes(&attr));
         drop(resizing);
         // The kernel would take these attributes even after it was told to drop them, so no share may cover them.
         Ok(Cacheable { attr, ttl: self.ttl.min(self.client.cache.timed_for(None, call.ino)) })
+    }
+
+    /// The descriptor and size of a truncation that must not cut the file (rule P4). After a failed direct write the kernel
+    /// truncates the file to the size that it has, and its request looks like that of ftruncate(2).
+    fn uncut_file(&self, call: Call, set: &SetAttr) -> Option<(Handle, u64)> {
+        let (handle, size) = (call.handle?, set.size?);
+        let inode = self.client.cache.table.peek(call.ino)?;
+        let (is_held, is_current) = {
+            let state = inode.lock();
+            (state.is_held(now()), state.is_current(now()))
+        };
+        let is_plain = SetAttr { size: None, kill_priv: false, ..*set }.is_empty() && !is_held;
+        let present = self.files.present(call.ino);
+        let is_kept = is_plain
+            && self.files.is(call.ino, |file| file.must_not_cut(size, &present, is_current));
+        crate::guard!(FAILED_WRITE_CUTS_FILE, is_kept).then_some((handle, size))
     }
 
     /// Sets an ACL. `keeps_setgid` tells whether the caller may keep that bit on an inode of a group.
@@ -131,7 +165,7 @@ impl Frontend {
         let done = self.client.set_acl(call.ino, name, value, kill_setgid).await;
         if self.client.grant().all_as.is_some() {
             // A kernel that does not evaluate ACLs does not expect them to change the mode.
-            self.pages.drop_attributes_for(call).await;
+            self.cache.drop_attributes(call.ino);
         }
         self.settle(call, done)
     }
@@ -149,7 +183,7 @@ impl Frontend {
             call.attempt = Attempt::Second;
         }
         let _locked = self.revoker.lock(call.ino, true);
-        self.pages.drop_listing(call.ino).await;
+        self.listings.drop_listing(call.ino).await;
         let made = self.client.mknod(call.ino, name, new).await;
         self.entry(call, (call.ino, name), made)
     }
@@ -157,7 +191,7 @@ impl Frontend {
     /// Creates a directory.
     pub async fn mkdir(&self, call: Call, name: &[u8], new: NewNode) -> Result<Cacheable, Errno> {
         let _locked = self.revoker.lock(call.ino, true);
-        self.pages.drop_listing(call.ino).await;
+        self.listings.drop_listing(call.ino).await;
         let made = self.client.mkdir(call.ino, name, new).await;
         self.entry(call, (call.ino, name), made)
     }
@@ -172,7 +206,7 @@ impl Frontend {
         gid: u32,
     ) -> Result<Cacheable, Errno> {
         let _locked = self.revoker.lock(call.ino, true);
-        self.pages.drop_listing(call.ino).await;
+        self.listings.drop_listing(call.ino).await;
         let made = self.client.symlink(call.ino, name, target, uid, gid).await;
         self.entry(call, (call.ino, name), made)
     }
@@ -180,23 +214,17 @@ impl Frontend {
     /// Gives an inode another name.
     pub async fn link(&self, call: Call, parent: InodeId, name: &[u8]) -> Result<Cacheable, Errno> {
         let _locked = self.revoker.lock(parent, true);
-        self.pages.drop_listing(parent).await;
+        self.listings.drop_listing(parent).await;
         let mut made = self.client.link(call.ino, parent, name).await;
-        self.make_way(made.as_mut().ok()).await;
-        self.pages.upset(call.ino, call.caller.thread).await;
+        self.files.make_way(made.as_mut().ok()).await;
         self.entry(call, (parent, name), made)
     }
 
     /// Removes a name, but not that of a directory.
     pub async fn unlink(&self, call: Call, name: &[u8]) -> Result<(), Errno> {
         let _locked = self.revoker.lock(call.ino, true);
-        self.pages.drop_listing(call.ino).await;
-        let removed = self.client.cache.hint(call.ino, name).map(|inode| inode.id);
-        let outcome = self.client.unlink(call.ino, name).await;
-        if let Some(ino) = removed {
-            self.pages.upset(ino, call.caller.thread).await;
-        }
-        self.settle(call, outcome)
+        self.listings.drop_listing(call.ino).await;
+        self.settle(call, self.client.unlink(call.ino, name).await)
     }
 
     /// Removes an empty directory.
@@ -204,7 +232,7 @@ impl Frontend {
         let removed =
             self.client.cache.hint(call.ino, name).map(|inode| self.revoker.lock(inode.id, true));
         let _locked = (self.revoker.lock(call.ino, true), removed);
-        self.pages.drop_listing(call.ino).await;
+        self.listings.drop_listing(call.ino).await;
         self.settle(call, self.client.rmdir(call.ino, name).await)
     }
 
@@ -224,13 +252,10 @@ impl Frontend {
             [self.client.cache.hint(call.ino, &name), self.client.cache.hint(new.0, &new.1)];
         for dir in [call.ino, new.0].into_iter().chain(moved.iter().flatten().map(|inode| inode.id))
         {
-            self.pages.drop_listing(dir).await;
+            self.listings.drop_listing(dir).await;
         }
         let renamed =
             self.client.rename_leaving(whiteout, (call.ino, &name), (new.0, &new.1), flags).await;
-        if let Some(replaced) = &moved[1] {
-            self.pages.upset(replaced.id, call.caller.thread).await;
-        }
         if renamed.is_ok() {
             self.carry_promises(&(call.ino, name), &new, flags & libc::RENAME_EXCHANGE != 0);
         }
@@ -242,7 +267,7 @@ impl Frontend {
     pub(super) fn check_path(&self, call: Call) -> Result<(), Errno> {
         let by_path = || {
             matches!(call.kind, Request::Open | Request::Opendir)
-                || !(self.opens(call.ino).any() || self.view.is_open_directory(call.ino))
+                || !(self.files.opens(call.ino).any() || self.view.is_open_directory(call.ino))
         };
         let is_doubtful =
             crate::guard!(DROPPED_NAME_STILL_USED, self.revoker.is_doubtful(call.ino));
@@ -275,7 +300,7 @@ impl Frontend {
         if name.is_some() {
             self.names(ino);
         }
-        self.view.answers_question(ino, &attr, call.asked, call.arrival());
+        self.view.shows(&attr, self.client.losses());
         let is_fleeting =
             if name.is_some() { self.is_virtual(&attr) } else { is_always_asked(&attr) };
         let ttl = if is_fleeting { Duration::ZERO } else { self.ttl_of(call, name, &attr) };

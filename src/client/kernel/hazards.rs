@@ -25,7 +25,7 @@ impl Frontend {
     /// The kernel writes back pages that a program has changed through a mapping. They are whole pages, so they replace
     /// what another mount has written beside the program's bytes.
     pub(super) fn check_mapped_write(&self, inode: InodeId) {
-        if self.opens(inode).is_changed_elsewhere() && is_first(&self.warned.mappings) {
+        if self.files.opens(inode).is_changed_elsewhere() && is_first(&self.warned.mappings) {
             tracing::warn!(
                 %inode,
                 "a program writes through a mapping to a file that another mount changes too; \

@@ -1,5 +1,6 @@
 //! Opens directories and lists them. The kernel requests a listing in parts.
 
+use super::file::Version;
 use super::requests::Request;
 use super::{Call, Frontend};
 use crate::client::{Attempt, Handle, ListedEntry, OpenDir};
@@ -67,7 +68,8 @@ impl Frontend {
     /// Whether the kernel may keep its cached listing for a new handle; `None` if the handle must not use one. A cached
     /// listing brings no attributes, so it pays only while the kernel keeps the names in it for long.
     fn caches_listing(&self, ino: InodeId, handle: u64) -> Option<bool> {
-        if !self.revoker.can_expire.load(Ordering::Relaxed) || !self.pages.open_listing(ino, handle)
+        if !self.revoker.can_expire.load(Ordering::Relaxed)
+            || !self.listings.open_listing(ino, handle)
         {
             return None;
         }
@@ -76,35 +78,39 @@ impl Frontend {
             state.attr.filter(|_| now() < state.shared_until()).map(|attr| attr.change)
         });
         let Some(change) = version else {
-            self.pages.close_listing(ino, handle);
+            self.listings.close_listing(ino, handle);
             return None;
         };
-        Some(self.view.open_listing(ino, Handle(handle), change, self.client.losses()))
+        Some(self.view.open_listing(
+            ino,
+            Handle(handle),
+            Version { change, losses: self.client.losses() },
+        ))
     }
 
     /// The kernel has closed a directory.
     pub fn close_directory(&self, call: Call, handle: u64) {
         self.directories.close(handle);
-        self.pages.close_listing(call.ino, handle);
+        self.listings.close_listing(call.ino, handle);
         self.view.close_directory(call.ino);
     }
 
     /// The open directory with this handle, which the kernel is about to list, and the call that lists it.
     pub fn directory(&self, call: Call, handle: u64) -> (Call, Arc<OpenDir>) {
-        if self.pages.lists(call.ino, handle) {
-            self.view.sees_handle(call.ino, Handle(handle));
+        if self.listings.lists(call.ino, handle) {
+            self.view.lists(call.ino, Handle(handle));
         }
         (call.through(Some(Handle(handle))), self.directories.get(handle, call.ino))
     }
 
     /// [`Frontend::list`] from the client's caches; `None` if the masters must be asked.
     pub fn list_cached(&self, call: Call, dir: &OpenDir, offset: u64) -> Option<Vec<ListedEntry>> {
-        if self.pages.is_overtaken(call) {
+        if self.listings.is_overtaken(call) {
             return None;
         }
         let entries = self.client.list_cached(dir, offset, ENTRIES, call.lists_attrs())?;
         let is_too_early =
-            |entry: &ListedEntry| entry.attr.is_some_and(|attr| self.is_too_early(&attr));
+            |entry: &ListedEntry| entry.attr.is_some_and(|attr| self.files.is_too_early(&attr));
         (!entries.iter().any(is_too_early)).then_some(entries)
     }
 
@@ -116,11 +122,11 @@ impl Frontend {
         offset: u64,
     ) -> Result<Vec<ListedEntry>, Errno> {
         let _locked = self.revoker.lock(call.ino, false);
-        self.pages.drop_overtaken(call).await;
+        self.listings.drop_overtaken(call).await;
         let listed = self.client.list(dir, offset, ENTRIES, call.lists_attrs()).await;
         let mut entries = listed.map_err(|error| self.failed(call, error))?;
         for entry in &mut entries {
-            self.make_way(entry.attr.as_mut()).await;
+            self.files.make_way(entry.attr.as_mut()).await;
         }
         Ok(entries)
     }
@@ -145,7 +151,7 @@ impl Frontend {
             let full = add(entry, ttl);
             if let Some(attr) = entry.attr.filter(|_| !full) {
                 self.names(entry.inode);
-                self.view.answers_question(entry.inode, &attr, call.asked, call.arrival());
+                self.view.shows(&attr, self.client.losses());
             }
             full
         };

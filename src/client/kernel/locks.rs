@@ -1,11 +1,10 @@
-//! Locks of flock(2) and fcntl(2), and the requests FLUSH and RELEASE, by which the kernel reports a close. The kernel
+//! Locks of flock(2) and fcntl(2), and FSYNC, and FLUSH and RELEASE, by which the kernel reports a close. The kernel
 //! releases no lock by itself: it leaves that to the mount.
 
-use super::races::Races;
+use super::file::Wait;
 use super::{Call, Frontend};
 use crate::client::{Handle, LockFound, LockRequest, SetAttr};
 use crate::errno::Errno;
-use crate::ids::InodeId;
 
 impl Frontend {
     /// Locks or unlocks a range of a file. If another owner has a conflicting lock, this waits or fails with EAGAIN.
@@ -24,19 +23,9 @@ impl Frontend {
         let outcome = self.client.set_lock(request, waits, signal).await;
         if outcome.is_ok() && request.kind.is_some() {
             self.note_lock(request.inode);
-            self.drop_older_version(request.inode).await;
+            self.files.lock(request.inode, request.handle).await;
         }
         self.settle(call, outcome)
-    }
-
-    /// Makes the kernel drop its attributes and pages of a file if they may be older than those of the client, or
-    /// may show bytes that were lost.
-    async fn drop_older_version(&self, ino: InodeId) {
-        let change = self.client.content_version(ino);
-        let is_own_since = |old| self.client.is_own_since(ino, old);
-        if let Some(_duty) = self.view.lock(ino, change, self.client.losses(), is_own_since).await {
-            self.pages.drop_all(ino).await;
-        }
     }
 
     /// Fails with EIO if ftruncate(2) uses an open file whose lock has ended with its session.
@@ -73,15 +62,26 @@ impl Frontend {
     /// other descriptors. `owner` is the lock owner id of the process.
     pub async fn flush(&self, call: Call, handle: Handle, owner: u64) -> Result<(), Errno> {
         let flushed = self.client.flush_of(handle, owner).await;
-        self.settle(call, flushed)
+        self.after_store(call, flushed).await
+    }
+
+    /// fsync(2) and fdatasync(2), for which the kernel has locked the inode.
+    pub async fn fsync(&self, call: Call, handle: Handle, datasync: bool) -> Result<(), Errno> {
+        let _waiting = self.files.waits(call.ino, Wait::Write, 0..0);
+        self.after_store(call, self.client.fsync(handle, datasync).await).await
+    }
+
+    /// A program that has heard of a loss must not find the lost bytes in the kernel's pages or size.
+    async fn after_store(&self, call: Call, stored: Result<(), Errno>) -> Result<(), Errno> {
+        if stored.is_err() {
+            self.files.refresh(call.ino, false).await;
+        }
+        self.settle(call, stored)
     }
 
     /// The last descriptor of an open file description is closed. The locks that were taken through it end.
     pub async fn release(&self, call: Call, handle: Handle) {
-        self.view.sees_handle(call.ino, handle);
-        if self.view.has_pages(call.ino) && self.opens(call.ino).count() == 1 {
-            self.view.races(call.ino, Races::closed);
-        }
         self.client.release(handle).await;
+        self.view.close_file(call.ino, handle, || self.files.opens(call.ino).any());
     }
 }

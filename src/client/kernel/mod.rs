@@ -5,50 +5,53 @@
 //! caller asks the [`Client`], and passes the result through [`Frontend::settle`]. The crate `fuse` only translates
 //! requests and answers, and implements [`KernelCache`].
 
+mod cached_listings;
 mod calls;
-mod content;
 mod directories;
 mod entries;
 mod export;
+mod file;
+mod files;
 mod hazards;
 mod listing;
 mod locks;
-mod open_pages;
 mod opening;
 mod parts;
 mod promises;
-mod races;
 mod ranges;
+mod reads;
 mod requests;
 mod revoking;
-mod sizes;
 mod snapshots;
 mod unapplied;
 mod view;
+mod writes;
 pub mod xattrs;
 
 pub use crate::client::masters::caller::Caller;
 pub use crate::client::{LockFound, LockRequest};
 pub use calls::Call;
-pub use content::{WriteRequest, Writing};
 pub use entries::Cacheable;
+pub use file::Route;
 pub use listing::OpenedDir;
 pub use opening::Opened;
+pub use reads::ReadRequest;
 pub use requests::{Counters, Request};
 pub use snapshots::is_always_asked;
+pub use writes::{WriteRequest, Writing};
 
 use crate::client::Client;
-use crate::client::cache::file::Opens;
 use crate::ids::InodeId;
 use bytes::Bytes;
+use cached_listings::Listings;
 use calls::Callers;
 use directories::Directories;
-use open_pages::OpenPages;
+use files::Files;
 use revoking::Revoker;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use view::{KernelView, Pruning};
 
@@ -60,11 +63,14 @@ pub trait KernelCache: Send + Sync {
     /// Drops the attributes of an inode, and its pages that have any of these bytes. Those of a directory hold its
     /// listing. This waits for reads and writes of these pages, so it must not run on the threads that answer them.
     fn drop_pages(&self, ino: InodeId, bytes: Range<u64>) -> Dropping;
-    /// Copies a byte into the page at this offset, and makes the file at least so long that it has this byte. This waits
-    /// as [`KernelCache::drop_pages`] does.
-    fn store(&self, ino: InodeId, off: u64, byte: u8) -> Dropping;
-    /// Invalidates names in a directory. This waits for the directory's lock, even if there are no names, so it must not
-    /// run on the threads that answer requests.
+    /// Makes the file at least this long, and changes no page. Afterwards this may wait for the last page.
+    fn raise_size(&self, ino: InodeId, size: u64) -> Dropping;
+    /// Calls stat(2) on the file, for which the kernel requests [`Frontend::probed`]. Returns the size that the kernel has
+    /// afterwards; `None` if the mount cannot reach itself. Calls with different numbers do not wait for each other. One that
+    /// changes the size waits as [`KernelCache::drop_pages`] does.
+    fn probe_size(&self, ino: InodeId, number: usize) -> Probing;
+    /// Invalidates names in a directory. This waits for the inode's lock, even if there are no names and it is a file's, so it
+    /// must not run on the threads that answer requests.
     fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) -> Dropping;
 }
 
@@ -80,16 +86,18 @@ pub enum NameChange {
 /// Ends when the kernel has dropped the pages or names.
 pub type Dropping = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// Ends with the size that the kernel has.
+pub type Probing = Pin<Box<dyn Future<Output = Option<u64>> + Send>>;
+
 /// Answers the kernel's requests for one mount. Methods named `*_cached` and `*_buffered` never wait.
 pub struct Frontend {
     client: Arc<Client>,
     /// Longest time for which the kernel may cache attributes and entries that the mount does not share.
     ttl: Duration,
-    /// See [`Frontend::allow_direct_io`].
-    direct_io: AtomicBool,
     view: Arc<KernelView>,
     revoker: Arc<Revoker>,
-    pages: Arc<OpenPages>,
+    files: Arc<Files>,
+    listings: Arc<Listings>,
     callers: Callers,
     claims: snapshots::Claims,
     directories: Directories,
@@ -104,14 +112,16 @@ impl Frontend {
     /// For a kernel that has cached nothing yet. It may cache what the mount does not share for `ttl` at most.
     pub fn new(client: Arc<Client>, ttl: Duration, cache: Arc<dyn KernelCache>) -> Frontend {
         let view = Arc::<KernelView>::default();
-        let pages = OpenPages::new(client.clone(), cache.clone(), view.clone());
-        let revoker = Arc::new(Revoker::new(cache.clone(), pages.clone()));
+        let files = Files::new(client.clone(), cache.clone(), view.clone());
+        let listings = Arc::new(Listings::new(cache.clone()));
+        let revoker = Arc::new(Revoker::new(cache.clone()));
+        client.cache.shares.add_above(Arc::<Listings>::downgrade(&listings));
         client.cache.shares.add_above(Arc::<Revoker>::downgrade(&revoker));
         Frontend {
-            pages,
+            files,
+            listings,
             client,
             ttl,
-            direct_io: AtomicBool::new(false),
             view,
             revoker,
             callers: Callers::default(),
@@ -128,13 +138,13 @@ impl Frontend {
     /// that a read or write of such a descriptor touches, as Linux does from 6.6 on. An older kernel would later write an
     /// outdated page of a mapping over the written bytes.
     pub fn allow_direct_io(&self) {
-        self.direct_io.store(true, Ordering::Relaxed);
+        self.files.direct_io.store(true, Ordering::Relaxed);
     }
 
     /// Whether the kernel must check a file's attributes before each read, and drop its pages if the mtime has changed.
     /// The mount's own checks are too rare for a very short time to live.
     pub fn needs_checked_reads(&self) -> bool {
-        self.ttl.min(self.client.limits.attr_ttl) < open_pages::CHECKED_AHEAD
+        self.ttl.min(self.client.limits.attr_ttl) < files::CHECKED_AHEAD
     }
 
     /// Lets the kernel cache names for long. That needs [`NameChange::Expired`], which Linux has from 6.2 on.
@@ -146,19 +156,20 @@ impl Frontend {
     pub fn forget(&self, ino: InodeId, lookups: u64) {
         self.counters.count(Request::Forget);
         self.end_claims(ino);
-        self.view.forget(ino, lookups, |ino| self.opens(ino).any());
+        self.view.forget(ino, lookups, |ino| self.files.opens(ino).any());
+    }
+
+    /// The kernel has not got the answer to a request that may have changed this file, because its program was killed.
+    pub async fn orphaned(&self, ino: InodeId) {
+        self.files.with(ino, |file| file.share());
+        self.files.drop_pages(ino, 0..u64::MAX).await;
+        self.files.refresh(ino, false).await;
     }
 
     /// Counts an answer that names an inode, for [`Frontend::forget`].
     fn names(&self, ino: InodeId) {
-        let (limits, is_open) = (&self.client.limits, |ino| self.opens(ino).any());
+        let (limits, is_open) = (&self.client.limits, |ino| self.files.opens(ino).any());
         let (records_max, age_min) = (limits.inodes_cached_max * 3 / 4, limits.name_use_max());
         self.view.names(ino, &Pruning { records_max, age_min, is_open });
-    }
-
-    fn opens(&self, ino: InodeId) -> Opens {
-        let Some(inode) = self.client.cache.table.peek(ino) else { return Opens::default() };
-        let state = inode.lock();
-        state.file.as_ref().map(|file| file.opens).unwrap_or_default()
     }
 }

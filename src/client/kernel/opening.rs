@@ -34,9 +34,7 @@ fn flushes(flags: i32) -> bool {
 }
 
 impl Frontend {
-    /// Opens a file. The client makes sure that it has the file's current attributes. If the kernel has older ones, they are
-    /// invalidated first. This takes no lock of the inode or its pages, so it cannot wait for the open that is being
-    /// answered.
+    /// Opens a file. The client makes sure that it has the file's current attributes, and the kernel drops what is older.
     pub async fn open(&self, mut call: Call, flags: i32) -> Result<Opened, Errno> {
         let may_repeat = call.caller.thread == 0 && call.attempt == Attempt::First;
         if may_repeat && self.callers.unnumbered.reopens(call.ino).await {
@@ -45,24 +43,7 @@ impl Frontend {
         self.check_path(call)?;
         let opened = self.client.open_by_path(call.ino, flags, call.attempt).await;
         let handle = self.settle(call, opened)?;
-        let losses = self.client.losses();
-        let known = self.client.getattr_cached(call.ino);
-        if let Some(attr) = known {
-            self.drop_tail(call.ino, attr.size).await;
-        }
-        let mut opened = self.opened(call.ino, handle, flags);
-        let is_own_since = |old| self.client.is_own_since(call.ino, old);
-        let caches = self.view.open(call.ino, handle, known.as_ref(), losses, is_own_since).await;
-        if caches.keep_pages {
-            self.pages.fills(call.ino);
-        } else if self.opens(call.ino).count() == 1 {
-            self.pages.starts_anew(call.ino);
-        }
-        if caches.stale_attrs {
-            self.pages.drop_attributes_for(call).await;
-        }
-        opened.keep_pages = caches.keep_pages;
-        Ok(opened)
+        Ok(self.opened(call.ino, handle, flags).await)
     }
 
     /// Creates a regular file and opens it.
@@ -73,11 +54,11 @@ impl Frontend {
         new: NewFile,
     ) -> Result<(Cacheable, Opened), Errno> {
         let _locked = self.revoker.lock(call.ino, true);
-        self.pages.drop_listing(call.ino).await;
+        self.listings.drop_listing(call.ino).await;
         let created = self.client.create_by_path(call.ino, name, new, call.attempt).await;
         let (attr, handle) = self.settle(call, created)?;
         let found = self.send(call, Some((call.ino, name)), attr);
-        Ok((found, self.opened(InodeId(attr.inode), handle, new.flags)))
+        Ok((found, self.opened(InodeId(attr.inode), handle, new.flags).await))
     }
 
     /// Creates a regular file without a name, and opens it.
@@ -90,13 +71,13 @@ impl Frontend {
         let (attr, handle) = self.settle(call, created)?;
         let ino = InodeId(attr.inode);
         self.names(ino);
-        Ok((self.send(call, None, attr), self.opened(ino, handle, new.flags)))
+        Ok((self.send(call, None, attr), self.opened(ino, handle, new.flags).await))
     }
 
     /// Decides how the kernel treats a descriptor, and records that.
-    fn opened(&self, ino: InodeId, handle: Handle, flags: i32) -> Opened {
+    async fn opened(&self, ino: InodeId, handle: Handle, flags: i32) -> Opened {
         let needs_pages =
-            crate::guard!(WRITE_LEAVES_STALE_PAGES, !self.direct_io.load(Ordering::Relaxed));
+            crate::guard!(WRITE_LEAVES_STALE_PAGES, !self.files.direct_io.load(Ordering::Relaxed));
         let direct = if needs_pages {
             // The page cache would split records (rule K5). No program can map such a descriptor, and its appends change
             // no page but the last one, which the mount drops itself.
@@ -104,15 +85,17 @@ impl Frontend {
             flags & (libc::O_ACCMODE | libc::O_APPEND) == only_appends
                 && self.client.masters_append()
         } else {
-            wants_direct_io(flags, || self.opens(ino).any_page_reader())
+            wants_direct_io(flags, || self.files.opens(ino).any_page_reader())
         };
         if let Ok(open) = self.client.handles.get(handle) {
             open.direct.store(direct, Ordering::Relaxed);
         }
-        if !direct && flags & libc::O_ACCMODE != libc::O_WRONLY {
-            self.view.reads_pages(ino);
+        Opened {
+            handle,
+            direct,
+            flushes: flushes(flags),
+            keep_pages: self.files.open(ino, handle).await,
         }
-        Opened { handle, direct, flushes: flushes(flags), keep_pages: false }
     }
 }
 

@@ -5,7 +5,7 @@
 //! the first begins at the size that the kernel has, and each other where its predecessor ends.
 
 use super::Frontend;
-use super::open_pages::TRIED_EVERY;
+use super::files::TRIED_EVERY;
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::seam::{Mono, Mutex, now};
@@ -16,7 +16,7 @@ const BEGUN_WITHIN: Duration = Duration::from_secs(5);
 /// The same if the append may be a first part, because the kernel's size is not known exactly.
 const PERHAPS_BEGUN_WITHIN: Duration = Duration::from_millis(100);
 /// The kernel ends a part after 256 buffers or pages. With buffers of a sector it has this many bytes.
-const PART_BYTES_MIN: u64 = 256 * 512;
+pub(super) const PART_BYTES_MIN: u64 = 256 * 512;
 
 /// The appends that may be parts.
 #[derive(Default)]
@@ -61,8 +61,12 @@ impl Parts {
 impl Frontend {
     /// How long an append at `off` must wait for a predecessor to begin; `None` if it has none, or if that is written.
     fn patience_of_part(&self, ino: InodeId, off: u64) -> Option<Duration> {
-        let (least, shown, most) = self.view.sizes(ino)?;
-        let may_follow = off != shown && off >= least.saturating_add(PART_BYTES_MIN);
+        let (is_first, most) = self.files.with(ino, |file| {
+            let most =
+                if file.is_shared() { file.bounds().1 } else { file.sizes.into_iter().max()? };
+            Some((file.sizes.contains(&off), most))
+        })??;
+        let may_follow = !is_first && off >= PART_BYTES_MIN;
         if off > most { Some(BEGUN_WITHIN) } else { may_follow.then_some(PERHAPS_BEGUN_WITHIN) }
     }
 

@@ -4,6 +4,7 @@
 use super::{Call, Frontend};
 use crate::client::Handle;
 use crate::errno::Errno;
+use crate::ids::InodeId;
 use libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE};
 
 /// The kernel copies fewer bytes than these by itself. A clone waits for the masters, and the write of a small file
@@ -78,16 +79,25 @@ impl Frontend {
     async fn drop_if_unknown<T>(&self, call: Call, outcome: Result<T, Errno>) -> Result<T, Errno> {
         if outcome.as_ref().is_err_and(|errno| !matches!(*errno, Errno::EXDEV | Errno::EOPNOTSUPP))
         {
-            self.pages.drop_all(call.ino).await;
+            self.files.drop_all(call.ino).await;
         }
         outcome
     }
 
     /// Must be called before the kernel learns that the file has at least `size` bytes now.
     async fn reaches(&self, call: Call, size: u64) {
-        self.drop_old_bytes(call.ino, size).await;
-        self.view.moves_tail(call.ino, size);
-        self.view.extends(call.ino, size, || false);
-        self.pages.upset(call.ino, call.caller.thread).await;
+        self.drop_uncovered(call.ino, size).await;
+        self.files.with(call.ino, |file| file.extends(size));
+    }
+
+    /// Drops a tail that would show wrong bytes once this mount has given the file `size` bytes without a write.
+    pub(super) async fn drop_uncovered(&self, ino: InodeId, size: u64) {
+        let wrong = self.files.with(ino, |file| {
+            let is_outdated = file.is_outdated(&self.files.present(ino));
+            file.tail_below(size).filter(|tail| tail.has_old_bytes || is_outdated)
+        });
+        if let Some(tail) = wrong.flatten() {
+            self.files.drop_beside(ino, tail.end..u64::MAX).await;
+        }
     }
 }

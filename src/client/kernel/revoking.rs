@@ -10,7 +10,6 @@
 //! has. A name that was dropped stays so, but an expired one would be renewed: so names expire only when the
 //! kernel has applied them ([`super::unapplied`]).
 
-use super::open_pages::OpenPages;
 use super::promises::{Name, Promise, Promises};
 use super::unapplied::Unapplied;
 use super::{KernelCache, NameChange};
@@ -38,7 +37,6 @@ pub(super) struct Revoker {
     /// Whether the kernel can expire a name without detaching what is mounted below it.
     pub can_expire: AtomicBool,
     cache: Arc<dyn KernelCache>,
-    pages: Arc<OpenPages>,
     /// Requests under way for which the kernel has locked a directory.
     locks: Mutex<Vec<DirLock>>,
     /// Inodes that the kernel may reach by a name that is gone, each with its number of [`Doubt`]s and the end of the last.
@@ -163,10 +161,10 @@ impl Plan {
 }
 
 impl Revoker {
-    pub fn new(cache: Arc<dyn KernelCache>, pages: Arc<OpenPages>) -> Revoker {
+    pub fn new(cache: Arc<dyn KernelCache>) -> Revoker {
         let (promises, locks, doubtful) = Default::default();
         let (can_expire, doubts, unapplied) = Default::default();
-        Revoker { promises, unapplied, can_expire, cache, pages, locks, doubtful, doubts }
+        Revoker { promises, unapplied, can_expire, cache, locks, doubtful, doubts }
     }
 
     /// The promises, all in their maps.
@@ -233,15 +231,15 @@ impl Revoker {
         let Plan { number, attrs, dirs } = plan;
         let me = self.clone();
         // A thread that serves the kernel must not spend long here.
-        let drops = |ino: &InodeId| self.pages.try_drop_attributes(*ino);
-        if dirs.is_empty() && attrs.len() <= 64 && attrs.iter().all(drops) {
+        if dirs.is_empty() && attrs.len() <= 64 {
+            self.drop_attributes(&attrs);
             self.forget(number, &attrs, []);
             return None;
         }
         Some(
             async move {
                 for some in attrs.chunks(256) {
-                    me.drop_attributes(some).await;
+                    me.drop_attributes(some);
                     tokio::task::yield_now().await;
                 }
                 for (dir, work) in dirs {
@@ -253,15 +251,8 @@ impl Revoker {
         )
     }
 
-    async fn drop_attributes(&self, inodes: &[InodeId]) {
-        let mut left = inodes.to_vec();
-        loop {
-            left.retain(|ino| !self.pages.try_drop_attributes(*ino));
-            if left.is_empty() {
-                return;
-            }
-            tokio::time::sleep(CHECKED_EVERY).await;
-        }
+    fn drop_attributes(&self, inodes: &[InodeId]) {
+        inodes.iter().for_each(|ino| self.cache.drop_attributes(*ino));
     }
 
     /// Forgets the promises that the revocation with this number has taken back, unless they were made again.
@@ -304,7 +295,7 @@ impl Revoker {
                 tokio::time::sleep(CHECKED_EVERY).await;
             }
             me.cache.drop_names(dir, names.clone()).await;
-            me.drop_attributes(&added).await;
+            me.drop_attributes(&added);
             me.forget(number, &[], names.into_iter().map(|(name, _)| (dir, name)));
         });
         let until = now() + LOCK_WAIT_MAX;
@@ -316,8 +307,8 @@ impl Revoker {
             }
             crate::mark!("notice acknowledged while a directory is locked");
             let doubt = Doubt::new(self, named);
-            self.drop_attributes(&young).await;
-            self.drop_attributes(&doubt.1).await;
+            self.drop_attributes(&young);
+            self.drop_attributes(&doubt.1);
             seam::spawn(async move {
                 let _ = task.await;
                 drop(doubt);

@@ -1,7 +1,6 @@
 //! Attributes of single inodes, and the space of the whole cluster.
 
 use crate::client::Client;
-use crate::client::cache::inode::Inode;
 use crate::client::operations::setattr_op;
 use crate::client::types::SetAttr;
 use crate::errno::Errno;
@@ -30,16 +29,6 @@ impl Client {
     /// The cached attributes of the inode, however old they are, including this mount's uncommitted writes.
     pub fn known_attr(&self, ino: InodeId) -> Option<Attr> {
         self.cache.table.get(ino)?.lock().view()
-    }
-
-    /// Whether this mount made every change of the file since its change counter was `change`; `false` if that is not
-    /// known.
-    pub(in crate::client) fn is_own_since(&self, ino: InodeId, change: u64) -> bool {
-        let inode = self.cache.table.get(ino);
-        let is_own = |inode: &Inode| {
-            inode.lock().file.as_ref().is_some_and(|file| file.extents.is_own_since(change))
-        };
-        inode.is_some_and(|inode| is_own(&inode))
     }
 
     /// How long the cached attributes of `ino` stay valid, and with `parent` also the cached names of that directory.

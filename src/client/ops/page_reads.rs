@@ -69,11 +69,10 @@ impl Client {
     }
 }
 
-/// `InodeState::plan_old` for an open file. A file opened with `O_APPEND` or `O_DIRECT` bypasses the page cache, so the
-/// kernel fills no short answer with zeros, and no old bytes are needed.
+/// `InodeState::plan_old` for an open file.
 fn plan_old(open: &OpenFile, read: PageRead) -> Option<Vec<Part>> {
-    let direct = open.bypasses_pages();
-    if direct || !open.readable() { None } else { open.inode.lock().plan_old(read) }
+    let shows_old = crate::guard!(SHORT_READ_DURING_TRUNCATE, open.readable());
+    if shows_old { open.inode.lock().plan_old(read) } else { None }
 }
 
 /// Whether the answer can go to the kernel: it has all bytes that were asked for, or the file ends there. If the file

@@ -89,6 +89,26 @@ impl Client {
         if keep_size { Ok(()) } else { self.grow(inode, end).await }
     }
 
+    /// ftruncate(2) that never cuts the file. With `kill_priv` it clears setuid and setgid.
+    pub(in crate::client) async fn extend(
+        &self,
+        handle: Handle,
+        size: u64,
+        kill_priv: bool,
+    ) -> Result<Attr, Errno> {
+        let inode = &self.handles.get(handle)?.inode;
+        self.session.for_writing().await?;
+        if kill_priv {
+            self.kill_priv(handle);
+        }
+        self.grow(inode, size).await?;
+        let mut state = inode.lock();
+        if size == 0 {
+            state.file().failures.take_lost();
+        }
+        state.view().ok_or(Errno::EIO)
+    }
+
     /// Makes a file longer by a commit without extents: setting the size would truncate a file that another mount has
     /// made longer meanwhile.
     async fn grow(&self, inode: &Arc<Inode>, size: u64) -> Result<(), Errno> {

@@ -2,9 +2,11 @@
 
 mod disk;
 mod file;
+mod fuse;
 mod host;
 
 pub use disk::RealDisk;
+pub use fuse::raise_fuse_size;
 pub use host::{interfaces, is_own_user, tcp_peer_user};
 
 use super::clock::ClockSource;

@@ -3,6 +3,7 @@
 
 mod at_once;
 mod calls;
+mod known;
 mod mapping;
 mod program;
 mod queues;

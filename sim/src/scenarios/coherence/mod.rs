@@ -4,6 +4,7 @@ mod append_turns;
 mod appends;
 mod attribute_age;
 pub mod conformance;
+mod descriptors;
 mod exact_caches;
 mod holder_cut_off;
 mod leases;
@@ -38,6 +39,7 @@ pub(super) static SUBJECT: Subject = Subject {
         locks::closes::SCENARIO,
         leases::SCENARIO,
         holder_cut_off::SCENARIO,
+        descriptors::SCENARIO,
         exact_caches::SCENARIO,
         share_races::SCENARIO,
         share_races::EMPTIED_LOG,

@@ -57,8 +57,14 @@ pub(super) const ALL: &[Planted] = planted! {
         "a flock still refuses other mounts after close(2) has returned";
     LATE_RELEASE_REFUSES_OTHERS in [flock_after_close 6]:
         "a flock refuses other mounts if its mount has heard only of the FLUSH of the last close";
-    READ_TEARS_RECORD in [shared_log 300]:
-        "a read keeps the page locked that the rest of an appended record needs, and commits the first part";
+    RAISE_SHOWS_APPEND_AT_OLD_END in [shared_log 300]:
+        "the mount raises the kernel's size while an append through the pages may be on its way";
+    FAILED_WRITE_CUTS_FILE in [descriptors 12]:
+        "the kernel's truncation after a failed direct write cuts off another mount's bytes";
+    SEEK_MISSES_MAPPED_DATA in [descriptors 100]:
+        "a seek takes bytes that a mapping has filled for a hole";
+    MAPPED_FILE_HAS_NO_BLOCKS in [descriptors 100]:
+        "stat shows no blocks although a mapping has filled a hole";
     LOCK_GRANT_SENT_ONCE in [locks 20]:
         "a client is told only once that it has got a lock, and the answer may be lost";
     ENDED_SESSION_KEEPS_LEASES in [leases 20, namespace_model 20]:
@@ -177,8 +183,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a mapping keeps its old pages after the notice of another mount's write";
     PAGE_READ_USES_OLD_EXTENTS in [exact_caches 20]:
         "a mapping gets its pages from extents that another mount has replaced";
-    DROP_HIDES_NEW_SIZE in [share_races 8]:
-        "a drop or a write makes the kernel ignore the size that a read has asked for";
+    DROP_HIDES_NEW_SIZE in [descriptors 12]:
+        "the kernel keeps its old size of a file that another mount has extended";
     IGNORED_END_SHOWS_ZEROS in [share_races 8]:
         "a read beside another mount's truncation gets an end that the kernel ignores";
     SKIPPED_READ_KEEPS_OLD_BYTES in [share_races 8]:

@@ -13,11 +13,7 @@ impl Turns<'_> {
         let (way, at, len) = (step.way, step.at.offset(self.size(step.file)), step.len);
         let fds = self.begin(index, transfer::name(way, false), &format!("{len} at {at}"));
         let real = self.trace.result(transfer::read(&fds.real, way, at, len));
-        let found = self.compare_bytes(at, real, transfer::read(&fds.local, way, at, len))?;
-        if found > 0 && matches!(way, Way::Plain | Way::Positioned) {
-            self.learn(step.mount(), step.file, at + found);
-        }
-        Ok(())
+        self.compare_bytes(at, real, transfer::read(&fds.local, way, at, len)).map(drop)
     }
 
     pub fn write(&mut self, step: &Step) -> Verdict {
@@ -27,9 +23,6 @@ impl Turns<'_> {
         let write = |fd: &_| transfer::write(fd, way, at, bytes);
         if self.both(index, name, &format!("{len} at {at}"), write)?.is_some() {
             self.wrote(index);
-            if !self.appends(index, way) {
-                self.learn(step.mount(), step.file, at + len);
-            }
         }
         Ok(())
     }
@@ -75,7 +68,6 @@ impl Turns<'_> {
         let index = self.pick(step, Some(libc::O_WRONLY))?;
         let size = step.at.offset(self.size(step.file)) as u64;
         self.both(index, "ftruncate", &size.to_string(), |fd| rustix::fs::ftruncate(fd, size))?;
-        self.resized(step.mount(), step.file);
         Ok(())
     }
 

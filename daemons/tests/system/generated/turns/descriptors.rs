@@ -43,9 +43,6 @@ impl Turns<'_> {
         self.trace.say(&format!("{}: fd{number} = open({name}, {text})", MOUNTS[mount]));
         let real = self.trace.must(calls::open(&self.dirs.mounts[mount].join(name), flags))?;
         let fds = Twins { real, local: calls::open(&local, flags & LOCAL).unwrap() };
-        if flags & libc::O_TRUNC != 0 {
-            self.resized(mount, file);
-        }
         let (has_written, has_stored, lock) = (false, false, None);
         let open = Descriptor { number, mount, file, flags, fds, has_written, has_stored, lock };
         self.descriptors.push(open);
@@ -73,9 +70,7 @@ impl Turns<'_> {
     }
 
     pub fn stat(&mut self, index: usize) -> Verdict {
-        let size = self.both(index, "fstat", "", calls::size)?.unwrap_or_default();
-        self.learn(self.descriptors[index].mount, self.descriptors[index].file, size);
-        Ok(())
+        self.both(index, "fstat", "", calls::size).map(drop)
     }
 
     pub fn sync(&mut self, index: usize, only_data: bool) -> Verdict {
@@ -89,12 +84,10 @@ impl Turns<'_> {
     }
 
     pub fn lock(&mut self, index: usize, kind: Verb) -> Verdict {
-        let Descriptor { mount, file, .. } = self.descriptors[index];
-        self.unlock(file)?;
+        self.unlock(self.descriptors[index].file)?;
         self.trace
             .must(calls::lock(&self.begin(index, "lock", &format!("{kind:?}")).real, kind))?;
         self.descriptors[index].lock = Some(kind);
-        self.learn(mount, file, self.size(file));
         Ok(())
     }
 

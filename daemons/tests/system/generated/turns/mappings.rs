@@ -44,7 +44,7 @@ impl Turns<'_> {
             (None, Verb::Load) => self.map(step, libc::O_RDONLY)?,
             (None, _) => return Ok(()),
         };
-        let size = self.learned[step.mount()][step.file];
+        let size = self.size(step.file);
         let at = step.at.offset(size) % size.max(1);
         match step.verb {
             Verb::Load => self.load(index, at, step.len),
@@ -55,8 +55,7 @@ impl Turns<'_> {
     }
 
     pub fn load(&self, index: usize, at: usize, len: usize) -> Verdict {
-        let Mapped { mount, file, .. } = self.mappings[index];
-        let len = len.min(self.learned[mount][file] - at);
+        let len = len.min(self.size(self.mappings[index].file) - at);
         if len > 0 {
             let maps = self.touch(index, "load", &format!(", {len} at {at}"));
             self.compare_bytes(at, maps.real.load(at, len), maps.local.load(at, len))?;

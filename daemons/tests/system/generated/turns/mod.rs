@@ -48,8 +48,6 @@ struct Turns<'a> {
     dirs: &'a Dirs,
     descriptors: Vec<Descriptor>,
     mappings: Vec<Mapped>,
-    /// For each mount and file, the size that the kernel has learned for certain. Mappings are touched only below it.
-    learned: [[usize; 2]; 2],
     /// Numbers the descriptors, mappings and writes.
     serial: usize,
 }
@@ -57,7 +55,7 @@ struct Turns<'a> {
 impl<'a> Turns<'a> {
     fn new(trace: &'a Trace, dirs: &'a Dirs) -> Turns<'a> {
         let (descriptors, mappings) = (Vec::new(), Vec::new());
-        Turns { trace, dirs, descriptors, mappings, learned: [[0; 2]; 2], serial: 0 }
+        Turns { trace, dirs, descriptors, mappings, serial: 0 }
     }
 
     fn run(&mut self, program: &Program) -> Verdict {
@@ -176,17 +174,6 @@ impl<'a> Turns<'a> {
 
     fn size(&self, file: usize) -> usize {
         self.dirs.local.join(FILES[file]).metadata().map_or(0, |local| local.len() as usize)
-    }
-
-    fn learn(&mut self, mount: usize, file: usize, size: usize) {
-        self.learned[mount][file] = self.learned[mount][file].max(size);
-    }
-
-    /// A mount has set the file's size.
-    fn resized(&mut self, mount: usize, file: usize) {
-        let size = self.size(file);
-        self.learned[mount][file] = size;
-        self.learned[1 - mount][file] = self.learned[1 - mount][file].min(size);
     }
 
     fn next_number(&mut self) -> usize {

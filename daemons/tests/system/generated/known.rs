@@ -1,0 +1,137 @@
+//! Programs of the generator's kind that are written out, because each has lost data or hung.
+
+use super::mapping::Mapping;
+use super::program::Way;
+use super::{calls, transfer};
+use crate::common::cluster::{Cluster, Mount, Options};
+use crate::common::forked::is_apart;
+use crate::common::{need_fuse, until};
+use libc::{O_APPEND, O_CREAT, O_DIRECT, O_DSYNC, O_RDONLY, O_RDWR, O_WRONLY};
+use rustix::fs::{SeekFrom, fstat, fsync, ftruncate};
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+const MIB: usize = 1 << 20;
+
+/// Runs a test in a process of its own, because the close in another test's child would write dirty pages back.
+fn on_two_mounts(name: &str, test: impl FnOnce(&Cluster, &Mount, &Mount)) {
+    if is_apart(&format!("generated::known::{name}")) {
+        need_fuse();
+        let cluster = Cluster::start("known", Options::new(1, 2));
+        test(&cluster, &cluster.mount("here"), &cluster.mount("there"));
+    }
+}
+
+fn open(mount: &Mount, name: &str, flags: i32) -> OwnedFd {
+    calls::open(&mount.path(name), flags | O_CREAT).unwrap()
+}
+
+fn synced(mount: &Mount, name: &str, bytes: &[u8]) {
+    let fd = open(mount, name, O_WRONLY);
+    assert_eq!(transfer::write(&fd, Way::Positioned, 0, bytes), Ok(bytes.len()));
+    fsync(&fd).unwrap();
+}
+
+#[test]
+fn a_failed_direct_write_cuts_nothing_off() {
+    on_two_mounts("a_failed_direct_write_cuts_nothing_off", |cluster, here, there| {
+        let (theirs, ours) = (vec![b'B'; MIB], vec![b'a'; MIB]);
+        cluster.admin("volume create /full");
+        cluster.admin("quota /full --bytes 2M");
+        for (name, flags) in [("full/refused", O_DIRECT | O_DSYNC), ("bad", O_DIRECT)] {
+            let fd = open(here, name, O_RDWR | flags);
+            synced(there, name, &theirs);
+            let written = match name {
+                "bad" => transfer::write_bad_buffer(&fd, Way::Aio, MIB, &ours, 0),
+                _ => transfer::write(&fd, Way::Aio, 4 * MIB, &ours.repeat(3)),
+            };
+            assert!(written.is_err(), "{name}: {written:?}");
+            assert!(transfer::content(&there.path(name)).unwrap().starts_with(&theirs), "{name}");
+            ftruncate(&fd, 0).unwrap();
+            assert_eq!(
+                there.path(name).metadata().unwrap().len(),
+                0,
+                "a program's truncation cuts"
+            );
+        }
+    });
+}
+
+#[test]
+fn a_truncation_beside_a_dirty_mapping_ends() {
+    static ROUNDS: AtomicU32 = AtomicU32::new(0);
+    const LAST: u32 = 150;
+    on_two_mounts("a_truncation_beside_a_dirty_mapping_ends", |_, here, _| {
+        synced(here, "file", &[b'a'; 4096]);
+        let (fd, reader) = (open(here, "file", O_RDWR), open(here, "file", O_RDONLY));
+        let reads = std::thread::spawn(move || {
+            while ROUNDS.load(Relaxed) < LAST {
+                calls::drop_cache(&reader).unwrap();
+                transfer::read(&reader, Way::Positioned, 0, 4096).unwrap();
+            }
+        });
+        let truncates = std::thread::spawn(move || {
+            // SAFETY: no reference into the mapping lives across a truncation, and its first byte stays in the file.
+            let mut map = unsafe { memmap2::MmapMut::map_mut(&fd) }.unwrap();
+            while ROUNDS.fetch_add(1, Relaxed) < LAST {
+                for size in [100, 4096] {
+                    map[0] = b'M';
+                    ftruncate(&fd, size).unwrap();
+                }
+                transfer::write(&fd, Way::Positioned, 100, &[b'y'; 3_000]).unwrap();
+            }
+        });
+        until("the truncations end", 120, || truncates.is_finished().then_some(()));
+        [truncates, reads].into_iter().for_each(|thread| thread.join().unwrap());
+    });
+}
+
+#[test]
+fn the_mapping_of_any_descriptor_shows_another_mount_s_write() {
+    on_two_mounts("the_mapping_of_any_descriptor_shows_another_mount_s_write", |_, here, there| {
+        for flags in [O_APPEND, O_DIRECT] {
+            synced(there, "file", b"old old");
+            let fd = open(here, "file", O_RDWR | flags);
+            let map = Mapping::new(&fd, O_RDWR, true).unwrap();
+            assert_eq!(map.load(0, 7).unwrap(), b"old old");
+            synced(there, "file", b"new");
+            map.store(6, b"!").and_then(|()| map.sync()).unwrap();
+            assert_eq!(transfer::content(&there.path("file")).unwrap(), b"new ol!", "{flags:#o}");
+        }
+    });
+}
+
+#[test]
+fn a_hole_that_a_mapping_has_filled_is_data() {
+    on_two_mounts("a_hole_that_a_mapping_has_filled_is_data", |_, here, _| {
+        for name in ["sought", "counted"] {
+            let fd = open(here, name, O_RDWR);
+            ftruncate(&fd, 2 * MIB as u64).unwrap();
+            let map = Mapping::new(&fd, O_RDWR, true).unwrap();
+            map.store(MIB, b"data").unwrap();
+            if name == "counted" {
+                assert!(fstat(&fd).unwrap().st_blocks > 0);
+            }
+            assert_eq!(calls::seek(&fd, SeekFrom::Data(0)), Ok(MIB), "{name}");
+        }
+    });
+}
+
+#[test]
+fn every_way_to_read_finds_another_mount_s_size() {
+    on_two_mounts("every_way_to_read_finds_another_mount_s_size", |_, here, there| {
+        let (direct, paged) = (open(here, "file", O_RDONLY | O_DIRECT), open(here, "file", O_RDWR));
+        let grown = |pages: usize| {
+            synced(there, "file", &vec![b'a'; pages * 4096]);
+            Ok(pages * 4096)
+        };
+        let found = |fd, way| transfer::read(fd, way, 0, MIB).map(|bytes| bytes.len());
+        assert_eq!(grown(1), found(&direct, Way::Aio));
+        assert_eq!(grown(2), found(&paged, Way::Sendfile));
+        let copy = open(here, "copy", O_WRONLY);
+        assert_eq!(grown(3), transfer::copy((&paged, 0), (&copy, 0), MIB));
+        ftruncate(open(there, "file", O_WRONLY), 2).unwrap();
+        transfer::write(&paged, Way::RwfAppend, 0, b"!").unwrap();
+        assert_eq!(transfer::content(&here.path("file")).unwrap(), b"aa!", "after a truncation");
+    });
+}

@@ -1,0 +1,28 @@
+//! A notification to the kernel's FUSE driver that no safe call can express.
+
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
+
+const FUSE_NOTIFY_STORE: u32 = 4;
+
+/// Makes the kernel take the file with the number `node` for at least `size` bytes long, which must be above 0.
+///
+/// FUSE_NOTIFY_STORE raises the size before it copies its bytes into the pages. Here that copy fails, so no page changes,
+/// and the caller need not know the last byte. The error is ENOENT if the kernel has not cached the inode.
+pub fn raise_fuse_size(device: BorrowedFd, node: u64, size: u64) -> io::Result<()> {
+    let pair = |first: u32, second: u32| [first.to_ne_bytes(), second.to_ne_bytes()].concat();
+    let word = |value: u64| value.to_ne_bytes().to_vec();
+    // `fuse_out_header` and `fuse_notify_store_out` have 40 bytes, and one byte of content follows.
+    let head =
+        [pair(41, FUSE_NOTIFY_STORE), word(0), word(node), word(size - 1), pair(1, 0)].concat();
+    let parts = [
+        libc::iovec { iov_base: head.as_ptr().cast_mut().cast(), iov_len: head.len() },
+        libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 1 },
+    ];
+    // SAFETY: the kernel only reads `parts` and `head`, and refuses the null pointer with EFAULT.
+    if unsafe { libc::writev(device.as_raw_fd(), parts.as_ptr(), 2) } >= 0 {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    if error.raw_os_error() == Some(libc::EFAULT) { Ok(()) } else { Err(error) }
+}
