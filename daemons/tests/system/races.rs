@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 /// So few names that calls collide. Each may be a file or a link.
 const NAMES: [&str; 10] = ["a", "b", "c", "d", "a/x", "a/y", "b/x", "b/y", "c/x", "d/y"];
 /// So many of the first names may also be directories. They are never moved to another directory: if another mount has
-/// moved a directory, the kernel itself returns ESTALE while its old and its new parent are in use.
+/// moved a directory that is in use here, the kernel itself may return ESTALE.
 const DIRECTORIES: usize = 4;
 /// Programs that use each mount at once.
 const PROGRAMS: u64 = 4;
@@ -205,6 +205,25 @@ fn programs_hear_only_errors_that_ext4_gives() {
         fs::create_dir(&tops[0]).unwrap();
         let strange = strange_errors(&tops, time);
         assert!(strange.is_empty(), "by {} mounts: {strange:#?}", tops.len());
+    }
+}
+
+/// The kernel cannot move its old name of a directory while a rename holds its locks.
+#[test]
+fn a_directory_that_another_mount_has_moved_can_be_moved_on() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("moved", Options::new(1, 2).limit("share_blocks_max", 0));
+    let mounts = [cluster.mount("a"), cluster.mount("b")];
+    for dir in ["0", "1", "2", "0/moved"] {
+        fs::create_dir(mounts[0].path(dir)).unwrap();
+    }
+    for turn in 0..4 {
+        // Without shares no notice drops the old name, and it only expires.
+        crate::common::pause(1_200);
+        let [from, to] =
+            [turn, turn + 1].map(|at| mounts[(turn + 1) % 2].path(&format!("{}/moved", at % 3)));
+        fs::rename(from, to).unwrap();
     }
 }
 

@@ -37,7 +37,9 @@ impl Frontend {
             return None;
         }
         let found = self.client.lookup_cached(call.ino, name)?;
-        if found.as_ref().is_ok_and(|attr| self.files.is_too_early(attr)) {
+        let must_wait =
+            |attr| self.files.is_too_early(attr) || self.old_name(call.ino, attr).is_some();
+        if found.as_ref().is_ok_and(must_wait) {
             return None;
         }
         Some(self.entry(call, (call.ino, name), found))
@@ -59,6 +61,9 @@ impl Frontend {
         } else {
             self.client.lookup(parent, name).await
         };
+        if let Some(attr) = found.as_ref().ok().filter(|_| !export::is_dots(name)) {
+            self.drop_old_name(parent, attr).await;
+        }
         self.files.make_way(found.as_mut().ok()).await;
         self.entry(call, (parent, name), found)
     }
@@ -257,6 +262,13 @@ impl Frontend {
         let renamed =
             self.client.rename_leaving(whiteout, (call.ino, &name), (new.0, &new.1), flags).await;
         if renamed.is_ok() {
+            let names = [(new.0, &new.1[..]), (call.ino, &name[..])];
+            for (inode, name) in
+                moved.iter().zip(names).take(1 + usize::from(flags & libc::RENAME_EXCHANGE != 0))
+            {
+                let dir = inode.as_ref().filter(|inode| self.view.name_of(inode.id).is_some());
+                dir.into_iter().for_each(|dir| self.view.calls(dir.id, name));
+            }
             self.carry_promises(&(call.ino, name), &new, flags & libc::RENAME_EXCHANGE != 0);
         }
         self.settle(call, renamed)
@@ -296,9 +308,8 @@ impl Frontend {
 
     /// Attributes that the kernel gets now; with `name` together with that name in a directory.
     pub(super) fn send(&self, call: Call, name: Option<(InodeId, &[u8])>, attr: Attr) -> Cacheable {
-        let ino = InodeId(attr.inode);
-        if name.is_some() {
-            self.names(ino);
+        if let Some(name) = name {
+            self.names_in(name, &attr);
         }
         self.view.shows(&attr, self.client.losses());
         let is_fleeting =

@@ -359,7 +359,12 @@ impl Files {
     /// [`Files::drop_pages`] for a request that may itself keep the drop from ending: a write has locked its last page,
     /// and a truncation holds back all write-backs. The drop then ends after the answer.
     pub async fn drop_beside(&self, ino: InodeId, bytes: Range<u64>) {
-        self.wait_for(self.dropping(ino, bytes), OWN_LOCK_WITHIN).await;
+        self.beside(self.dropping(ino, bytes)).await;
+    }
+
+    /// Makes a call to the kernel that may need a lock which the waiting request holds.
+    pub async fn beside(&self, call: BoxFuture<'static, ()>) {
+        self.wait_for(call, OWN_LOCK_WITHIN).await;
     }
 
     /// Drops the page where the file ended, if it has grown to `size` since.

@@ -150,7 +150,7 @@ impl Frontend {
             let ttl = lasting.map_or(Duration::ZERO, |attr| self.ttl_of(call, name, &attr));
             let full = add(entry, ttl);
             if let Some(attr) = entry.attr.filter(|_| !full) {
-                self.names(entry.inode);
+                self.names_in((call.ino, &entry.name), &attr);
                 self.view.shows(&attr, self.client.losses());
             }
             full

@@ -15,6 +15,7 @@ mod files;
 mod hazards;
 mod listing;
 mod locks;
+mod moved;
 mod opening;
 mod parts;
 mod promises;
@@ -42,6 +43,7 @@ pub use writes::{WriteRequest, Writing};
 
 use crate::client::Client;
 use crate::ids::InodeId;
+use crate::pb::{Attr, FileKind};
 use bytes::Bytes;
 use cached_listings::Listings;
 use calls::Callers;
@@ -164,6 +166,14 @@ impl Frontend {
         self.files.with(ino, |file| file.share());
         self.files.drop_pages(ino, 0..u64::MAX).await;
         self.files.refresh(ino, false).await;
+    }
+
+    /// Records an answer that brings attributes with a name in a directory.
+    fn names_in(&self, name: (InodeId, &[u8]), attr: &Attr) {
+        self.names(InodeId(attr.inode));
+        if attr.kind() == FileKind::Directory && !export::is_dots(name.1) {
+            self.view.calls(InodeId(attr.inode), name);
+        }
     }
 
     /// Counts an answer that names an inode, for [`Frontend::forget`].

@@ -8,10 +8,12 @@
 //! open: an open that finds no record of the pages makes the kernel drop them.
 
 use super::file::{FileState, Present, Shown, Version};
+use super::promises::Name;
 use crate::client::Handle;
 use crate::ids::InodeId;
 use crate::pb::Attr;
 use crate::seam::{Mono, Mutex, MutexGuard, now};
+use bytes::Bytes;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
@@ -26,6 +28,8 @@ struct Known {
     named_at: Mono,
     /// Open descriptors, if this is a directory.
     directories: u32,
+    /// The one name that the kernel has of a directory.
+    name: Option<Box<Name>>,
     content: Content,
 }
 
@@ -189,6 +193,20 @@ impl KernelView {
     }
 
     // ---- directories ----
+
+    /// Records that the kernel gets this name of a directory.
+    pub fn calls(&self, ino: InodeId, (parent, name): (InodeId, &[u8])) {
+        if let Some(known) = self.shard(ino).records.get_mut(&ino)
+            && known.name.as_ref().is_none_or(|old| (old.0, &old.1[..]) != (parent, name))
+        {
+            known.name = Some(Box::new((parent, Bytes::copy_from_slice(name))));
+        }
+    }
+
+    /// The name that the kernel has of a directory.
+    pub fn name_of(&self, ino: InodeId) -> Option<Name> {
+        self.shard(ino).records.get(&ino)?.name.as_deref().cloned()
+    }
 
     /// Records that a directory is opened with a handle that uses the kernel's cached listing. Returns whether that has
     /// this version.
