@@ -430,7 +430,9 @@ impl Revoke for Files {
             });
             let files = self.clone();
             async move {
-                let _open = Until(&files, ino, |file: &mut FileState| file.notices -= 1);
+                let _open = Until(&files, ino, |file: &mut FileState| {
+                    file.notices = file.notices.saturating_sub(1);
+                });
                 files.confirm(ino, Duration::ZERO, SIZE_WITHIN).await;
                 files.refresh(ino, true).await;
             }
