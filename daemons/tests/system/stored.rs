@@ -3,7 +3,8 @@
 //! `data/VERSION.tar.*` has data directories of that version, with small log segments. [`has_all_files`] checks the
 //! files in them. Version 0.1.0 has a master (`m`) and a chunkserver (`c`). Version 0.2.0 (commit 7cbee66, rules 3) has
 //! three masters, of which the last was killed, two chunkservers, the export `home`, a mount that was admitted like it,
-//! and their credentials. These keys belong to no other cluster.
+//! and their credentials. Version 0.3.0 (commit 5362a23d, rules 14) has such a group too, and a volume with a quota, a snapshot,
+//! a trash, an ACL and a clone. These keys belong to no other cluster.
 
 use crate::common::cluster::{Mount, count, mounted};
 use crate::common::{
@@ -70,6 +71,43 @@ fn data_of_version_0_2_0_opens_whole() {
     std::thread::spawn(run).join().unwrap();
 }
 
+#[test]
+fn data_of_version_0_3_0_opens_whole() {
+    let _turn = turn();
+    need_fuse();
+    if Command::new("xz").arg("--version").output().is_err() {
+        return eprintln!("skipped: xz is not installed");
+    }
+    let run = || {
+        crate::released::own_network();
+        let temp = unpack("0.3.0.tar.xz");
+        let mut daemons = start_group(&temp);
+        let all = mount(&temp, "all", "127.0.0.1:9420");
+        let used = || admin(&temp, "quota /home")["bytes"].as_u64().unwrap();
+        // Each master also reads what this version has added to its files.
+        for (name, port) in &DAEMONS[..3] {
+            daemons.remove(0).stop();
+            daemons.push(start_daemon(&temp, name, *port));
+            fs::write(all.path(name), name).unwrap();
+            has_all_files(&all.dir);
+        }
+        for (name, byte) in [("file", b'n'), ("clone", b'o'), (".snapshots/before/file", b'o')] {
+            assert_eq!(fs::read(all.path("home").join(name)).unwrap(), [byte; 20_000], "{name}");
+        }
+        let file = all.path("home/file");
+        assert_eq!(xattr(&file, "system.posix_acl_access").len(), 44);
+        assert_eq!((xattr(&file, "user.old").len(), used()), (1000, 40_000));
+        rustix::fs::removexattr(&file, "user.old").unwrap();
+        rustix::fs::setxattr(&file, "user.new", b"ab", rustix::fs::XattrFlags::empty()).unwrap();
+        assert_eq!(used(), 40_010, "only the new attribute has ever counted");
+        let trash = fs::read_dir(all.path("home/.snapshots/trash")).unwrap();
+        let removed = trash.map(|entry| fs::read(entry.unwrap().path()).unwrap());
+        assert_eq!(Vec::from_iter(removed), [[b'r'; 20_000]]);
+        assert_eq!(count(&admin(&temp, "check")["violations"], |_| true), 0);
+    };
+    std::thread::spawn(run).join().unwrap();
+}
+
 fn unpack(archive: &str) -> TempDir {
     let temp = TempDir::new("stored");
     let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/data");
@@ -79,7 +117,7 @@ fn unpack(archive: &str) -> TempDir {
     temp
 }
 
-/// A program in the unpacked directory of version 0.2.0, with the administrator's credential.
+/// A program in the unpacked directory of a group, with the administrator's credential.
 fn command(temp: &TempDir, name: &str, words: &str) -> Command {
     let mut command = Command::new(program(name));
     command.current_dir(temp.path()).args(words.split(' '));
@@ -98,13 +136,18 @@ fn admin(temp: &TempDir, words: &str) -> serde_json::Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// Starts the daemons of version 0.2.0's directories, and waits until they serve and follow the newest rules.
+/// The directories of a stored group, with their ports.
+const DAEMONS: [(&str, u16); 5] =
+    [("m1", 9420), ("m2", 9430), ("m3", 9440), ("c1", 9451), ("c2", 9452)];
+
+fn start_daemon(temp: &TempDir, name: &str, port: u16) -> Daemon {
+    let program = if port < 9450 { "mooseng-master" } else { "mooseng-chunkserver" };
+    start(temp, name, program, &format!("--data {name} --listen 127.0.0.1:{port}"))
+}
+
+/// Starts the daemons of a stored group, and waits until they serve and follow the newest rules.
 fn start_group(temp: &TempDir) -> Vec<Daemon> {
-    let ports = [("m1", 9420), ("m2", 9430), ("m3", 9440), ("c1", 9451), ("c2", 9452)];
-    let daemons = ports.map(|(name, port)| {
-        let program = if port < 9450 { "mooseng-master" } else { "mooseng-chunkserver" };
-        start(temp, name, program, &format!("--data {name} --listen 127.0.0.1:{port}"))
-    });
+    let daemons = DAEMONS.map(|(name, port)| start_daemon(temp, name, port));
     let raised = format!("all masters know rules {}", mooseng::limits::RULES);
     until(&raised, 30, || daemons.iter().find(|daemon| daemon.log().contains(&raised)));
     until("the chunkservers serve", 30, || {
