@@ -42,6 +42,10 @@ fn text(what: &What) -> String {
             "left out, because the name exists again; to replace it, undo {}",
             shown(version)
         ),
+        What::Former { version } => format!(
+            "an earlier directory of this name is left out; to add its names, undo {}",
+            shown(version)
+        ),
         What::Foreign => "left out, because it was another user's".into(),
         What::Unseen => "left out, because you may not see what was removed there".into(),
         What::Mount => "left out, because it is another mount".into(),

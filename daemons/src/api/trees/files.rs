@@ -1,6 +1,7 @@
 //! Makes, overwrites and removes single names. copy_file_range(2) lets files share their bytes.
 
 use super::attributes::{self, Found, open_to_owner};
+use super::copy::UNFINISHED;
 use super::paths::{names, present, short};
 use rustix::fs::{CWD, FileType, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
@@ -40,7 +41,12 @@ pub(super) fn make((source, found): Found, target: &Path) -> io::Result<u64> {
             .map(|()| 0)?),
     };
     let made = filled.and_then(|bytes| attributes::copy((source, found), target).map(|()| bytes));
-    made.inspect_err(|_| drop(fs::remove_file(target)))
+    made.inspect_err(|_| {
+        // Under its own name the trash would keep the part as the file's last version.
+        let part = target.with_file_name(format!("{UNFINISHED}-{}-part", found.ino()));
+        let is_moved = fs::rename(target, &part).is_ok();
+        drop(fs::remove_file(if is_moved { &part } else { target }));
+    })
 }
 
 /// Gives a file the source's content in place, as `cp` does. It gets those attributes that the caller may set.

@@ -65,6 +65,11 @@ pub(crate) enum What {
         #[serde(serialize_with = "lossy")]
         version: PathBuf,
     },
+    /// Left out: an earlier directory of this name, which was removed too.
+    Former {
+        #[serde(serialize_with = "lossy")]
+        version: PathBuf,
+    },
     /// Left out: the file was another user's, in a directory with the sticky bit.
     Foreign,
     /// Left out: the caller may not see what was removed from this directory.

@@ -118,3 +118,26 @@ fn undo_names_what_it_leaves_out() {
         "old\n"
     );
 }
+
+#[test]
+fn an_earlier_directory_of_the_same_name_is_named() {
+    let desk = Desk::new("undo-twice");
+    let said =
+        desk.run("for f in one two; do mkdir w; echo 1 > w/$f; rm -r w; done; mooseng undo w");
+    let (_, rest) = said.split_once("to add its names, undo ").expect(&said);
+    desk.run(&format!(
+        "mooseng undo '{}'; test -f w/one -a -f w/two",
+        rest.lines().next().unwrap()
+    ));
+}
+
+#[test]
+fn a_failed_undo_leaves_no_version_in_the_trash() {
+    let desk = Desk::new("undo-failed");
+    desk.run("head -c 3M /dev/urandom > f; sync f");
+    desk.snapshot("s");
+    desk.run("rm f; head -c 3M /dev/zero > other; sync other");
+    desk.cluster.admin("quota / --bytes 4M");
+    assert_says(&desk.fails(ROOT, "mooseng undo f --to s"), &["quota"]);
+    desk.run("rm other; mooseng undo f; cmp f .snapshots/s/f");
+}

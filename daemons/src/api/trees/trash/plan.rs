@@ -26,6 +26,8 @@ pub(super) struct Removed {
     is_fleeting: bool,
     /// When the last name that is not fleeting was removed from its directory or from one around it, of those that are gone.
     emptied_ns: u64,
+    /// The directories that had this name before and were removed too, each with its time and its path for the user.
+    former: Vec<(u64, PathBuf)>,
     /// The directory of the trash that lists it.
     dir: Rc<Listing>,
 }
@@ -47,7 +49,15 @@ impl Removed {
         let (time_ns, is_dir) = (parsed.map_or(0, |it| it.time_ns), stat(entry)?.is_dir());
         let shown = directory_of(entry).to_owned();
         let dir = Rc::new(Listing { entered: Entered::plain(shown.clone()), shown });
-        Ok(Removed { time_ns, entry: entry.into(), is_dir, is_fleeting: false, emptied_ns: 0, dir })
+        Ok(Removed {
+            time_ns,
+            entry: entry.into(),
+            is_dir,
+            is_fleeting: false,
+            emptied_ns: 0,
+            former: Vec::new(),
+            dir,
+        })
     }
 
     fn text(&self) -> &OsStr {
@@ -113,6 +123,7 @@ fn list(dir: Listing) -> io::Result<Removals> {
                 is_dir,
                 is_fleeting,
                 emptied_ns: 0,
+                former: Vec::new(),
                 dir: dir.clone(),
             };
             keep_later(&mut all, OsStr::from_bytes(name).into(), removed);
@@ -121,10 +132,15 @@ fn list(dir: Listing) -> io::Result<Removals> {
     Ok(all)
 }
 
-fn keep_later(all: &mut Removals, name: OsString, removed: Removed) {
-    if all.get(&name).is_none_or(|other| other.time_ns < removed.time_ns) {
-        all.insert(name, removed);
+fn keep_later(all: &mut Removals, name: OsString, mut later: Removed) {
+    if let Some(mut earlier) = all.remove(&name) {
+        if later.time_ns < earlier.time_ns {
+            std::mem::swap(&mut later, &mut earlier);
+        }
+        later.former.append(&mut earlier.former);
+        later.former.extend(earlier.is_dir.then(|| (earlier.time_ns, earlier.shown())));
     }
+    all.insert(name, later);
 }
 
 /// A removal that may be taken back.
@@ -198,6 +214,15 @@ impl Plan {
         self.candidates.insert(candidate.removed.time_ns, candidate);
     }
 
+    /// Names the earlier directories of a path that were removed in the time of the mistake. Only the last one comes back.
+    fn note_former(&mut self, path: &Path, last: &Removed) {
+        for (time_ns, version) in &last.former {
+            if self.covers(*time_ns) {
+                self.report.note(path, What::Former { version: version.clone() });
+            }
+        }
+    }
+
     fn objection(&self, removed: &Removed, path: &Path, around: &Removals) -> Option<What> {
         (!self.asked.all && removed.is_routine(path, around)).then_some(What::Routine)
     }
@@ -251,6 +276,7 @@ impl Plan {
             }
         }
         if let Some(earlier) = earlier.filter(|it| self.covers(it.time_ns)) {
+            self.note_former(dir, &earlier);
             let (is, was) = (short(dir)?, short(&earlier.entry)?);
             if is_more_open((&is, &stat(&is)?), (&was, &stat(&was)?)).unwrap_or(false) {
                 self.report.note(dir, What::Opened);
@@ -323,6 +349,7 @@ impl Plan {
             if within.is_some() || !removed.is_fleeting {
                 self.begins_at(removed_ns);
             }
+            self.note_former(&path, &removed);
             match if removed.is_dir { removed.inside() } else { Ok(Removals::new()) } {
                 Ok(all) => {
                     let within = Some(Rc::from(removed.text()));
