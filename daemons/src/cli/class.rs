@@ -1,11 +1,11 @@
 //! `mooseng class`.
 
 use super::{Common, out};
-use crate::api::classes::{Class, Stored, parse_layout};
+use crate::api::classes::{Class, ClassOfPath, Stored, parse_layout};
 use crate::fail::Fail;
 use clap::Subcommand;
 use mooseng::pb;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 #[derive(Subcommand)]
 pub(super) enum ClassCommand {
@@ -101,29 +101,32 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
         }
         ClassCommand::Get { path } => {
             let found = common.locator().resolve(&path).await?.class().await?;
-            let mark = if found.inherited { " (the cluster's default)" } else { "" };
-            let (Class { name, data, parity, .. }, policy) =
-                (&found.class, policy_text(&found.class));
-            let mut text = format!("{}: {name} {data}+{parity}{mark}{policy}", path.display());
-            for way in &found.stored {
-                let (width, size) = ((way.data + way.parity) as usize, out::size(way.bytes));
-                let later = found.class.after.as_ref().map(|after| (after.data, after.parity));
-                let is_wanted =
-                    [Some((*data, *parity)), later].contains(&Some((way.data, way.parity)));
-                if !is_wanted || way.alive < width {
-                    let Stored { data, parity, alive, .. } = way;
-                    text += &format!(
-                        "\n  but {size} are stored as {data}+{parity}, on {alive} of {width} servers that answer"
-                    );
-                }
-            }
-            if found.waiting_bytes > 0 {
-                text += &format!("\n  {} wait for conversion", out::size(found.waiting_bytes));
-            }
-            out::result(common.json, &found, &text);
+            out::result(common.json, &found, &describe(&path, &found));
         }
     }
     Ok(())
+}
+
+/// The class of a path, and how its bytes are stored if that differs.
+fn describe(path: &Path, found: &ClassOfPath) -> String {
+    let mark = if found.inherited { " (the cluster's default)" } else { "" };
+    let (Class { name, data, parity, .. }, policy) = (&found.class, policy_text(&found.class));
+    let mut text = format!("{}: {name} {data}+{parity}{mark}{policy}", path.display());
+    for way in &found.stored {
+        let (width, size) = ((way.data + way.parity) as usize, out::size(way.bytes));
+        let later = found.class.after.as_ref().map(|after| (after.data, after.parity));
+        let is_wanted = [Some((*data, *parity)), later].contains(&Some((way.data, way.parity)));
+        if !is_wanted || way.alive < width {
+            let Stored { data, parity, alive, .. } = way;
+            text += &format!(
+                "\n  but {size} are stored as {data}+{parity}, on {alive} of {width} servers that answer"
+            );
+        }
+    }
+    if found.waiting_bytes > 0 {
+        text += &format!("\n  {} wait for conversion", out::size(found.waiting_bytes));
+    }
+    text
 }
 
 fn list(common: &Common, classes: &[Class]) {

@@ -394,7 +394,8 @@ impl Files {
             gaps.push(from..bytes.start - bytes.start % PAGE_BYTES);
             from = from.max(bytes.end.next_multiple_of(PAGE_BYTES));
         }
-        for gap in gaps.into_iter().chain([from..u64::MAX]).rev().filter(|gap| !gap.is_empty()) {
+        gaps.push(from..u64::MAX);
+        for gap in gaps.into_iter().rev().filter(|gap| !gap.is_empty()) {
             self.cache.drop_pages(ino, gap).await;
         }
         for (written, _) in passed.into_iter().filter(|(_, kind)| *kind == Wait::Write) {

@@ -4,7 +4,8 @@ use super::cluster::Cluster;
 use super::*;
 use crate::client::SetAttr;
 use crate::client::kernel::{
-    Call, Caller, Dropping, Frontend, KernelCache, NameChange, Request, WriteRequest,
+    Call, Caller, Dropping, Frontend, KernelCache, NameChange, Probing, ReadRequest, Request,
+    Route, WriteRequest,
 };
 use crate::limits::Limits;
 use crate::seam::Mutex;
@@ -22,7 +23,11 @@ impl KernelCache for Kernel {
         Box::pin(std::future::ready(()))
     }
 
-    fn store(&self, _: InodeId, _: u64, _: u8) -> Dropping {
+    fn probe_size(&self, _: InodeId, _: usize) -> Probing {
+        Box::pin(std::future::ready(None))
+    }
+
+    fn raise_size(&self, _: InodeId, _: u64) -> Dropping {
         Box::pin(std::future::ready(()))
     }
 
@@ -50,7 +55,11 @@ pub fn frontend(client: &Arc<Client>) -> Frontend {
 pub async fn read_page(frontend: &Frontend, ino: InodeId, content: &[u8]) -> (Call, Handle) {
     let call = frontend.begin(Caller { thread: 1, user: 0 }, Request::Other, ino);
     let file = frontend.open(call, libc::O_RDWR).await.unwrap();
-    let page = frontend.read(call, file.handle, 0, 4096).await.unwrap();
+    let read = ReadRequest { handle: file.handle, off: 0, len: 4096, for_pages: true };
+    let page = match frontend.read_cached(call, read) {
+        Some(page) => page,
+        None => frontend.read(call, read).await.unwrap(),
+    };
     assert_eq!(page.concat(), content);
     (call, file.handle)
 }
@@ -70,7 +79,10 @@ fn only_what_other_mounts_append_costs_the_page_with_the_old_end() {
         let (ino, ours) = create(&a, "f").await;
         write(&a, ours, 0, b"old").await.unwrap();
         let (call, handle) = read_page(&frontend, ino, b"old").await;
-        let request = WriteRequest { flags: libc::O_RDWR, from_cache: false, clears_setid: false };
+        // The open has dropped what the kernel may have had before.
+        kernel.0.lock().clear();
+        let request =
+            WriteRequest { flags: libc::O_RDWR, route: Route::Pages, clears_setid: false };
         let writes = frontend.begin(call.caller, Request::Write, ino);
         let writing = frontend.begin_write(writes, handle, request);
         let written = frontend.write_buffered(writing, 3, b" and new").expect("there is room");

@@ -258,7 +258,9 @@ fn pursue(shared: &Shared, need: &Need) -> Result<Option<Losses>, TableError> {
     Ok(None)
 }
 
-fn sample<T: Table<Key: Default>>(view: &View) -> Result<Vec<(T::Key, T::Row)>, TableError> {
+type Rows<T> = Vec<(<T as Table>::Key, <T as Table>::Row)>;
+
+fn sample<T: Table<Key: Default>>(view: &View) -> Result<Rows<T>, TableError> {
     view.range::<T>(&Default::default(), None).take(SAMPLE_ROWS).collect()
 }
 

@@ -90,6 +90,10 @@ const WAYS: [Way; 9] = {
 
 /// The call by which written bytes become visible to the other mount.
 #[derive(Clone, Copy, Debug, PartialEq)]
+#[expect(
+    clippy::enum_variant_names,
+    reason = "steps are chosen by name, and some verbs have the short ones"
+)]
 pub enum Handover {
     ByFsync,
     ByFdatasync,
