@@ -30,6 +30,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_build::configure()
         .bytes(["."])
         .btree_map(["."])
+        // Few queries have a viewer, and a request may have many queries.
+        .boxed(".mooseng.v1.Query.viewer")
         .file_descriptor_set_path(&path)
         .skip_protoc_run()
         .emit_rerun_if_changed(false)

@@ -68,15 +68,15 @@ pub fn run_with_trash(seed: u64, steps: u32, limits: Limits) -> usize {
             0..=9 if nth > steps / 3 => usage(&mut machine, Usage::Count(true)),
             10..=14 => usage(&mut machine, Usage::SumUp(true)),
             15 => _ = machine.history(Kind::Expire(draw.below(2000))),
-            16 | 17 => machine.discard(&mut draw),
-            18 => {
-                let names = machine.keys::<tables::Removals, _>(|time| *time);
-                let times = draw.pick(&names).into_iter().copied().chain([7]).collect();
-                usage(&mut machine, Usage::GiveUp(pb::GiveUpCmd { times }));
-            }
             _ => machine.check(),
         }
         most = most.max(machine.keys::<tables::Removals, _>(|time| *time).len());
+    }
+    for _ in 0..2 {
+        machine.discard(&mut draw);
+        let names = machine.keys::<tables::Removals, _>(|time| *time);
+        let times = draw.pick(&names).into_iter().copied().chain([7]).collect();
+        usage(&mut machine, Usage::GiveUp(pb::GiveUpCmd { times }));
     }
     machine.history(Kind::EmptyTrash(true));
     while machine.history(Kind::Expire(0)) > 0 {}

@@ -67,7 +67,11 @@ impl Judge {
         let top = query.viewer.as_ref().map_or(0, |viewer| viewer.top);
         let mapped = grant.user(query.by_root);
         let mapped = mapped.map(|user| Viewer { uid: user.uid, groups: vec![user.gid], top });
-        Judge { viewer: mapped.or(query.viewer.clone()), entered: None, export: grant.volume }
+        Judge {
+            viewer: mapped.or(query.viewer.as_deref().cloned()),
+            entered: None,
+            export: grant.volume,
+        }
     }
 
     /// Whether the user could reach a name of the directory `dir` whose path had these closed directories.

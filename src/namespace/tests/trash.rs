@@ -44,7 +44,8 @@ impl Rig {
 
     /// The names that a user finds in the trash of a directory, after entering that of `top`.
     fn seen(&self, (uid, gid): (u32, u32), top: u64, dir: u64) -> Vec<String> {
-        let ask = |query: Query, viewer| {
+        let ask = |query: Query, viewer: Option<pb::Viewer>| {
+            let viewer = viewer.map(Box::new);
             let query = pb::Query { snapshot: Some(trash::SNAPSHOT), viewer, ..query.into() };
             query_past(&pb::Grant::default(), self.ns.db(), &query).unwrap()
         };

@@ -42,7 +42,8 @@ fn every_call_makes_a_real_entry_in_place_of_the_virtual_one() {
     .flat_map(|(make, kind)| [0, ANN].map(|uid| (uid, make, kind)))
     .enumerate()
     {
-        let before = "echo old > kept; cp kept gone; rm gone; cat .snapshots/trash/*; ls -A";
+        let before =
+            "echo old > kept; cp kept gone; sync gone; rm gone; cat .snapshots/trash/*; ls -A";
         let line = format!("mkdir {nth}; cd {nth}; {before}; {make}; ls -A | grep snap");
         assert_eq!(said(&here, uid, &line), "old\nkept\n.snapshots\n", "{uid}: {make}");
         let after = format!("cd {nth}; stat -c '%F %u' .snapshots; cat .mooseng-snapshots/trash/*");

@@ -40,12 +40,12 @@ fn a_volume_takes_no_more_than_its_quota() {
     }
     assert_eq!(
         run(
-            "head -c 30M /dev/zero > outside; dd if=/dev/zero of=home/ann/f bs=1M count=19 conv=notrunc,fsync status=none"
+            ": > home/g; head -c 30M /dev/zero > outside; dd if=/dev/zero of=home/ann/f bs=1M count=19 conv=notrunc,fsync status=none"
         ),
         ""
     );
     let problems = cluster.status()["problems"].to_string();
-    assert!(problems.contains("volume /home has used 100% of its quota of bytes"), "{problems}");
+    assert!(problems.contains("volume /home has used 95% of its quota of bytes"), "{problems}");
     assert_eq!(run("rm home/ann/f; head -c 20M /dev/zero > home/g"), "");
     assert!(run("$M undo home/ann/f").contains("Disk quota exceeded"));
     assert!(run("rm home/g; $M undo home/ann/f; ls -A home/ann").ends_with("is back\nf\ng\n"));
