@@ -233,9 +233,13 @@ impl KernelCache for Cache {
         if let Some(inode) = &inode {
             inode.state().changed(self.next_version(), Group::Rights);
         }
+        let kernel = self.kernel.get().and_then(Weak::upgrade);
         Box::pin(async move {
             if let Some(inode) = inode {
                 inode.drop_pages(bytes.start / PAGE, (bytes.end - 1) / PAGE).await;
+            }
+            if let Some(kernel) = kernel.filter(|it| it.drops_late.load(Ordering::Relaxed)) {
+                kernel.dawdle().await;
             }
         })
     }

@@ -5,7 +5,7 @@ use super::inode::PAGE;
 use super::{Fd, Kernel, O_RDONLY, O_WRONLY, Process};
 use bytes::Bytes;
 use mooseng::client::Handle;
-use mooseng::client::kernel::Route;
+use mooseng::client::kernel::{Opened, Route};
 use mooseng::errno::Errno;
 use mooseng::ids::InodeId;
 use std::sync::{Arc, Weak};
@@ -26,7 +26,10 @@ impl Process {
     /// Reads one byte through a mapping of the file.
     pub async fn load(&self, fd: Fd, off: u64) -> Result<u8, Errno> {
         let file = self.file(fd)?;
-        let (handle, page) = (file.opened(O_WRONLY)?.handle, off / PAGE);
+        let (Opened { handle, direct, .. }, page) = (file.opened(O_WRONLY)?, off / PAGE);
+        if direct && self.kernel.is_old {
+            return Err(Errno::new(libc::ENODEV));
+        }
         Ok(self.kernel.page(file, handle, self.thread, (page, page)).await?[(off % PAGE) as usize])
     }
 

@@ -46,7 +46,7 @@ use mooseng::client::kernel::Frontend;
 use mooseng::pb::Attr;
 use mooseng::seam::Mutex;
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -93,6 +93,8 @@ pub struct Kernel {
     watch: OnceLock<Watch>,
     /// How long after a FLUSH the mount gets the RELEASE, milliseconds.
     pub release_late_ms: AtomicU64,
+    /// The mount's thread that has dropped pages sometimes runs late too.
+    pub drops_late: AtomicBool,
 }
 
 impl Kernel {
@@ -120,6 +122,7 @@ impl Kernel {
             calls: AtomicU64::new(0),
             watch: OnceLock::new(),
             release_late_ms: AtomicU64::new(0),
+            drops_late: AtomicBool::new(false),
         });
         kernel.cache.kernel.get_or_init(|| Arc::downgrade(&kernel));
         kernel

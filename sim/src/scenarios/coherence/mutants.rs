@@ -61,7 +61,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "the mount raises the kernel's size while an append through the pages may be on its way";
     FAILED_WRITE_CUTS_FILE in [descriptors 12]:
         "the kernel's truncation after a failed direct write cuts off another mount's bytes";
-    SEEK_MISSES_MAPPED_DATA in [descriptors 100]:
+    SEEK_MISSES_MAPPED_DATA in [descriptors 300]:
         "a seek takes bytes that a mapping has filled for a hole";
     MAPPED_FILE_HAS_NO_BLOCKS in [descriptors 100]:
         "stat shows no blocks although a mapping has filled a hole";
@@ -121,8 +121,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "after a seek in a listing the masters are asked for names that are cached";
     ABSENT_XATTR_NOT_CACHED in [programs 6]:
         "a mount does not cache that a file lacks an extended attribute";
-    WRITE_LEAVES_STALE_PAGES in [programs 12]:
-        "writes bypass the pages of a kernel that then keeps the outdated ones";
+    WRITE_LEAVES_STALE_PAGES in [descriptors 20]:
+        "readable descriptors bypass the pages of an old kernel, which then refuses to map them";
     ANY_FORGET_ENDS_INODE in [programs 12]:
         "a mount takes each FORGET for the end of the kernel's inode";
     GROWN_FILE_KEEPS_LAST_PAGE in [share_races 8]:
@@ -181,11 +181,11 @@ pub(super) const ALL: &[Planted] = planted! {
         "a mount forgets that the kernel has cached a name that it has renamed";
     NOTICE_LEAVES_PAGES in [share_races 8]:
         "a mapping keeps its old pages after the notice of another mount's write";
-    PAGE_READ_USES_OLD_EXTENTS in [exact_caches 20]:
+    PAGE_READ_USES_OLD_EXTENTS in [share_races 8]:
         "a mapping gets its pages from extents that another mount has replaced";
     DROP_HIDES_NEW_SIZE in [descriptors 12]:
         "the kernel keeps its old size of a file that another mount has extended";
-    IGNORED_END_SHOWS_ZEROS in [share_races 8]:
+    IGNORED_END_SHOWS_ZEROS in [emptied_log 8, exact_caches 20]:
         "a read beside another mount's truncation gets an end that the kernel ignores";
     SKIPPED_READ_KEEPS_OLD_BYTES in [share_races 8]:
         "a read that a drop has left out fills its pages with bytes from before the change";
@@ -197,8 +197,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "an append raises the kernel's size over the zeros of a read that it has waited for";
     REREAD_PAGE_MISSES_WRITE in [share_races 8]:
         "a page keeps what was read into it between a drop and the arrival of a write";
-    UNSHARED_WRITE_STAYS_IN_PAGES in [share_races 8]:
-        "the kernel keeps written pages of a file whose next change brings no notice";
     LATE_ENTRIES_STAY_LISTED in [share_races 8]:
         "the kernel keeps entries that it has added to a listing after its drop";
     OLD_LISTING_KEPT in [share_races 8]:

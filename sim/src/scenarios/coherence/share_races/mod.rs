@@ -71,10 +71,12 @@ async fn plays(machine: Machine, turns: Arc<Barrier>, empties_log: bool) -> Arc<
     let mount = Mount { p, q, is_old: kernel.is_old(), world, rng, story: "" };
     let mut stage = Stage { is_a: machine.context.name == A, turns, mount };
     if empties_log {
+        kernel.drops_late.store(true, std::sync::atomic::Ordering::Relaxed);
         Box::pin(pages::emptied_beside_appends(&mut stage)).await;
     } else {
         Box::pin(pages::play(&mut stage)).await;
         Box::pin(names::play(&mut stage, &machine)).await;
+        Box::pin(pages::written_before_watch(&mut stage)).await;
     }
     client
 }

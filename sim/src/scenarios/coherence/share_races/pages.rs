@@ -191,3 +191,19 @@ async fn back_before_watch(s: &mut Stage) {
     s.a(async |a| a.syncs(p, 0, &[2]).await).await;
     s.b(async |b| b.sees(byte(b, q, 0).await, Some(2))).await;
 }
+
+/// The same, but B fills the page by a write. No notice would end that page.
+pub(super) async fn written_before_watch(s: &mut Stage) {
+    let (p, q) = s.begin_with_file("written before its Watch", PAGE as usize).await;
+    for turn in 1..=3 {
+        s.a(async |a| {
+            silence(&a.world, B);
+            pause(a.rng.range(2_600, 4_000)).await;
+            a.world.no_holes();
+        })
+        .await;
+        s.b(async |b| b.syncs(p, 0, &[9; PAGE as usize]).await).await;
+        s.a(async |a| a.syncs(p, 0, &[turn]).await).await;
+        s.b(async |b| b.sees(byte(b, q, 0).await, Some(turn))).await;
+    }
+}
