@@ -41,6 +41,7 @@ const REGRESSIONS: &[(&str, &str, u64)] = &[
     ("an_append_on_its_way_keeps_the_old_end_hidden", "shared_log", 199_807_980),
     ("a_reader_finds_no_record_at_the_old_end", "shared_log", 199_808_975),
     ("a_read_beside_a_longer_overwrite_may_end_at_the_old_size", "leases", 33),
+    ("what_a_program_finds_after_enospc_may_be_unwritten", "leases", 40),
     ("a_read_that_hangs_may_lose_a_file_that_was_not_pinned", "exact_caches", 21),
     ("the_disk_to_drain_is_chosen_when_a_new_leader_knows_it", "drained_disk", 356_218_607),
     ("a_restored_file_is_read_when_the_servers_have_reported", "restored", 2005),

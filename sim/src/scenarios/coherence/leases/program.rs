@@ -417,10 +417,15 @@ impl Program {
     /// the mount was killed and restarted.
     pub async fn finds_rest(&mut self, mount_lives: bool) -> End {
         loop {
+            let keeps_session = mount_lives && !self.has_lost_session();
             self.starts_anew().await;
             // The kernel may have cached names that are lost.
             tokio::time::sleep(SEEN_AFTER).await;
             while self.mount.shared.waits.lacks_space() {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            // The journal takes what it finds for durable, but after ENOSPC the mount may still hold it unwritten.
+            while keeps_session && self.mount.client.write_back_all().await.is_err() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             let before = self.journal.session();
