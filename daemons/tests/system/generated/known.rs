@@ -45,7 +45,9 @@ fn a_failed_direct_write_cuts_nothing_off() {
                 "bad" => transfer::write_bad_buffer(&fd, Way::Aio, MIB, &ours, 0),
                 _ => transfer::write(&fd, Way::Aio, 4 * MIB, &ours.repeat(3)),
             };
-            assert!(written.is_err(), "{name}: {written:?}");
+            // Linux 6.1 reports the part that has fitted into the quota, and not the error of the next one.
+            let is_short = name != "bad" && written == Ok(MIB);
+            assert!(written.is_err() || is_short, "{name}: {written:?}");
             assert!(transfer::content(&there.path(name)).unwrap().starts_with(&theirs), "{name}");
             ftruncate(&fd, 0).unwrap();
             assert_eq!(
