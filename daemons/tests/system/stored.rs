@@ -41,15 +41,7 @@ fn data_of_version_0_1_0_opens_whole() {
 
 #[test]
 fn data_of_version_0_2_0_opens_whole() {
-    let _turn = turn();
-    need_fuse();
-    if Command::new("xz").arg("--version").output().is_err() {
-        return eprintln!("skipped: xz is not installed");
-    }
-    // The stored group has fixed addresses.
-    let run = || {
-        crate::released::own_network();
-        let temp = unpack("0.2.0.tar.xz");
+    with_stored_group("0.2.0.tar.xz", |temp| {
         let _daemons = start_group(&temp);
         let all = mount(&temp, "all", "127.0.0.1:9420");
         has_all_files(&all.dir);
@@ -67,20 +59,12 @@ fn data_of_version_0_2_0_opens_whole() {
         admin(&temp, "export remove home");
         assert_eq!(count(&admin(&temp, "export list"), |_| true), 0);
         until("the copy's mount is refused", 10, || fs::read(mounts[1].path("file")).err());
-    };
-    std::thread::spawn(run).join().unwrap();
+    });
 }
 
 #[test]
 fn data_of_version_0_3_0_opens_whole() {
-    let _turn = turn();
-    need_fuse();
-    if Command::new("xz").arg("--version").output().is_err() {
-        return eprintln!("skipped: xz is not installed");
-    }
-    let run = || {
-        crate::released::own_network();
-        let temp = unpack("0.3.0.tar.xz");
+    with_stored_group("0.3.0.tar.xz", |temp| {
         let mut daemons = start_group(&temp);
         let all = mount(&temp, "all", "127.0.0.1:9420");
         let used = || admin(&temp, "quota /home")["bytes"].as_u64().unwrap();
@@ -104,6 +88,19 @@ fn data_of_version_0_3_0_opens_whole() {
         let removed = trash.map(|entry| fs::read(entry.unwrap().path()).unwrap());
         assert_eq!(Vec::from_iter(removed), [[b'r'; 20_000]]);
         assert_eq!(count(&admin(&temp, "check")["violations"], |_| true), 0);
+    });
+}
+
+/// Runs a test on an unpacked archive, in a network of its own, because a stored group has fixed addresses.
+fn with_stored_group(archive: &'static str, test: fn(TempDir)) {
+    let _turn = turn();
+    need_fuse();
+    if Command::new("xz").arg("--version").output().is_err() {
+        return eprintln!("skipped: xz is not installed");
+    }
+    let run = move || {
+        crate::released::own_network();
+        test(unpack(archive));
     };
     std::thread::spawn(run).join().unwrap();
 }
