@@ -26,8 +26,8 @@ pub(super) struct Removed {
     is_fleeting: bool,
     /// When the last name that is not fleeting was removed from its directory or from one around it, of those that are gone.
     emptied_ns: u64,
-    /// The directories that had this name before and were removed too, each with its time and its path for the user.
-    former: Vec<(u64, PathBuf)>,
+    /// The directories that had this name before and were removed too.
+    former: Vec<Removed>,
     /// The directory of the trash that lists it.
     dir: Rc<Listing>,
 }
@@ -77,6 +77,23 @@ impl Removed {
         let emptied_ns = listed.fold(self.emptied_ns, u64::max);
         all.values_mut().for_each(|it| it.emptied_ns = emptied_ns);
         Ok(all)
+    }
+
+    /// Whether this directory had a name, at any depth, that neither its successor `last` had nor `path` has now.
+    fn had_more_than(&self, last: &Removed, path: &Path) -> io::Result<bool> {
+        let mut left = vec![(self.clone(), Some(last.clone()), path.to_owned())];
+        while let Some((earlier, last, dir)) = left.pop() {
+            let later = last.filter(|it| it.is_dir).map(|it| it.inside()).transpose()?;
+            let mut later = later.unwrap_or_default();
+            for (name, removed) in earlier.inside()? {
+                let (last, path) = (later.remove(&name), dir.join(name));
+                if last.is_none() && present(&path)?.is_none() {
+                    return Ok(true);
+                }
+                left.extend(removed.is_dir.then_some((removed, last, path)));
+            }
+        }
+        Ok(false)
     }
 
     /// Whether a program has removed the name in its own work, so that it would not fit the files around it.
@@ -138,7 +155,7 @@ fn keep_later(all: &mut Removals, name: OsString, mut later: Removed) {
             std::mem::swap(&mut later, &mut earlier);
         }
         later.former.append(&mut earlier.former);
-        later.former.extend(earlier.is_dir.then(|| (earlier.time_ns, earlier.shown())));
+        later.former.extend(earlier.is_dir.then_some(earlier));
     }
     all.insert(name, later);
 }
@@ -214,11 +231,12 @@ impl Plan {
         self.candidates.insert(candidate.removed.time_ns, candidate);
     }
 
-    /// Names the earlier directories of a path that were removed in the time of the mistake. Only the last one comes back.
+    /// Names the earlier directories of a path that were removed in the time of the mistake and would add names. Only the last
+    /// one comes back.
     fn note_former(&mut self, path: &Path, last: &Removed) {
-        for (time_ns, version) in &last.former {
-            if self.covers(*time_ns) {
-                self.report.note(path, What::Former { version: version.clone() });
+        for earlier in &last.former {
+            if self.covers(earlier.time_ns) && earlier.had_more_than(last, path).unwrap_or(true) {
+                self.report.note(path, What::Former { version: earlier.shown() });
             }
         }
     }
