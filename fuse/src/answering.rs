@@ -30,6 +30,9 @@ pub(crate) trait Outcome: Send + 'static {
     }
 }
 
+/// The work for a request. Its future has some KiB, so it is boxed before anything wraps and thereby copies it.
+type Work<T> = Pin<Box<dyn Future<Output = Result<T, Errno>> + Send>>;
+
 /// A file or directory that the client has opened for the kernel.
 pub(crate) enum Opened {
     File(InodeId, Handle),
@@ -138,13 +141,47 @@ impl MooseFilesystem {
     pub(crate) fn spawn<R: Send + 'static, T: Outcome, F>(
         &self,
         call: Call,
-        (reply, send): (R, impl FnOnce(R, Result<T, Errno>) + Send + 'static),
+        reply: (R, impl FnOnce(R, Result<T, Errno>) + Send + 'static),
         work: impl FnOnce(Arc<Shared>) -> F,
     ) where
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
-        // The work's future has some KiB. In a box it is not copied again.
-        let mut work: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(work(self.shared.clone()));
+        self.run(call, reply, Box::pin(work(self.shared.clone())));
+    }
+
+    /// [`MooseFilesystem::spawn`] for a request that needs permissions. Those through an open file need none.
+    pub(crate) fn spawn_for<R: Send + 'static, T: Outcome, F>(
+        &self,
+        call: Call,
+        reply: (R, impl FnOnce(R, Result<T, Errno>) + Send + 'static),
+        work: impl FnOnce(Arc<Shared>) -> F,
+    ) where
+        F: Future<Output = Result<T, Errno>> + Send + 'static,
+    {
+        let work: Work<T> = Box::pin(work(self.shared.clone()));
+        self.run(call, reply, Box::pin(call.caller.runs(callers::groups, work)));
+    }
+
+    /// [`MooseFilesystem::spawn_for`] for a request that names the caller's group.
+    pub(crate) fn spawn_in_group<R: Send + 'static, T: Outcome, F>(
+        &self,
+        (call, gid): (Call, Option<u32>),
+        reply: (R, impl FnOnce(R, Result<T, Errno>) + Send + 'static),
+        work: impl FnOnce(Arc<Shared>) -> F,
+    ) where
+        F: Future<Output = Result<T, Errno>> + Send + 'static,
+    {
+        let work: Work<T> = Box::pin(work(self.shared.clone()));
+        let work = call.caller.runs(callers::groups, callers::in_group(gid, work));
+        self.run(call, reply, Box::pin(work));
+    }
+
+    fn run<R: Send + 'static, T: Outcome>(
+        &self,
+        call: Call,
+        (reply, send): (R, impl FnOnce(R, Result<T, Errno>) + Send + 'static),
+        mut work: Work<T>,
+    ) {
         if let Some(orphan) = self.shared.orphans.before(call) {
             let shared = self.shared.clone();
             work = Box::pin(async move {
@@ -178,18 +215,6 @@ impl MooseFilesystem {
         // With one type for all requests, tokio's code for tasks is compiled only once.
         let answer: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(answer);
         self.runtime.spawn(answer);
-    }
-
-    /// [`MooseFilesystem::spawn`] for a request that needs permissions. Those through an open file need none.
-    pub(crate) fn spawn_for<R: Send + 'static, T: Outcome, F>(
-        &self,
-        call: Call,
-        reply: (R, impl FnOnce(R, Result<T, Errno>) + Send + 'static),
-        work: impl FnOnce(Arc<Shared>) -> F,
-    ) where
-        F: Future<Output = Result<T, Errno>> + Send + 'static,
-    {
-        self.spawn(call, reply, move |shared| call.caller.runs(callers::groups, work(shared)));
     }
 }
 

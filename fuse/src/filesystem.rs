@@ -89,11 +89,9 @@ impl Filesystem for MooseFilesystem {
             self.inline();
             return entry(reply, outcome);
         }
-        let (name, gid) = (bytes(name), request.gid());
-        self.spawn_for(call, (reply, entry), move |shared| async move {
-            shared
-                .root
-                .shown(crate::callers::in_group(gid, shared.frontend.lookup(call, &name)).await)
+        let name = bytes(name);
+        self.spawn_in_group((call, request.gid()), (reply, entry), move |shared| async move {
+            shared.root.shown(shared.frontend.lookup(call, &name).await)
         });
     }
 

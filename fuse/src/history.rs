@@ -139,13 +139,15 @@ impl Shared {
             Some(new).filter(|_| !path.parent().is_some_and(|dir| dir.ends_with("..")))
         };
         let Some(new) = seam::blocking(new).await else { return Ok(dir) };
-        // The future of each change would be larger by that of a mkdir.
         Box::pin(self.frontend.make_real(dir, new)).await
     }
 
     /// The call, about the inode that [`Shared::changed`] gives for its own.
     pub(crate) async fn changing(&self, mut call: Call, gid: u32) -> Result<Call, Errno> {
-        call.ino = self.changed(call, gid, call.ino).await?;
+        if call.ino.is_past() {
+            // The future of each change would be larger by that of a mkdir.
+            call.ino = Box::pin(self.changed(call, gid, call.ino)).await?;
+        }
         Ok(call)
     }
 }

@@ -1,7 +1,7 @@
 //! Requests about extended attributes. The client has those of files; the mount itself answers those that
 //! [`xattrs`] names.
 
-use crate::callers::{CAP_FSETID, CAP_SYS_ADMIN, capable, groups, in_group};
+use crate::callers::{CAP_FSETID, CAP_SYS_ADMIN, capable, groups};
 use crate::filesystem::{MooseFilesystem, bytes};
 use crate::shared::{done, xattr};
 use bytes::Bytes;
@@ -45,25 +45,25 @@ impl MooseFilesystem {
             }
             Ok(Set::Acl) => {
                 let (name, value) = (bytes(name), Bytes::copy_from_slice(value));
-                return self.spawn_for(call, (reply, done), move |shared| async move {
-                    let call = shared.changing(call, group).await?;
-                    let keeps_setgid = |gid| {
-                        let all = groups(call.caller).unwrap_or_default();
-                        // On a directory the bit is no privilege, so it stays if the caller may be a member.
-                        let is_dir = shared
-                            .client
-                            .known_attr(call.ino)
-                            .is_some_and(|it| it.kind() == FileKind::Directory);
-                        all.contains(&gid)
-                            || (is_dir && all.contains(&UNSEEN_GROUPS))
-                            || capable(call.caller, CAP_FSETID)
-                    };
-                    in_group(
-                        Some(group),
-                        shared.frontend.set_acl(call, (&name, &value), keeps_setgid),
-                    )
-                    .await
-                });
+                return self.spawn_in_group(
+                    (call, Some(group)),
+                    (reply, done),
+                    move |shared| async move {
+                        let call = shared.changing(call, group).await?;
+                        let keeps_setgid = |gid| {
+                            let all = groups(call.caller).unwrap_or_default();
+                            // On a directory the bit is no privilege, so it stays if the caller may be a member.
+                            let is_dir = shared
+                                .client
+                                .known_attr(call.ino)
+                                .is_some_and(|it| it.kind() == FileKind::Directory);
+                            all.contains(&gid)
+                                || (is_dir && all.contains(&UNSEEN_GROUPS))
+                                || capable(call.caller, CAP_FSETID)
+                        };
+                        shared.frontend.set_acl(call, (&name, &value), keeps_setgid).await
+                    },
+                );
             }
             Ok(Set::Stored) => {}
             Err(error) => return done(reply, Err(error)),

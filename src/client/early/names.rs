@@ -145,6 +145,7 @@ impl Early {
         let place = self.session.submit_early(&lease, Op::Create(op), when.at_ns, changed)?;
         let subdirs = i32::from(attr.kind() == FileKind::Directory);
         names.change_names(&[(name, Some(Target::of(&attr)))], subdirs, place, when);
+        names.made_name(name);
         state.begin(attr, parent, &lease, when, valid);
         state.answered_early(place, true, when.now);
         state.ahead.made = place;

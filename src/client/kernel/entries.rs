@@ -48,12 +48,13 @@ impl Frontend {
     /// Finds a name in a directory.
     pub async fn lookup(&self, call: Call, name: &[u8]) -> Result<Cacheable, Errno> {
         let (parent, _locked) = (call.ino, self.revoker.lock(call.ino, false));
+        // The rare ways are boxed, because each request pays for the size of this future.
         let mut found = if export::is_dots(name) {
-            export::lookup(&self.client, parent, name).await
+            Box::pin(export::lookup(&self.client, parent, name)).await
         } else if call.attempt == Attempt::Second {
             // In the first attempt, cached names led this call to a removed file or directory. So the masters are
             // asked.
-            let lookup = self.client.lookup_now(parent, name);
+            let lookup = Box::pin(self.client.lookup_now(parent, name));
             match call.caller.thread {
                 0 => self.callers.unnumbered.look_up(lookup).await,
                 _ => lookup.await,

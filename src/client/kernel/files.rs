@@ -228,7 +228,12 @@ impl Files {
 
     /// Brings the kernel's pages and size up to what the client knows. With `must_drop` the pages go in any case.
     /// Returns the attributes that they fit.
-    pub async fn refresh(&self, ino: InodeId, must_drop: bool) -> Option<Attr> {
+    pub fn refresh(&self, ino: InodeId, must_drop: bool) -> BoxFuture<'_, Option<Attr>> {
+        // A lone mount never refreshes, and the futures of most requests would be larger by this one.
+        self.refresh_in_turn(ino, must_drop).boxed()
+    }
+
+    async fn refresh_in_turn(&self, ino: InodeId, must_drop: bool) -> Option<Attr> {
         self.until(ino, |file| !std::mem::replace(&mut file.is_refreshing, true)).await;
         let _turn = Until(self, ino, |file: &mut FileState| file.is_refreshing = false);
         let (now, attr) = (self.present(ino), self.client.known_attr(ino));

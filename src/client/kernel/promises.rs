@@ -134,7 +134,7 @@ impl Frontend {
         if dir.is_some_and(is_judged) || self.revoker.is_doubtful(ino) {
             return Duration::ZERO;
         }
-        if [ino].into_iter().chain(dir).any(|it| self.has_two_numbers(it)) {
+        if self.has_two_numbers([Some(ino), dir]) {
             return Duration::ZERO;
         }
         // Without expiry, names must run out by themselves. So must those that a squashed root may not look up: the

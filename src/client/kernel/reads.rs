@@ -29,6 +29,14 @@ impl ReadRequest {
     }
 }
 
+/// What held when a read for pages began.
+struct Start {
+    /// The file's size.
+    before: u64,
+    /// No probe for this read has failed.
+    may_lower: bool,
+}
+
 /// Why the kernel must not get the pages of a read.
 enum Refusal {
     /// The file has grown since the read.
@@ -50,7 +58,7 @@ impl Frontend {
             return self.client.read_cached(handle, off, len);
         }
         let pages = self.client.read_pages_cached(handle, off, len, call.caller.thread)?;
-        self.judge(call, read, &pages, (before, true)).ok()?;
+        self.judge(call, read, &pages, Start { before, may_lower: true }).ok()?;
         Some(self.send_pages(pages))
     }
 
@@ -71,7 +79,7 @@ impl Frontend {
             }
             let pages = self.client.read_pages(handle, off, len, call.caller.thread).await;
             let pages = pages.map_err(|error| self.failed(call, error))?;
-            match self.judge(call, read, &pages, (before, may_lower)) {
+            match self.judge(call, read, &pages, Start { before, may_lower }) {
                 Ok(()) if !self.files.is(ino, |file| file.take_passed(number)) => {
                     return Ok(self.send_pages(pages));
                 }
@@ -117,13 +125,13 @@ impl Frontend {
         }
     }
 
-    /// Whether the kernel may get these pages, which were read when the file had `before` bytes. If so, records their tail.
+    /// Whether the kernel may get these pages. If so, records their tail.
     fn judge(
         &self,
         call: Call,
         read: ReadRequest,
         pages: &Pages,
-        (before, may_lower): (u64, bool),
+        Start { before, may_lower }: Start,
     ) -> Result<(), Refusal> {
         let (end, wanted) = (read.off + pages.bytes(), read.bytes().end);
         let judged = self.files.with(call.ino, |file| {

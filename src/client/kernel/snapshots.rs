@@ -77,9 +77,10 @@ impl Frontend {
         if ino.is_past() { self.directories.get(handle, ino).inode() } else { ino }
     }
 
-    /// Whether the kernel has this directory under two numbers. Notices reach only one, so it must cache nothing of it.
-    pub(super) fn has_two_numbers(&self, dir: InodeId) -> bool {
-        self.claims.real.lock().values().any(|real| *real == dir)
+    /// Whether the kernel has one of these directories under two numbers. Notices reach only one, so it must cache nothing
+    /// of it.
+    pub(super) fn has_two_numbers(&self, dirs: [Option<InodeId>; 2]) -> bool {
+        self.claims.real.lock().values().any(|real| dirs.contains(&Some(*real)))
     }
 
     /// The directory whose virtual `.snapshots` has this number.

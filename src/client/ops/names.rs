@@ -33,7 +33,7 @@ impl Client {
         }
         match self.lookup_within(parent, name, self.limits.follower_age()).await {
             Err(errno) if crate::guard!(REMADE_DIR_HIDES_FILE, self.is_gone(parent, errno)) => {
-                self.lookup_in_successor(parent, name).await.map_err(|_| errno)
+                Box::pin(self.lookup_in_successor(parent, name)).await.map_err(|_| errno)
             }
             found => found,
         }
@@ -131,7 +131,6 @@ impl Client {
         self.permit_name(parent, None, false).await?;
         let node = self.owned(node);
         if let Some((inode, attr)) = self.early.create(parent, name, node, &[]) {
-            self.made_name(parent, name);
             return Ok((attr, self.handles.open(inode, new.flags, seam::now())));
         }
         let op = Op::Create(create_op(parent, name, node, &[], true));
@@ -207,13 +206,11 @@ impl Client {
     ) -> Result<Attr, Errno> {
         self.permit_name(parent, None, false).await?;
         let new = self.owned(new);
-        let attr = match self.early.create(parent, name, new, target) {
-            Some((_, attr)) => attr,
-            None => {
-                let op = Op::Create(create_op(parent, name, new, target, false));
-                self.session.run(op).await?.attr.ok_or(Errno::EIO)?
-            }
-        };
+        if let Some((_, attr)) = self.early.create(parent, name, new, target) {
+            return Ok(attr);
+        }
+        let op = Op::Create(create_op(parent, name, new, target, false));
+        let attr = self.session.run(op).await?.attr.ok_or(Errno::EIO)?;
         self.made_name(parent, name);
         Ok(attr)
     }

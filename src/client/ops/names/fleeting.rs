@@ -2,13 +2,21 @@
 
 use crate::checksum::crc32c;
 use crate::client::Client;
+use crate::client::cache::inode::InodeState;
 use crate::ids::InodeId;
 
+impl InodeState {
+    /// Records that this mount has made a name in this directory.
+    pub(in crate::client) fn made_name(&mut self, name: &[u8]) {
+        self.unlisted.insert(crc32c(name));
+    }
+}
+
 impl Client {
-    /// Records that this mount has made a name.
+    /// Records that the masters have made a name for this mount.
     pub(super) fn made_name(&self, dir: InodeId, name: &[u8]) {
         if let Some(dir) = self.cache.table.peek(dir) {
-            dir.lock().unlisted.insert(crc32c(name));
+            dir.lock().made_name(name);
         }
     }
 

@@ -195,7 +195,7 @@ async fn back_before_watch(s: &mut Stage) {
 /// The same, but B fills the page by a write. No notice would end that page.
 pub(super) async fn written_before_watch(s: &mut Stage) {
     let (p, q) = s.begin_with_file("written before its Watch", PAGE as usize).await;
-    for turn in 1..=3 {
+    for turn in 1..=6 {
         s.a(async |a| {
             silence(&a.world, B);
             pause(a.rng.range(2_600, 4_000)).await;
@@ -204,6 +204,10 @@ pub(super) async fn written_before_watch(s: &mut Stage) {
         .await;
         s.b(async |b| b.syncs(p, 0, &[9; PAGE as usize]).await).await;
         s.a(async |a| a.syncs(p, 0, &[turn]).await).await;
+        if turn % 2 == 0 {
+            // A mapping asks for no attributes, whose answer would end the page.
+            s.b(async |b| b.sees(calm(b.q.load(q, 0).await), turn)).await;
+        }
         s.b(async |b| b.sees(byte(b, q, 0).await, Some(turn))).await;
     }
 }
