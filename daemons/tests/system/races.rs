@@ -227,6 +227,23 @@ fn a_directory_that_another_mount_has_moved_can_be_moved_on() {
     }
 }
 
+/// No name of such a busy directory has a time to live, so no notice drops one.
+#[test]
+fn two_mounts_move_a_directory_in_quick_turns() {
+    const PLACES: [&str; 5] = ["x/a", "y/a", "x/b", "y/b", "y/c"];
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("moved-quickly", Options::new(1, 2));
+    let mounts = [cluster.mount("a"), cluster.mount("b")];
+    for dir in ["x", "y", PLACES[0]] {
+        fs::create_dir(mounts[0].path(dir)).unwrap();
+    }
+    for turn in 0..200 {
+        let [from, to] = [turn, turn + 1].map(|at| mounts[turn % 2].path(PLACES[at % 5]));
+        fs::rename(from, to).unwrap_or_else(|error| panic!("turn {turn}: {error}"));
+    }
+}
+
 #[test]
 fn what_another_mount_makes_anew_is_used_at_once() {
     let _turn = turn();

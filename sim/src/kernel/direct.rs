@@ -68,9 +68,7 @@ impl Kernel {
         let end = self.written(inode, off, written);
         if end.is_err() && fault.is_some() && off + len > size {
             let set = SetAttr { size: Some(inode.size()), ..SetAttr::default() };
-            if fault == Some(Fault::Refused) {
-                self.dawdle().await;
-            }
+            self.dawdle().await;
             // The kernel ignores the outcome.
             _ = self.set_locked((inode, Some(opened.handle)), set, thread).await;
         }

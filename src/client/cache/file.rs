@@ -180,6 +180,8 @@ pub struct Opens {
     page_appenders: u32,
     /// Those of them through which a mapping can change the file.
     mappers: u32,
+    /// Those of them that may write.
+    writers: u32,
     /// Since when the file has been open on this mount without a break.
     since: Mono,
     /// This mount's pin on the file.
@@ -222,6 +224,11 @@ impl Opens {
         self.mappers > 0
     }
 
+    /// Whether a descriptor may write.
+    pub fn any_writer(&self) -> bool {
+        self.writers > 0
+    }
+
     /// Since when the inode has been open without a break.
     pub fn since(&self) -> Mono {
         self.since
@@ -250,6 +257,7 @@ impl Opens {
         self.count += 1;
         self.page_readers += u32::from(reads_pages(flags));
         self.page_appenders += u32::from(appends_to_pages(flags));
+        self.writers += u32::from(flags & libc::O_ACCMODE != libc::O_RDONLY);
         self.mappers += u32::from(flags & libc::O_ACCMODE == libc::O_RDWR);
     }
 
@@ -258,6 +266,7 @@ impl Opens {
         self.count -= 1;
         self.page_readers -= u32::from(reads_pages(flags));
         self.page_appenders -= u32::from(appends_to_pages(flags));
+        self.writers -= u32::from(flags & libc::O_ACCMODE != libc::O_RDONLY);
         self.mappers -= u32::from(flags & libc::O_ACCMODE == libc::O_RDWR);
     }
 

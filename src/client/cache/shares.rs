@@ -115,6 +115,8 @@ pub struct Shares {
     changed: Notify,
     /// The mount option `exact`: no fact has a time to live.
     exact: AtomicBool,
+    /// Locked while notices have reached the client's caches, but not yet those above. **Lock order:** first.
+    pub passing_on: Mutex<()>,
 }
 
 impl Shares {

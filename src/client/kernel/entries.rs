@@ -33,7 +33,8 @@ impl Cacheable {
 impl Frontend {
     /// [`Frontend::lookup`] from the client's caches; `None` if the masters must be asked.
     pub fn lookup_cached(&self, call: Call, name: &[u8]) -> Option<Result<Cacheable, Errno>> {
-        if export::is_dots(name) || call.attempt == Attempt::Second || self.is_squashed(call) {
+        let must_wait = call.attempt == Attempt::Second || self.drops_old_name();
+        if export::is_dots(name) || must_wait || self.is_squashed(call) {
             return None;
         }
         let found = self.client.lookup_cached(call.ino, name)?;
@@ -47,6 +48,9 @@ impl Frontend {
 
     /// Finds a name in a directory.
     pub async fn lookup(&self, call: Call, name: &[u8]) -> Result<Cacheable, Errno> {
+        if self.drops_old_name() {
+            Box::pin(self.await_old_names()).await;
+        }
         let (parent, _locked) = (call.ino, self.revoker.lock(call.ino, false));
         // The rare ways are boxed, because each request pays for the size of this future.
         let mut found = if export::is_dots(name) {
@@ -73,12 +77,15 @@ impl Frontend {
     pub fn getattr_cached(&self, call: Call) -> Option<Result<Cacheable, Errno>> {
         let attr = self.client.getattr_cached(call.ino)?;
         let must_wait = self.files.is_too_early(&attr) || self.is_for_unsure_read(call);
-        (!must_wait).then(|| self.attributes(call, Ok(attr)))
+        (!must_wait && !self.drops_old_name()).then(|| self.attributes(call, Ok(attr)))
     }
 
     /// The attributes of an inode.
     pub async fn getattr(&self, call: Call) -> Result<Cacheable, Errno> {
         let _doubt = self.revoker.keep_doubt(call.ino);
+        if self.drops_old_name() {
+            Box::pin(self.await_old_names()).await;
+        }
         if let Some(handle) = self.reader_of_appends(call) {
             self.client.land(handle).await;
         }
@@ -123,9 +130,14 @@ impl Frontend {
         self.check_lock(call, &set)?;
         self.check_path(call)?;
         let _locked = self.revoker.lock(call.ino, true);
-        let resizing = set.size.map(|_| self.files.waits(call.ino, Wait::Resize, 0..0));
-        let changed = match self.uncut_file(call, &set) {
-            Some((handle, size)) => self.client.extend(handle, size, set.kill_priv).await,
+        // A refresh goes on as soon as it sees this request wait, and forgets the kernel's former sizes.
+        let kept = self.kept_size(call, &set);
+        let resizing = match set.size {
+            Some(_) => self.files.waits(call.ino, Wait::Resize, 0..0),
+            None => self.files.waits(call.ino, Wait::Write, 0..0),
+        };
+        let changed = match kept {
+            Some((handle, size)) => self.client.keep_size(handle, size, set.kill_priv).await,
             None => self.client.setattr_by(call.ino, set, call.caller.thread).await,
         };
         let mut attr = self.settle(call, changed)?;
@@ -142,19 +154,20 @@ impl Frontend {
         Ok(Cacheable { attr, ttl: self.ttl.min(self.client.cache.timed_for(None, call.ino)) })
     }
 
-    /// The descriptor and size of a truncation that must not cut the file (rule P4). After a failed direct write the kernel
+    /// The descriptor and size of a truncation that must not change the size (rule P4). After a failed direct write the kernel
     /// truncates the file to the size that it has, and its request looks like that of ftruncate(2).
-    fn uncut_file(&self, call: Call, set: &SetAttr) -> Option<(Handle, u64)> {
+    fn kept_size(&self, call: Call, set: &SetAttr) -> Option<(Handle, u64)> {
         let (handle, size) = (call.handle?, set.size?);
         let inode = self.client.cache.table.peek(call.ino)?;
+        let _no_notice = self.client.cache.shares.passing_on.lock();
         let (is_held, is_current) = {
             let state = inode.lock();
             (state.is_held(now()), state.is_current(now()))
         };
         let is_plain = SetAttr { size: None, kill_priv: false, ..*set }.is_empty() && !is_held;
         let present = self.files.present(call.ino);
-        let is_kept = is_plain
-            && self.files.is(call.ino, |file| file.must_not_cut(size, &present, is_current));
+        let is_kept =
+            is_plain && self.files.is(call.ino, |file| file.keeps_size(size, &present, is_current));
         crate::guard!(FAILED_WRITE_CUTS_FILE, is_kept).then_some((handle, size))
     }
 

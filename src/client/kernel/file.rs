@@ -65,6 +65,23 @@ impl Shown {
     }
 }
 
+/// The latest few sizes, the newest first.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Sizes(pub [u64; 4]);
+
+impl Sizes {
+    fn only(size: u64) -> Sizes {
+        Sizes([size; 4])
+    }
+
+    fn add(&mut self, size: u64) {
+        let is_spare = |at: &usize| self.0[*at] == size || self.0[..*at].contains(&self.0[*at]);
+        let at = (0..self.0.len()).find(is_spare).unwrap_or(self.0.len() - 1);
+        self.0[..=at].rotate_right(1);
+        self.0[0] = size;
+    }
+}
+
 /// The end of the file in a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tail {
@@ -115,7 +132,7 @@ struct Waiting {
 pub enum Wait {
     /// A read or a write-back, for which the kernel has not locked the inode.
     Pages,
-    /// A write or a sync.
+    /// A write, a sync, or another request for which the kernel has locked the inode.
     Write,
     Resize,
 }
@@ -138,12 +155,14 @@ pub struct FileState {
     reads: Vec<(Option<u32>, Range<u64>)>,
     /// An append has come through the pages.
     pub has_paged_appends: bool,
-    /// The latest sizes that the kernel may have taken, the newest first (rule K6).
-    pub sizes: [u64; 4],
+    /// The latest sizes that the kernel may have taken (rule K6).
+    pub sizes: Sizes,
+    /// Those that it may have now, or have put into a truncation that is on its way (rule P4).
+    truncates_to: Sizes,
     /// Where the present run of long direct writes began, which may be the parts of one call.
     run_from: Option<u64>,
     /// A direct write has failed, and the kernel may be about to truncate the file (rule P4).
-    pub has_failed: bool,
+    has_failed: bool,
     /// The kernel may have yet to take the size in an answer to SETATTR, even after a raise.
     pub is_resizing: bool,
     /// Notices of the file that the mount has not acknowledged.
@@ -164,7 +183,9 @@ fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
 impl FileState {
     /// For a file that is being opened.
     pub fn new(shown: Shown) -> FileState {
-        FileState { shown, inherited: Some(None), sizes: [shown.least; 4], ..FileState::default() }
+        let (sizes, mut truncates_to) = (Sizes::only(shown.least), Sizes::only(shown.least));
+        truncates_to.add(shown.most);
+        FileState { shown, inherited: Some(None), sizes, truncates_to, ..FileState::default() }
     }
 
     // ---- versions ----
@@ -242,9 +263,8 @@ impl FileState {
     fn may_take(&mut self, size: u64) {
         self.shown.most = self.shown.most.max(size);
         self.probing.iter_mut().for_each(|given| *given = size.max(*given));
-        let at = self.sizes.iter().position(|old| *old == size).unwrap_or(self.sizes.len() - 1);
-        self.sizes[..=at].rotate_right(1);
-        self.sizes[0] = size;
+        self.sizes.add(size);
+        self.truncates_to.add(size);
     }
 
     /// The kernel gets attributes, and may ignore them.
@@ -256,13 +276,15 @@ impl FileState {
     /// The kernel gets the answer to SETATTR. It always takes that size, and drops all pages if it has another one.
     pub fn resizes(&mut self, attr: &Attr) {
         self.shows(attr);
-        self.is_resizing = true;
+        (self.is_resizing, self.truncates_to) = (true, Sizes::only(attr.size));
+        self.truncates_to.add(attr.size.max(self.raising));
         (self.shown.least, self.has_failed, self.run_from) = (attr.size, false, None);
         self.tail.take_if(|tail| tail.end < attr.size);
     }
 
     /// The kernel makes the file at least this long by itself. Its page with the old end is right up to there.
     pub fn extends(&mut self, size: u64) {
+        self.truncates_to.0 = self.truncates_to.0.map(|old| old.max(size));
         if size > self.shown.least {
             self.shown.least = size;
             self.may_take(size);
@@ -297,6 +319,7 @@ impl FileState {
     pub fn found(&mut self, size: u64) {
         self.shown.most = self.probing.unwrap_or(self.shown.most).max(size);
         self.shown.least = self.shown.least.min(size);
+        self.truncates_to.add(size);
     }
 
     pub fn end_probe(&mut self) {
@@ -304,12 +327,26 @@ impl FileState {
     }
 
     /// Whether a truncation to `size` through a descriptor may be the kernel's own, after a failed direct write, and
-    /// so must not cut the file (rule P4). `is_current` says that the client has heard of every change that has returned.
-    pub fn must_not_cut(&self, size: u64, now: &Present, is_current: bool) -> bool {
-        let is_unsure = self.is_shared() || self.is_outdated(now);
-        let (least, most) = if is_unsure { self.bounds() } else { (now.size, now.size) };
-        let is_harmless = self.notices > 0 || (is_current && size >= now.size);
-        (least..=most).contains(&size) && (self.has_failed || is_harmless)
+    /// so must not change the size (rule P4). `is_current` says that the client has heard of every change that has returned.
+    pub fn keeps_size(&self, size: u64, now: &Present, is_current: bool) -> bool {
+        // A program's truncation can count as having come before another mount's change that has not returned.
+        let is_overtaken = self.notices > 0 || (is_current && self.is_behind(now));
+        let may_be_old =
+            is_overtaken || (self.has_failed && (self.is_shared() || self.is_outdated(now)));
+        (may_be_old && self.truncates_to.0.contains(&size))
+            || (size == now.size && (is_current || is_overtaken || self.has_failed))
+    }
+
+    /// Whether the kernel has had a size that it cannot have now.
+    pub fn has_former_size(&self) -> bool {
+        self.truncates_to.0.iter().any(|size| !(self.shown.least..=self.shown.most).contains(size))
+    }
+
+    /// No truncation of the kernel is on its way.
+    pub fn forget_former_sizes(&mut self) {
+        let Shown { least, most, .. } = self.shown;
+        self.has_failed &= !self.has_former_size();
+        self.truncates_to.0 = self.truncates_to.0.map(|size| size.max(least).min(most));
     }
 
     // ---- pages ----
@@ -351,6 +388,9 @@ impl FileState {
         self.tail = Some(Tail { end: old.end.min(new.end), has_old_bytes });
         self.fills.1 = self.fills.1.wrapping_add(1);
         self.shown.least = self.shown.least.min(new.end);
+        if new.end < self.shown.most {
+            self.truncates_to.add(new.end);
+        }
     }
 
     /// The kernel has dropped all pages from this offset on, in a call that began when it had got so many `fills`.
@@ -410,7 +450,10 @@ impl FileState {
     /// A direct write has failed. The kernel then takes no notice of the earlier parts of its call.
     pub fn failed(&mut self) {
         self.has_failed = true;
-        self.shown.least = self.shown.least.min(self.run_from.unwrap_or(u64::MAX));
+        if let Some(size) = self.run_from {
+            self.shown.least = self.shown.least.min(size);
+            self.truncates_to.add(size);
+        }
     }
 
     // ---- requests that wait ----
@@ -516,8 +559,21 @@ mod tests {
     #[test]
     fn a_truncation_cuts_unless_it_may_be_the_kernel_s() {
         let (mut file, grown) = (open(), present(2, 500));
-        assert!(!file.must_not_cut(100, &grown, true), "the other mount's write may have returned");
+        assert!(!file.keeps_size(100, &grown, false), "the other mount's write may have returned");
+        assert!(file.keeps_size(100, &grown, true), "its notice has yet to come");
         file.failed();
-        assert!(file.must_not_cut(100, &grown, false) && !file.must_not_cut(99, &grown, false));
+        assert!(file.keeps_size(100, &grown, false) && !file.keeps_size(99, &grown, false));
+    }
+
+    #[test]
+    fn a_former_size_counts_until_no_truncation_is_on_its_way() {
+        let (mut file, grown) = (open(), present(2, 500));
+        file.notices = 1;
+        file.raises(500);
+        file.raised(500);
+        assert!(file.has_former_size() && file.keeps_size(100, &grown, false));
+        assert!(!file.keeps_size(200, &grown, false), "the kernel never had this size");
+        file.forget_former_sizes();
+        assert!(!file.keeps_size(100, &grown, false));
     }
 }

@@ -251,6 +251,13 @@ impl Files {
         if self.is(ino, |file| file.is_shared() && !file.has_waiting(Wait::Resize)) {
             self.raise(ino, size).await;
             self.lower(ino).await;
+            // The kernel's truncation to a former size may be on its way, and must find that size on record (rule P4).
+            let may_truncate =
+                self.opens(ino).any_writer() && self.is(ino, |it| it.has_former_size());
+            if crate::guard!(FORMER_SIZE_FORGOTTEN_EARLY, may_truncate) {
+                self.await_answers(ino).await;
+            }
+            self.with(ino, FileState::forget_former_sizes);
         }
         self.with(ino, |file| file.refreshed(now.version));
         attr
@@ -275,11 +282,6 @@ impl Files {
             self.with(ino, |file| file.raises(size));
             // The kernel takes the size before it waits for the last page.
             self.wait_for(self.cache.raise_size(ino, size), LOCKED_WITHIN).await;
-            // A truncation to the old size may be on its way, and must find that size on record (rule P4).
-            if self.is(ino, |file| file.has_failed) {
-                self.await_answers(ino).await;
-                self.with(ino, |file| file.has_failed = false);
-            }
             let size = size.min(self.present(ino).size);
             self.with(ino, |file| file.raised(size));
         }

@@ -102,6 +102,8 @@ pub struct Frontend {
     listings: Arc<Listings>,
     callers: Callers,
     claims: snapshots::Claims,
+    /// Has a receiver for each drop of a moved directory's old name that is under way.
+    old_names: tokio::sync::watch::Sender<()>,
     directories: Directories,
     parts: parts::Parts,
     warned: hazards::Warned,
@@ -128,6 +130,7 @@ impl Frontend {
             revoker,
             callers: Callers::default(),
             claims: snapshots::Claims::default(),
+            old_names: Default::default(),
             directories: Directories::default(),
             parts: parts::Parts::default(),
             warned: hazards::Warned::default(),

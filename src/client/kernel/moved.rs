@@ -2,12 +2,18 @@
 //!
 //! The kernel keeps one name of each directory, also an expired one, and moves that when a lookup finds the directory
 //! elsewhere. A rename holds the locks that this needs, so its lookup fails with ESTALE in both attempts. The mount therefore
-//! drops the old name. If the rename has locked that name's directory, the drop comes between the two attempts.
+//! drops the old name. If the rename has locked that name's directory, the drop comes between the two attempts: the second one
+//! begins with a lookup or a request for attributes, before it takes the locks, and these wait for the drop.
 
 use super::promises::Name;
 use super::{Frontend, NameChange};
 use crate::ids::InodeId;
 use crate::pb::{Attr, FileKind};
+use futures_util::FutureExt;
+use std::time::Duration;
+
+/// Longest wait for the drop of an old name. The waiting request may itself hold the lock that the drop needs.
+const DROPPED_WITHIN: Duration = Duration::from_millis(200);
 
 impl Frontend {
     /// The kernel's name of the directory with these attributes, if it is in another directory than `parent`.
@@ -27,7 +33,18 @@ impl Frontend {
     pub(super) async fn drop_old_name(&self, parent: InodeId, attr: &Attr) {
         if let Some((dir, name)) = self.old_name(parent, attr) {
             crate::mark!("old name of a moved directory dropped");
-            self.files.beside(self.cache.drop_names(dir, vec![(name, NameChange::Gone)])).await;
+            let under_way = self.old_names.subscribe();
+            let dropping = self.cache.drop_names(dir, vec![(name, NameChange::Gone)]);
+            self.files.beside(dropping.map(|()| drop(under_way)).boxed()).await;
         }
+    }
+
+    /// Whether the kernel has yet to drop an old name.
+    pub(super) fn drops_old_name(&self) -> bool {
+        self.old_names.receiver_count() > 0
+    }
+
+    pub(super) async fn await_old_names(&self) {
+        _ = tokio::time::timeout(DROPPED_WITHIN, self.old_names.closed()).await;
     }
 }

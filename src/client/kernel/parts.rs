@@ -63,8 +63,8 @@ impl Frontend {
     fn patience_of_part(&self, ino: InodeId, off: u64) -> Option<Duration> {
         let (is_first, most) = self.files.with(ino, |file| {
             let most =
-                if file.is_shared() { file.bounds().1 } else { file.sizes.into_iter().max()? };
-            Some((file.sizes.contains(&off), most))
+                if file.is_shared() { file.bounds().1 } else { file.sizes.0.into_iter().max()? };
+            Some((file.sizes.0.contains(&off), most))
         })??;
         let may_follow = !is_first && off >= PART_BYTES_MIN;
         if off > most { Some(BEGUN_WITHIN) } else { may_follow.then_some(PERHAPS_BEGUN_WITHIN) }

@@ -1,6 +1,7 @@
 //! Requests that change a range of a file without bringing bytes. The kernel writes the range's pages back before such a
 //! request, and drops them after its success.
 
+use super::file::Wait;
 use super::{Call, Frontend};
 use crate::client::Handle;
 use crate::errno::Errno;
@@ -22,7 +23,7 @@ impl Frontend {
         clears_setid: bool,
     ) -> Result<(), Errno> {
         let (keep_size, client) = (mode & FALLOC_FL_KEEP_SIZE != 0, &self.client);
-        let mut changed = None;
+        let (mut changed, _waiting) = (None, self.files.waits(call.ino, Wait::Write, 0..0));
         let outcome = match mode & !FALLOC_FL_KEEP_SIZE {
             0 => {
                 changed = if clears_setid { client.kill_priv(handle) } else { None };
@@ -61,6 +62,7 @@ impl Frontend {
             return self.settle(call, Err(Errno::EXDEV));
         }
         let changed = Some(call.ino).filter(|_| clears_setid && self.has_setid(call));
+        let _waiting = self.files.waits(call.ino, Wait::Write, 0..0);
         let cloned = self.client.clone_range(from, to, len, clears_setid).await;
         let outcome = self.drop_if_unknown(call, cloned).await;
         if let Ok(done @ 1..) = outcome {

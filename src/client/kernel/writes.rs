@@ -7,6 +7,7 @@ use crate::client::cache::uncommitted::Placing;
 use crate::client::{Handle, Manner};
 use crate::errno::Errno;
 use crate::ids::InodeId;
+use crate::pb::Attr;
 use crate::seam::now;
 use bytes::Bytes;
 use std::ops::Range;
@@ -90,8 +91,9 @@ impl Frontend {
             return None;
         }
         let how = self.how(writing, off, data.len());
-        let outcome = self.client.write_part_buffered(writing.handle, off, data, how)?;
-        Some(self.written(writing, off, outcome))
+        let kept = &data[..self.kept(writing, off, data.len())];
+        let outcome = self.client.write_part_buffered(writing.handle, off, kept, how)?;
+        Some(self.written(writing, off, outcome.map(|_| data.len())))
     }
 
     /// Writes, and returns the length of `data`.
@@ -110,7 +112,8 @@ impl Frontend {
             Some(Err(error)) => Err(error),
             _ => {
                 let how = self.how(writing, off, data.len());
-                self.client.write_part(writing.handle, off, data, how).await
+                let kept = data.slice(..self.kept(writing, off, data.len()));
+                self.client.write_part(writing.handle, off, kept, how).await.map(|_| data.len())
             }
         };
         // A write through the page cache keeps its page locked, which a notice may need (rule S4). The kernel's FSYNC
@@ -120,6 +123,16 @@ impl Frontend {
         }
         drop(waiting);
         self.answer(self.written(writing, off, outcome)).await
+    }
+
+    /// How many of a write's bytes count. A page that the kernel writes back must not undo another mount's truncation, which
+    /// would have discarded it on one machine (rule P5).
+    fn kept(&self, writing: Writing, off: u64, len: usize) -> usize {
+        let ino = writing.call.ino;
+        let attr = (writing.route == Route::Back).then(|| self.client.known_attr(ino)).flatten();
+        let is_cut = |attr: &Attr| self.files.is(ino, |file| file.is_longer_than(attr.size));
+        let cut = attr.filter(|attr| crate::guard!(MAPPED_PAGE_UNDOES_TRUNCATION, is_cut(attr)));
+        cut.map_or(len, |attr| attr.size.saturating_sub(off).min(len as u64) as usize)
     }
 
     /// How the client does a write, and whether the rest of a record may follow (rule K5). In the page cache the kernel

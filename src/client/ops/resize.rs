@@ -89,8 +89,8 @@ impl Client {
         if keep_size { Ok(()) } else { self.grow(inode, end).await }
     }
 
-    /// ftruncate(2) that never cuts the file. With `kill_priv` it clears setuid and setgid.
-    pub(in crate::client) async fn extend(
+    /// ftruncate(2) to `size`, for a file that has this size or had it during the call. Changes only the times. With `kill_priv` it clears setuid and setgid.
+    pub(in crate::client) async fn keep_size(
         &self,
         handle: Handle,
         size: u64,
@@ -101,7 +101,7 @@ impl Client {
         if kill_priv {
             self.kill_priv(handle);
         }
-        self.grow(inode, size).await?;
+        self.grow(inode, 0).await?;
         let mut state = inode.lock();
         if size == 0 {
             state.file().failures.take_lost();

@@ -64,9 +64,11 @@ impl Notices {
         let files = news.notices.extract_if(.., |notice| notice.closes);
         let closing = files.filter_map(|notice| closing(cache, InodeId(notice.inode)));
         let mut rest: Vec<_> = closing.collect();
+        let passing_on = cache.shares.passing_on.lock();
         news.notices.iter().for_each(|notice| cache.noticed(notice));
         let what = if is_new { Revoked::All } else { Revoked::Changed(&news.notices) };
         rest.extend(cache.shares.revoke(what));
+        drop(passing_on);
         let rest = (!rest.is_empty()).then(|| seam::spawn(join_all(rest).map(drop)));
         cache.shares.renew(relied_from(&news, asked));
         self.heard.received = news.last;

@@ -59,6 +59,55 @@ fn a_failed_direct_write_cuts_nothing_off() {
     });
 }
 
+/// Runs `work`, and meanwhile direct writes behind the end of the file that fail before the mount gets them.
+fn beside_failures(mount: &Mount, name: &str, work: impl FnOnce() + Send) {
+    let fd = open(mount, name, O_RDWR | O_DIRECT);
+    std::thread::scope(|scope| {
+        let work = scope.spawn(work);
+        while !work.is_finished() {
+            transfer::write_bad_buffer(&fd, Way::Aio, 64 * MIB, &[0; 4096], 0).unwrap_err();
+        }
+    });
+}
+
+#[test]
+fn failing_writes_undo_no_change_at_the_same_time() {
+    const RECORDS: usize = 40;
+    on_two_mounts("failing_writes_undo_no_change_at_the_same_time", |_, here, there| {
+        let append = |log: OwnedFd| {
+            for _ in 0..RECORDS {
+                assert_eq!(rustix::io::write(&log, b"record\n"), Ok(7));
+                fsync(&log).unwrap();
+            }
+        };
+        let logs = [here, there].map(|mount| open(mount, "log", O_WRONLY | O_APPEND));
+        beside_failures(here, "log", || {
+            std::thread::scope(|scope| drop(logs.map(|log| scope.spawn(|| append(log)))));
+        });
+        assert_eq!(transfer::content(&there.path("log")).unwrap().len(), 2 * RECORDS * 7);
+        let fd = open(there, "resized", O_WRONLY);
+        beside_failures(here, "resized", || {
+            for size in [MIB as u64, 4096].repeat(20) {
+                ftruncate(&fd, size).unwrap();
+                crate::common::pause(10);
+                assert_eq!(fstat(&fd).unwrap().st_size as u64, size);
+            }
+        });
+    });
+}
+
+#[test]
+fn a_dirty_mapping_undoes_no_truncation() {
+    on_two_mounts("a_dirty_mapping_undoes_no_truncation", |_, here, there| {
+        synced(there, "file", &vec![b'a'; MIB]);
+        let map = Mapping::new(&open(here, "file", O_RDWR), O_RDWR, true).unwrap();
+        map.store(0, b"M").and_then(|()| map.store(MIB - 1, b"M")).unwrap();
+        ftruncate(open(there, "file", O_WRONLY), 2).unwrap();
+        map.sync().unwrap();
+        assert_eq!(transfer::content(&there.path("file")).unwrap(), b"Ma");
+    });
+}
+
 #[test]
 fn a_truncation_beside_a_dirty_mapping_ends() {
     static ROUNDS: AtomicU32 = AtomicU32::new(0);

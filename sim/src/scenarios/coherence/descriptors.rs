@@ -2,8 +2,8 @@
 //! every way that the kernel's model has, and some of their writes fail. A turn ends with fsync.
 //!
 //! Checked: each call finds what it would find in a local file (O3). A failed write changes nothing, and no byte of data
-//! lies in a hole. Afterwards, a truncation beside a dirty mapping ends (O7), and failing writes cut off nothing that the
-//! other mount syncs meanwhile. Not checked: faults.
+//! lies in a hole. Afterwards, a truncation beside a dirty mapping ends (O7), and that of the other mount lasts. Failing
+//! writes undo no append and no truncation that comes meanwhile. Not checked: faults.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -14,7 +14,10 @@ use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::calm;
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::{stats, trace};
+use futures_util::FutureExt;
+use futures_util::future::join_all;
 use mooseng::errno::Errno;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -54,7 +57,9 @@ async fn play(machine: Machine) -> Vec<Arc<Kernel>> {
         program.turn(&mut content).await;
     }
     truncate_beside_a_mapping(&kernels[0]).await;
+    truncate_under_a_mapping(&kernels).await;
     fail_beside_appends(&kernels).await;
+    fail_beside_truncations(&kernels).await;
     kernels
 }
 
@@ -205,29 +210,74 @@ async fn truncate_beside_a_mapping(kernel: &Arc<Kernel>) {
     }
 }
 
-async fn fail_beside_appends(kernels: &[Arc<Kernel>]) {
-    const RECORDS: u64 = 30;
-    let (mut failing, mut other) = (kernels[0].process(), kernels[1].process());
-    let fd = calm(failing.open("log", O_WRONLY | O_CREAT | O_DIRECT).await);
-    let log = calm(other.open("log", O_WRONLY | O_APPEND | O_DSYNC).await);
-    let fails = async {
-        for turn in 0..RECORDS {
-            let fault = [Fault::Buffer, Fault::Refused][turn as usize % 2];
-            assert!(failing.write_async(fd, BYTES, &[1], fault).await.is_err());
-            sleep(Duration::from_millis(turn)).await;
-        }
-    };
-    let appends = async {
-        for _ in 0..RECORDS {
-            calm(other.write(log, &[1; 10]).await);
-        }
-    };
-    tokio::join!(biased; fails, appends);
-    let size = calm(other.fstat(log).await).size;
-    if size != 10 * RECORDS {
-        violation(
-            "O3",
-            format!("beside failing writes, {RECORDS} records of 10 bytes leave {size}"),
-        );
+/// The other mount's notice makes the kernel write the dirty page back.
+async fn truncate_under_a_mapping(kernels: &[Arc<Kernel>]) {
+    let (mut mapper, mut other) = (kernels[0].process(), kernels[1].process());
+    let fd = calm(mapper.open("cut", O_RDWR | O_CREAT).await);
+    let theirs = calm(other.open("cut", O_RDWR).await);
+    calm(other.pwrite(theirs, 0, &[1; 6_000]).await);
+    calm(other.fsync(theirs).await);
+    for off in [0, 5_000] {
+        calm(mapper.store(fd, off, 2).await);
     }
+    calm(other.ftruncate(theirs, 2).await);
+    calm(mapper.fsync(fd).await);
+    let found = calm(other.pread(theirs, 0, 6_000).await);
+    if found != [2, 1] {
+        violation("O3", format!("a truncation to 2 bytes under a mapping leaves {}", found.len()));
+    }
+}
+
+/// Runs `work`, and meanwhile lets direct writes behind the end of the file fail.
+async fn beside_failures(kernel: &Arc<Kernel>, name: &str, work: impl Future<Output = ()>) {
+    let mut failing = kernel.process();
+    let fd = calm(failing.open(name, O_WRONLY | O_DIRECT).await);
+    let is_over = Cell::new(false);
+    let fails = async {
+        for turn in (0..).take_while(|_| !is_over.get()) {
+            let fault = [Fault::Buffer, Fault::Buffer, Fault::Refused][turn as usize % 3];
+            assert!(failing.write_async(fd, BYTES, &[1], fault).await.is_err());
+            sleep(Duration::from_millis(turn % 10)).await;
+        }
+    };
+    tokio::join!(biased; fails, async {
+        work.await;
+        is_over.set(true);
+    });
+}
+
+async fn fail_beside_appends(kernels: &[Arc<Kernel>]) {
+    const RECORDS: u64 = 40;
+    let mut logs = Vec::new();
+    for mut process in kernels.iter().map(Kernel::process) {
+        let fd = calm(process.open("log", O_WRONLY | O_CREAT | O_APPEND).await);
+        logs.push((process, fd));
+    }
+    let appends = logs.iter().map(async |(process, fd)| {
+        for _ in 0..RECORDS {
+            calm(process.write(*fd, &[1; 10]).await);
+            calm(process.fsync(*fd).await);
+        }
+    });
+    beside_failures(&kernels[0], "log", join_all(appends).map(drop)).await;
+    let size = calm(logs[1].0.fstat(logs[1].1).await).size;
+    if size != 2 * 10 * RECORDS {
+        violation("O3", format!("beside failing writes, 2 x {RECORDS} records leave {size} bytes"));
+    }
+}
+
+async fn fail_beside_truncations(kernels: &[Arc<Kernel>]) {
+    let mut other = kernels[1].process();
+    let fd = calm(other.open("resized", O_WRONLY | O_CREAT).await);
+    let truncations = async {
+        for size in [5_000, 100].repeat(20) {
+            calm(other.ftruncate(fd, size).await);
+            sleep(Duration::from_millis(size % 7 * 10)).await;
+            let found = calm(other.fstat(fd).await).size;
+            if found != size {
+                violation("O3", format!("beside failing writes, the size {size} becomes {found}"));
+            }
+        }
+    };
+    beside_failures(&kernels[0], "resized", truncations).await;
 }

@@ -61,6 +61,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "the mount raises the kernel's size while an append through the pages may be on its way";
     FAILED_WRITE_CUTS_FILE in [descriptors 12]:
         "the kernel's truncation after a failed direct write cuts off another mount's bytes";
+    FORMER_SIZE_FORGOTTEN_EARLY in [descriptors 20]:
+        "a mount forgets the kernel's former size while a truncation to it is on its way";
+    MAPPED_PAGE_UNDOES_TRUNCATION in [descriptors 12]:
+        "a mapping's dirty page makes a file long again that another mount has truncated";
     SEEK_MISSES_MAPPED_DATA in [descriptors 300]:
         "a seek takes bytes that a mapping has filled for a hole";
     MAPPED_FILE_HAS_NO_BLOCKS in [descriptors 100]:
