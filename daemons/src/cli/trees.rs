@@ -34,6 +34,11 @@ fn text(what: &What) -> String {
         }
         What::Opened => "open to more users than before".into(),
         What::Routine => "left out, because a program has removed it during its work".into(),
+        What::Doubtful { version } => format!(
+            "left out, because it may belong to another database; if it does not, undo {}",
+            shown(version)
+        ),
+        What::Harmful => "newer than its database, and stays".into(),
         What::Older { removed_ns } => format!(
             "left out, because it was removed earlier; --since '{}' includes it",
             date(removed_ns.cast_signed())

@@ -1,15 +1,19 @@
 //! The names that change the meaning of the files around them: journals and locks.
 
-use super::paths::stat;
+use super::files;
+use super::paths::{short, stat};
 use crate::fail::Fail;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// SQLite keeps a part of the database `NAME` in `NAME` with these endings.
 const SIDES: [&str; 3] = [ROLLBACK, "-wal", INDEX];
 const ROLLBACK: &str = "-journal";
 const INDEX: &str = "-shm";
+/// The first bytes of a `-journal` and of a `-wal`.
+const MAGIC: [[u8; 3]; 2] = [[0xd9, 0xd5, 0x05], [0x37, 0x7f, 0x06]];
 
 /// The last words in the names of locks, which may be directories.
 const LOCKS: [&str; 2] = ["lock", "lck"];
@@ -53,13 +57,24 @@ pub(super) fn locks_git(path: &Path) -> bool {
     path.extension() == Some("lock".as_ref()) && path.iter().any(|dir| dir == REPOSITORIES[0])
 }
 
+/// Whether SQLite has written this side file. A user's own file may have such a name too.
+pub(super) fn is_of_sqlite(side: &Path) -> bool {
+    let mut first = [0; 3];
+    has_changes(side)
+        && short(side).and_then(|at| files::open(&at)?.read_exact_at(&mut first, 0)).is_ok()
+        && MAGIC.contains(&first)
+}
+
+/// Whether SQLite would read changes from this side file.
+pub(super) fn has_changes(side: &Path) -> bool {
+    !side.as_os_str().as_bytes().ends_with(INDEX.as_bytes())
+        && stat(side).is_ok_and(|it| it.is_file() && it.len() > 0)
+}
+
 /// The failure for a side file that is newer than its database, if SQLite would read changes from it.
 pub(super) fn warning(side: &Path) -> Option<Fail> {
-    let name = side.file_name()?;
-    let database = side.with_file_name(database_of(name)?);
-    let has_changes = !name.as_bytes().ends_with(INDEX.as_bytes())
-        && stat(side).is_ok_and(|it| it.is_file() && it.len() > 0);
-    (has_changes && !stat(&database).is_ok_and(|it| it.is_dir())).then(|| {
+    let database = side.with_file_name(database_of(side.file_name()?)?);
+    (has_changes(side) && !stat(&database).is_ok_and(|it| it.is_dir())).then(|| {
         Fail::new(format!(
             "{} is newer than the restored {}, and would damage it: move it away before a program opens the database",
             side.display(),

@@ -54,10 +54,17 @@ pub(crate) enum What {
     Newer,
     /// The directory was closed to some users since the snapshot, and stays so.
     StaysClosed,
-    /// The directory is open to more users than before.
+    /// The directory or file is open to more users than before.
     Opened,
     /// Left out: a program has removed the name in its own work.
     Routine,
+    /// Left out: the side file at `version` may belong to another database than the one that comes back.
+    Doubtful {
+        #[serde(serialize_with = "lossy")]
+        version: PathBuf,
+    },
+    /// The side file stays, and would damage the database that comes back.
+    Harmful,
     /// Left out: the name was removed before the time of the undo.
     Older { removed_ns: u64 },
     /// Left out: another file has the name now. The removed one is at `version`.

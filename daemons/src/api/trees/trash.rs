@@ -1,6 +1,7 @@
 //! Brings removed names back from the trash.
 
 mod plan;
+mod sides;
 
 use super::compare::{ctime_ns, is_equal, mtime_ns};
 use super::copy::{self, Existing, Job, Pair, UNFINISHED};
@@ -54,10 +55,12 @@ fn is_successor(present: &Metadata, (version, removed_ns): (&Metadata, u64)) -> 
 fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result<()> {
     let (is, name) = (present(path)?, path.file_name().unwrap_or_default());
     let (is_dir, is_named) = (is.as_ref().is_some_and(Metadata::is_dir), named.is_some());
-    let mut around = match plan.removed_from(directory_of(path)) {
-        Err(_) if is_dir || is_named => Default::default(),
-        around => around?,
-    };
+    let around =
+        match named.as_ref().map_or_else(|| plan.removed_from(directory_of(path)), Removed::beside)
+        {
+            Err(_) if is_dir || is_named => Default::default(),
+            around => around?,
+        };
     let last = named.or(around.get(name).cloned().filter(|_| path.file_name().is_some()));
     if is_dir {
         if is_named && last.as_ref().is_some_and(|it| !it.is_dir) {
@@ -69,10 +72,7 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
     let Some(last) = last else { return Ok(()) };
     plan.begins_at(last.time_ns);
     let Some(is) = is.filter(|_| plan.covers(last.time_ns)) else {
-        around.retain(|other, _| {
-            !is_named && (other == name || journals::database_of(other) == Some(name))
-        });
-        plan.add_path(path, last, &around);
+        plan.add_path(path, last, &around, None);
         return Ok(());
     };
     let was = stat(&last.entry)?;
@@ -80,7 +80,8 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
     if last.is_dir {
         return Err(io::Error::other("it was a directory and is none now; move it away"));
     }
-    if is_equal((&short(&last.entry)?, &was), (&short(path)?, &is)).unwrap_or(false) {
+    let (version, at) = (short(&last.entry)?, short(path)?);
+    if is_equal((&version, &was), (&at, &is)).unwrap_or(false) {
         return Ok(());
     }
     if !is_named && !is_successor(&is, (&was, last.time_ns)) {
@@ -90,8 +91,8 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
             "it has changed since its last version went into the trash at {date}; to replace it anyway, undo {version}"
         )));
     }
-    plan.replaced = Some(What::Replaced { present_ns: mtime_ns(&is), version_ns: mtime_ns(&was) });
-    plan.add_path(path, last, &Default::default());
+    plan.replaced.push(What::Replaced { present_ns: mtime_ns(&is), version_ns: mtime_ns(&was) });
+    plan.add_path(path, last, &around, Some(&is));
     Ok(())
 }
 
@@ -124,24 +125,22 @@ pub(crate) fn undo(typed: &Path, asked: Asked) -> Result<(PathBuf, Report), Fail
     {
         report.note(name, What::Back { removed_ns: removed.time_ns });
     }
-    let mut has_stopped = restore(&mut plan, asked.is_dry, &mut report);
+    let mut has_stopped = restore(&mut plan, path, asked.is_dry, &mut report);
     if !has_stopped && let Err(error) = paths::sync(dir) {
         report.failed(path, &error);
         has_stopped = true;
     }
     if report.errors().any(|(at, _)| at == path) {
         report.notes.retain(|note| note.path != *path || !matches!(note.what, What::Back { .. }));
-    } else if let Some(replaced) = plan.replaced.take() {
-        report.note(path, replaced);
-        let mut sides = journals::sides_of(path.file_name().unwrap_or_default());
-        report.failure = sides.find_map(|side| journals::warning(&path.with_file_name(side)));
+    } else {
+        plan.replaced.into_iter().for_each(|what| report.note(path, what));
     }
     Ok((typed.to_owned(), report.of_undo((path, typed), has_stopped)))
 }
 
 /// Makes each missing name under another one first, so that a repeated undo can tell what an interrupted one has left unfinished.
 /// Returns whether an error has stopped the work.
-fn restore(plan: &mut Plan, is_dry: bool, report: &mut Report) -> bool {
+fn restore(plan: &mut Plan, path: &Path, is_dry: bool, report: &mut Report) -> bool {
     let unfinished = |(removed, name): &(Removed, PathBuf)| {
         (removed.entry.clone(), name.with_file_name(format!("{UNFINISHED}-{}", removed.time_ns)))
     };
@@ -162,9 +161,18 @@ fn restore(plan: &mut Plan, is_dry: bool, report: &mut Report) -> bool {
             top.map_or(note.path.clone(), |(new, name)| paths::moved(&note.path, new, name));
     }
     report.add(copied);
-    let flags = if plan.replaced.is_some() { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
-    for (new, name) in names.iter().filter(|_| !has_stopped && !is_dry) {
+    // A database comes before its side files, which must not come back without it.
+    let mut names: Vec<_> = names.into_iter().filter(|_| !has_stopped && !is_dry).collect();
+    names.sort_by_key(|(_, name)| *name);
+    for (new, name) in names {
+        let replaces = name == path && !plan.replaced.is_empty();
+        let flags = if replaces { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
+        let database =
+            name.file_name().and_then(journals::database_of).map(|it| name.with_file_name(it));
         let rename = || {
+            if database.is_some_and(|database| report.errors().any(|(at, _)| at == database)) {
+                return Err(io::Error::other("its database has not come back"));
+            }
             Ok::<_, io::Error>(rustix::fs::renameat_with(
                 CWD,
                 &*short(new)?,

@@ -1,5 +1,6 @@
 //! `undo`, `clone` and `diff` as users run them.
 
+mod databases;
 mod removals;
 mod rights;
 mod trees;

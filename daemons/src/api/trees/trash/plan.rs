@@ -1,6 +1,7 @@
 //! Chooses the names that come back from the trash, and says why the others do not.
 
 use super::Asked;
+use super::sides::{Database, Fit};
 use crate::api::trees::attributes::{STICKY, is_more_open};
 use crate::api::trees::compare::mtime_ns;
 use crate::api::trees::copy::{Entries, UNFINISHED};
@@ -9,6 +10,7 @@ use crate::api::trees::{Report, What, journals};
 use mooseng::posix::trash;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
+use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -23,10 +25,10 @@ pub(super) struct Removed {
     pub entry: PathBuf,
     pub is_dir: bool,
     /// One mount has made and removed the name without a listing between.
-    is_fleeting: bool,
+    pub is_fleeting: bool,
     /// When the last name that is not fleeting was removed from its directory or from one around it, of those that are gone.
     emptied_ns: u64,
-    /// The directories that had this name before and were removed too.
+    /// The files and directories that had this name before and were removed too.
     former: Vec<Removed>,
     /// The directory of the trash that lists it.
     dir: Rc<Listing>,
@@ -40,7 +42,7 @@ struct Listing {
 }
 
 /// The last removal of each name of a directory.
-type Removals = BTreeMap<OsString, Removed>;
+pub(super) type Removals = BTreeMap<OsString, Removed>;
 
 impl Removed {
     /// The entry that the user has named.
@@ -67,6 +69,16 @@ impl Removed {
     /// The entry's path for the user.
     pub fn shown(&self) -> PathBuf {
         self.dir.shown.join(self.text())
+    }
+
+    /// The versions of this name that are no directories.
+    pub fn files(&self) -> impl Iterator<Item = &Removed> {
+        self.former.iter().chain([self]).filter(|it| !it.is_dir)
+    }
+
+    /// What was removed from the same directory.
+    pub fn beside(&self) -> io::Result<Removals> {
+        list(Listing { entered: self.dir.entered.clone(), shown: self.dir.shown.clone() })
     }
 
     /// What was removed from this directory before the directory itself.
@@ -97,27 +109,16 @@ impl Removed {
     }
 
     /// Whether a program has removed the name in its own work, so that it would not fit the files around it.
+    /// A side file counts as such until [`Plan::add_with_sides`] finds that it belongs to a database that comes back.
     fn is_routine(&self, path: &Path, around: &Removals) -> bool {
         let name = path.file_name().unwrap_or_default();
-        if let Some(database) = journals::database_of(name).filter(|_| !self.is_dir) {
-            match around.get(database).filter(|it| !it.is_dir) {
-                _ if present(&path.with_file_name(database))
-                    .is_ok_and(|it| it.is_some_and(|it| it.is_file())) =>
-                {
-                    return true;
-                }
-                // The side file has outlived its database, so it may hold a part of it.
-                Some(database) if database.time_ns < self.time_ns => return false,
-                Some(_) if journals::rolls_back(name) => return true,
-                Some(database)
-                    if stat(&database.entry)
-                        .is_ok_and(|it| mtime_ns(&it) > self.time_ns.cast_signed()) =>
-                {
-                    return true;
-                }
-                Some(_) => return self.is_fleeting,
-                None => {}
-            }
+        if let Some(database) = journals::database_of(name).filter(|_| !self.is_dir)
+            && (around.get(database).is_some_and(|it| !it.is_dir)
+                || present(&path.with_file_name(database))
+                    .is_ok_and(|it| it.is_some_and(|it| it.is_file()))
+                || journals::is_of_sqlite(&self.entry))
+        {
+            return true;
         }
         let is_work =
             self.time_ns < self.emptied_ns || journals::is_for_programs(path, self.is_dir);
@@ -154,10 +155,19 @@ fn keep_later(all: &mut Removals, name: OsString, mut later: Removed) {
         if later.time_ns < earlier.time_ns {
             std::mem::swap(&mut later, &mut earlier);
         }
+        // A journal has a version for each transaction, so the longer list is not copied.
+        if later.former.len() < earlier.former.len() {
+            std::mem::swap(&mut later.former, &mut earlier.former);
+        }
         later.former.append(&mut earlier.former);
-        later.former.extend(earlier.is_dir.then_some(earlier));
+        later.former.push(earlier);
     }
     all.insert(name, later);
+}
+
+/// Tells a file from its other versions, but not from a copy that an undo has made.
+fn version(found: &Metadata) -> Option<(u64, i64)> {
+    (!found.is_dir()).then(|| (found.size(), mtime_ns(found)))
 }
 
 /// A removal that may be taken back.
@@ -175,14 +185,17 @@ pub(super) struct Plan {
     asked: Asked,
     /// Removals from this time on count.
     since_ns: u64,
-    /// By the time of the removal, which no other one has.
-    candidates: BTreeMap<u64, Candidate>,
+    /// By the time that counts for them, and by that of the removal, which no other one has. No side file counts as later
+    /// than its database.
+    candidates: BTreeMap<(u64, u64), Candidate>,
+    /// The side files that exist and would damage a database, by the time of its removal.
+    harmful: BTreeMap<u64, Vec<PathBuf>>,
     /// The chosen entries whose directories exist, each with the path that it gets.
     pub missing: Vec<(Removed, PathBuf)>,
     /// The chosen entries of the directories that are gone.
     pub chosen: BTreeMap<OsString, Entries>,
-    /// The note for the present file that the only missing name replaces.
-    pub replaced: Option<What>,
+    /// The notes for the present file, if the undo replaces the path.
+    pub replaced: Vec<What>,
     /// Whether the trash has any name of that time, missing or not.
     pub has_found: bool,
     pub report: Report,
@@ -190,14 +203,15 @@ pub(super) struct Plan {
 
 impl Plan {
     pub fn new(asked: Asked) -> Plan {
-        let (candidates, missing, chosen, report) = Default::default();
+        let (candidates, harmful, missing, chosen, replaced, report) = Default::default();
         let mut plan = Plan {
             asked,
             since_ns: asked.since_ns.unwrap_or(u64::MAX),
             candidates,
+            harmful,
             missing,
             chosen,
-            replaced: None,
+            replaced,
             has_found: false,
             report,
         };
@@ -228,13 +242,60 @@ impl Plan {
     }
 
     fn add(&mut self, candidate: Candidate) {
-        self.candidates.insert(candidate.removed.time_ns, candidate);
+        self.candidates.insert((candidate.removed.time_ns, candidate.removed.time_ns), candidate);
+    }
+
+    /// Adds a name, and judges its side files in place of the candidates that they are so far. `is` is the file that it replaces.
+    fn add_with_sides(&mut self, candidate: Candidate, around: &Removals, is: Option<&Metadata>) {
+        let Candidate { removed, path, within, objection } = &candidate;
+        let name = path.file_name().unwrap_or_default();
+        let database = Database { removed, last: around.get(name), present: is };
+        for name in journals::sides_of(name).filter(|_| !removed.is_dir && objection.is_none()) {
+            let (path, last) = (path.with_file_name(&name), around.get(&name));
+            let found = last.filter(|it| !it.is_dir).map(|last| {
+                self.candidates.remove(&(last.time_ns, last.time_ns));
+                database.side(&path, last)
+            });
+            let stays = within.is_none().then(|| present(&path).ok().flatten()).flatten();
+            if let Some(stays) = &stays {
+                let own = found.filter(|it| it.1 == Fit::Own).and_then(|it| stat(&it.0.entry).ok());
+                if database.has_left(stays) || own.is_some_and(|it| version(&it) == version(stays))
+                {
+                    continue;
+                }
+                self.harmful.entry(removed.time_ns).or_default().push(path.clone());
+            }
+            let Some((side, fit)) = found else { continue };
+            let objection = match (fit, stays) {
+                (Fit::Own, Some(_)) => Some(What::Taken { version: side.shown() }),
+                (_, Some(_)) => continue,
+                (Fit::Own, None) => None,
+                _ if self.asked.all => None,
+                (Fit::Doubtful, None) => Some(What::Doubtful { version: side.shown() }),
+                (Fit::Spent, None) => Some(What::Routine),
+            };
+            let counts_ns = side.time_ns.min(removed.time_ns);
+            let candidate =
+                Candidate { removed: side.clone(), path, within: within.clone(), objection };
+            self.candidates.insert((counts_ns, side.time_ns), candidate);
+        }
+        self.add(candidate);
+    }
+
+    /// Names the side files that would damage the database of this removal, and fails the undo for them.
+    fn warn(&mut self, removed_ns: u64) {
+        for side in self.harmful.remove(&removed_ns).unwrap_or_default() {
+            if let Some(failure) = journals::warning(&side) {
+                self.report.note(&side, What::Harmful);
+                self.report.failure.get_or_insert(failure);
+            }
+        }
     }
 
     /// Names the earlier directories of a path that were removed in the time of the mistake and would add names. Only the last
     /// one comes back.
     fn note_former(&mut self, path: &Path, last: &Removed) {
-        for earlier in &last.former {
+        for earlier in last.former.iter().filter(|it| it.is_dir) {
             if self.covers(earlier.time_ns) && earlier.had_more_than(last, path).unwrap_or(true) {
                 self.report.note(path, What::Former { version: earlier.shown() });
             }
@@ -245,18 +306,16 @@ impl Plan {
         (!self.asked.all && removed.is_routine(path, around)).then_some(What::Routine)
     }
 
-    /// Adds the path that the user has named. A database brings the side files among `around` that belong to it.
-    pub fn add_path(&mut self, path: &Path, removed: Removed, around: &Removals) {
-        for (name, side) in around.iter().filter(|_| !removed.is_dir) {
-            let path = path.with_file_name(name);
-            if side.time_ns != removed.time_ns
-                && !side.is_routine(&path, around)
-                && matches!(present(&path), Ok(None))
-            {
-                self.add(Candidate { removed: side.clone(), path, within: None, objection: None });
-            }
-        }
-        self.add(Candidate { removed, path: path.into(), within: None, objection: None });
+    /// Adds the path that the user has named. `is` is the file that it replaces.
+    pub fn add_path(
+        &mut self,
+        path: &Path,
+        removed: Removed,
+        around: &Removals,
+        is: Option<&Metadata>,
+    ) {
+        let candidate = Candidate { removed, path: path.into(), within: None, objection: None };
+        self.add_with_sides(candidate, around, is);
     }
 
     /// Adds the names that are missing in and below a directory that exists. `earlier` is a removed directory of its name.
@@ -314,7 +373,8 @@ impl Plan {
         // In a directory such as /tmp the copy of another user's file would keep that user from the name.
         let (found, me) = (stat(dir)?, rustix::process::geteuid().as_raw());
         let is_shared = found.mode() & STICKY != 0 && ![0, found.uid()].contains(&me);
-        for (name, removed) in &all {
+        // Side files come before their database.
+        for (name, removed) in all.iter().rev() {
             let path = dir.join(name);
             let objection = match present(&path)? {
                 None if is_shared && !stat(&removed.entry).is_ok_and(|it| it.uid() == me) => {
@@ -322,8 +382,6 @@ impl Plan {
                 }
                 None => self.objection(removed, &path, &all),
                 Some(is) => {
-                    let version =
-                        |it: &std::fs::Metadata| (!it.is_dir()).then(|| (it.size(), mtime_ns(it)));
                     let is_other =
                         || stat(&removed.entry).is_ok_and(|was| version(&was) != version(&is));
                     self.has_found |= self.covers(removed.time_ns);
@@ -336,7 +394,8 @@ impl Plan {
                     Some(What::Taken { version: removed.shown() })
                 }
             };
-            self.add(Candidate { removed: removed.clone(), path, within: None, objection });
+            let candidate = Candidate { removed: removed.clone(), path, within: None, objection };
+            self.add_with_sides(candidate, &all, None);
         }
         let at = short(dir)?;
         for entry in at.read_dir()? {
@@ -355,7 +414,7 @@ impl Plan {
 
     /// Goes through the candidates from the latest on. A directory's names were removed before it, so they join in time.
     pub fn choose(&mut self) {
-        while let Some((removed_ns, Candidate { removed, path, within, objection })) =
+        while let Some(((removed_ns, _), Candidate { removed, path, within, objection })) =
             self.candidates.pop_last()
         {
             let older = (!self.covers(removed_ns)).then_some(What::Older { removed_ns });
@@ -368,18 +427,20 @@ impl Plan {
                 self.begins_at(removed_ns);
             }
             self.note_former(&path, &removed);
+            self.warn(removed.time_ns);
             match if removed.is_dir { removed.inside() } else { Ok(Removals::new()) } {
                 Ok(all) => {
                     let within = Some(Rc::from(removed.text()));
-                    for (name, one) in &all {
+                    for (name, one) in all.iter().rev() {
                         let path = path.join(name);
                         let objection = self.objection(one, &path, &all);
-                        self.add(Candidate {
+                        let candidate = Candidate {
                             removed: one.clone(),
                             path,
                             within: within.clone(),
                             objection,
-                        });
+                        };
+                        self.add_with_sides(candidate, &all, None);
                     }
                 }
                 Err(error) => {
