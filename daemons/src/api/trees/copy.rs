@@ -367,6 +367,8 @@ impl<'a> Copier<'a> {
     /// Puts a copy of the source in the target's place. If the caller may write the file but not its directory, only the content changes.
     fn replace(&mut self, source: Found, (target, old): Found) -> io::Result<()> {
         let (found, before) = (source.1, (self.report.names, self.report.bytes));
+        let opens =
+            !found.is_symlink() && is_more_open(source, (&short(target)?, old)).unwrap_or(false);
         let new = target.with_file_name(format!("{UNFINISHED}-{}", found.ino() as u32));
         let replaced = if self.job.is_dry {
             self.make(source, target)
@@ -395,6 +397,9 @@ impl<'a> Copier<'a> {
             target,
             What::Replaced { present_ns: mtime_ns(old), version_ns: mtime_ns(found) },
         );
+        if opens {
+            self.report.note(target, What::Opened);
+        }
         Ok(())
     }
 }

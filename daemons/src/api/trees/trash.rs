@@ -3,6 +3,7 @@
 mod plan;
 mod sides;
 
+use super::attributes::is_more_open;
 use super::compare::{ctime_ns, is_equal, mtime_ns};
 use super::copy::{self, Existing, Job, Pair, UNFINISHED};
 use super::paths::{self, directory_of, is_past, look, present, short, stat};
@@ -92,6 +93,9 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
         )));
     }
     plan.replaced.push(What::Replaced { present_ns: mtime_ns(&is), version_ns: mtime_ns(&was) });
+    if !was.is_symlink() && is_more_open((&version, &was), (&at, &is)).unwrap_or(false) {
+        plan.replaced.push(What::Opened);
+    }
     plan.add_path(path, last, &around, Some(&is));
     Ok(())
 }

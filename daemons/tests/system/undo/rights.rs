@@ -1,6 +1,6 @@
 //! Owners, groups and permissions of copies.
 
-use super::{ANN, BOB, Desk, EVE};
+use super::{ANN, BOB, Desk, EVE, assert_says};
 
 const WAYS: [&str; 3] = ["mooseng clone kept d", "mooseng undo d", "mooseng undo d --to s"];
 
@@ -46,4 +46,18 @@ fn a_group_that_cannot_be_kept_hands_its_permissions_to_no_other() {
             desk.fails(EVE, &format!("cd {nth}; {line}"));
         }
     }
+}
+
+#[test]
+fn a_file_that_gets_wider_permissions_back_is_named() {
+    let desk = Desk::new("undo-reopened");
+    desk.run("mkdir d; echo 1 | tee d/key d/notes d/saved");
+    desk.snapshot("s");
+    desk.run("chmod 600 d/key; echo 2 > d/notes");
+    for flags in ["--dry-run", ""] {
+        let said = desk.run(&format!("mooseng undo d --to s {flags} | grep open"));
+        assert_eq!(said, "d/key: open to more users than before\n");
+    }
+    let said = desk.run("echo 2 > new; chmod 600 new; mv new d/saved; mooseng undo d/saved");
+    assert_says(&said, &["d/saved: open to more users than before"]);
 }
