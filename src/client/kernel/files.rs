@@ -159,6 +159,11 @@ impl Files {
         }
     }
 
+    /// Whether the kernel may have another version or size of the file than the client.
+    pub fn is_behind(&self, ino: InodeId) -> bool {
+        self.is(ino, |file| file.is_behind(&self.present(ino)))
+    }
+
     /// Whether the kernel must drop pages before it gets these attributes.
     pub fn is_too_early(&self, attr: &Attr) -> bool {
         let ino = InodeId(attr.inode);
@@ -191,9 +196,7 @@ impl Files {
     async fn check(&self, ino: InodeId) {
         let is_sure = self.confirm(ino, CHECKED_AHEAD, CHECKED_EVERY).await;
         let must_drop = crate::guard!(UNCONFIRMED_PAGES_KEPT, !is_sure);
-        let now = self.present(ino);
-        let is_behind = self.is(ino, |file| file.is_behind(&now));
-        if must_drop || crate::guard!(MAPPING_STALE_WITHOUT_NOTICE, is_behind) {
+        if must_drop || crate::guard!(MAPPING_STALE_WITHOUT_NOTICE, self.is_behind(ino)) {
             crate::mark!("pages dropped without a notice");
             self.refresh(ino, must_drop).await;
         }

@@ -71,9 +71,10 @@ impl Frontend {
         self.after_store(call, self.client.fsync(handle, datasync).await).await
     }
 
-    /// A program that has heard of a loss must not find the lost bytes in the kernel's pages or size.
+    /// A program that has heard of a loss must not find the lost bytes in the kernel's pages or size. After a success the
+    /// kernel's size must cover its appends, wherever they have come to lie.
     async fn after_store(&self, call: Call, stored: Result<(), Errno>) -> Result<(), Errno> {
-        if stored.is_err() {
+        if stored.is_err() || self.files.is_behind(call.ino) {
             self.files.refresh(call.ino, false).await;
         }
         self.settle(call, stored)

@@ -98,7 +98,8 @@ impl Frontend {
 
     /// Writes, and returns the length of `data`.
     pub async fn write(&self, writing: Writing, off: u64, data: Bytes) -> Result<usize, Errno> {
-        let (ino, bytes) = (writing.call.ino, off..off + data.len() as u64);
+        let (ino, end) = (writing.call.ino, off + data.len() as u64);
+        let bytes = off..end;
         let waiting = match writing.route {
             Route::Pages => self.files.waits(ino, Wait::Write, bytes.clone()),
             Route::Direct => self.files.waits(ino, Wait::Write, 0..0),
@@ -120,6 +121,10 @@ impl Frontend {
         // follows such a write, and waits instead.
         if writing.manner.synchronous && self.bypasses_pages(writing.handle) {
             self.client.session.settled().await;
+            // The kernel adds an append to the size that it had before, which may lack another mount's records.
+            if writing.manner.appends && self.files.present(ino).size > end {
+                self.files.refresh(ino, false).await;
+            }
         }
         drop(waiting);
         self.answer(self.written(writing, off, outcome)).await
