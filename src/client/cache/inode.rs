@@ -29,11 +29,37 @@ pub struct InodeState {
     pub file: Option<Box<FileData>>,
     /// The cached extended attributes.
     pub xattrs: Option<Box<Xattrs>>,
-    /// The CRCs of the names that this mount has made in this directory since it last listed it.
-    pub unlisted: BTreeSet<u32>,
+    /// The names that this mount has made in this directory since it last listed it.
+    pub unlisted: Option<Box<Unlisted>>,
 
     /// Operations that this cached state does not have, or has before the masters.
     pub ahead: Ahead,
+}
+
+/// The CRCs of names.
+#[derive(Debug, Default)]
+pub struct Unlisted {
+    sorted: BTreeSet<u32>,
+    /// Sorting many at once takes a fraction of the time, because the set is then in the processor's cache.
+    added: Vec<u32>,
+}
+
+impl Unlisted {
+    const ADDED_MAX: usize = 256;
+
+    /// Adds a name.
+    pub fn add(&mut self, crc: u32) {
+        if self.added.len() == Self::ADDED_MAX {
+            self.sorted.extend(self.added.drain(..));
+        }
+        self.added.push(crc);
+    }
+
+    /// Removes a name. Returns whether it was there.
+    pub fn remove(&mut self, crc: u32) -> bool {
+        self.sorted.extend(self.added.drain(..));
+        self.sorted.remove(&crc)
+    }
 }
 
 impl InodeState {

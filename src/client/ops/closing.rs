@@ -52,15 +52,16 @@ impl Client {
             self.begin_write_back(&open.inode);
             return open.failure(&open.inode.lock(), Reporter::Close);
         }
+        // The waits are boxed, because an early close would pay for the size of their futures too.
         let committed = if self.sync_close.load(Ordering::Relaxed) {
-            self.store(&open, Reporter::Close).await
+            Box::pin(self.store(&open, Reporter::Close)).await
         } else {
             if open.inode.lock().is_dirty() {
                 self.session.hold_for_closes(&open.inode);
             }
-            self.commit_through(&open, Reporter::Close).await
+            Box::pin(self.commit_through(&open, Reporter::Close)).await
         };
-        self.session.settled().await;
+        Box::pin(self.session.settled()).await;
         committed
     }
 
@@ -78,11 +79,11 @@ impl Client {
         let unlinked = inode.lock().attr.is_some_and(|attr| attr.nlink == 0);
         if unlinked && !self.session.leases.current().stores_removed(inode.lock().file()) {
             crate::mark!("unlinked file closed");
-            self.drop_unlinked(inode).await;
+            Box::pin(self.drop_unlinked(inode)).await;
         } else if self.closes_early(inode) || was_closed_early(inode) {
             // Pages of a mapping may have been written after close(2).
             self.begin_write_back(inode);
-        } else if self.writeback.commit_all(inode).await.is_err() {
+        } else if Box::pin(self.writeback.commit_all(inode)).await.is_err() {
             {
                 let mut state = inode.lock();
                 if !state.file().opens.any() {

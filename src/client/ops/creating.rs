@@ -42,7 +42,7 @@ impl Client {
             crate::mark!("file made by others at both attempts");
             tokio::time::sleep(backoff.pause()).await;
         }
-        self.open_found(parent, name, new).await
+        Box::pin(self.open_found(parent, name, new)).await
     }
 
     /// Opens the file that has the name now, if its permissions allow that beyond doubt.

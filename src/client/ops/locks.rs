@@ -345,12 +345,12 @@ impl Client {
         if !self.cache.locks.has(&all) {
             return;
         }
-        if let Err(errno) = self.commit_locked(inode).await {
+        if let Err(errno) = Box::pin(self.commit_locked(inode)).await {
             // A later commit would replace what the next owner of the lock writes.
             self.writeback.give_up(inode, errno);
         }
         // Unlock even if other programs have made the file dirty again since the commit.
-        let _ = self.unlock(inode, all).await;
+        let _ = Box::pin(self.unlock(inode, all)).await;
         self.cache.locks.end(&all);
     }
 
@@ -359,8 +359,8 @@ impl Client {
         if !self.cache.locks.has(&op) {
             return Ok(());
         }
-        self.commit_locked(inode).await?;
-        self.unlock(inode, op).await
+        Box::pin(self.commit_locked(inode)).await?;
+        Box::pin(self.unlock(inode, op)).await
     }
 
     /// Ends the locks that `op` names.

@@ -134,7 +134,8 @@ impl Client {
             return Ok((attr, self.handles.open(inode, new.flags, seam::now())));
         }
         let op = Op::Create(create_op(parent, name, node, &[], true));
-        let result = self.session.execute(op).await?;
+        // The waits for the masters are boxed, because an early answer would pay for the size of their futures too.
+        let result = Box::pin(self.session.execute(op)).await?;
         let attr = match (result.errno, result.attr) {
             (0, Some(attr)) => attr,
             (errno, _) if errno != Errno::EEXIST.get() || new.flags & libc::O_EXCL != 0 => {
@@ -145,11 +146,11 @@ impl Client {
                 crate::mark!("create found the file there");
                 let attr = match known {
                     Some(attr) => attr,
-                    None => self.lookup(parent, name).await?,
+                    None => Box::pin(self.lookup(parent, name)).await?,
                 };
                 let ino = InodeId(attr.inode);
-                let handle = self.open(ino, new.flags & !libc::O_CREAT).await?;
-                return Ok((self.getattr(ino).await?, handle));
+                let handle = Box::pin(self.open(ino, new.flags & !libc::O_CREAT)).await?;
+                return Ok((Box::pin(self.getattr(ino)).await?, handle));
             }
         };
         self.made_name(parent, name);
@@ -158,7 +159,7 @@ impl Client {
             // The new file inherits the storage class of its directory. This class was created after the mount read the
             // list of classes, so the client must read the list again to know how to store the file's data.
             crate::mark!("created in a class not known yet");
-            if let Err(errno) = self.classes.refresh(&self.queries).await {
+            if let Err(errno) = Box::pin(self.classes.refresh(&self.queries)).await {
                 self.unpin(&inode, false);
                 return Err(errno);
             }
@@ -210,7 +211,7 @@ impl Client {
             return Ok(attr);
         }
         let op = Op::Create(create_op(parent, name, new, target, false));
-        let attr = self.session.run(op).await?.attr.ok_or(Errno::EIO)?;
+        let attr = Box::pin(self.session.run(op)).await?.attr.ok_or(Errno::EIO)?;
         self.made_name(parent, name);
         Ok(attr)
     }

@@ -109,7 +109,7 @@ impl Client {
         if !matches!(self.masters.user(), Some(User::Ordinary { .. })) {
             return Ok(());
         }
-        self.vet(dir, |user, dir| user.may(dir, WRITE | SEARCH)).await?;
+        Box::pin(self.vet(dir, |user, dir| user.may(dir, WRITE | SEARCH))).await?;
         // The kernel has just looked the name up.
         let named = name.and_then(|name| self.cache.hint(dir, name)?.lock().view());
         match (self.masters.user(), named, self.known_attr(dir)) {
