@@ -108,7 +108,11 @@ fn a_trash_that_has_filled_the_leaders_disk_gives_way() {
         std::fs::remove_file(path)
     };
     // The attributes of these files are larger than the disk.
-    (0..900).for_each(|nth| until("there is room", 30, || cycle(nth).ok()));
+    for nth in 0..900 {
+        until("there is room", 30, || cycle(nth).ok());
+        // A master looks at its free space once in a heartbeat, so no log segment may fill in that time. These are tiny.
+        pause(25);
+    }
     let left = trash(&here);
     assert!(!left.starts_with("f0 ") && left.split(' ').count() > 50, "{left}");
 }
