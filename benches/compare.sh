@@ -10,11 +10,14 @@ done
 masters=${2:-1}
 clusters=(new1 old1 old2 new2)
 
+# How a program's file lies in the page cache changes its speed by some percent, so both builds run from copies in memory.
+mkdir /run/old /run/new
+cp "$old"/mooseng{,-master,-chunkserver,-mount} /run/old
+cp "${PATH%%:*}"/mooseng{,-master,-chunkserver,-mount} /run/new
+
 # at CLUSTER COMMAND: runs a command on the machine of that cluster, with its build.
 at() {
-    local path=$PATH
-    if [[ $1 = old* ]]; then path=$old:$PATH; fi
-    on "$1" env PATH="$path" MOOSENG_CREDENTIALS="$WORK/$1.data/credentials" "${@:2}"
+    on "$1" env PATH="/run/${1%?}:$PATH" MOOSENG_CREDENTIALS="$WORK/$1.data/credentials" "${@:2}"
 }
 
 for c in "${clusters[@]}"; do
