@@ -130,8 +130,12 @@ impl Files {
 
     /// A descriptor is opened. Returns whether the kernel keeps its pages.
     pub async fn open(&self, ino: InodeId, handle: Handle) -> bool {
-        let (is_unknown, now) = (self.client.content_version(ino).is_none(), self.present(ino));
-        let is_alone = self.opens(ino).count() == 1;
+        let is_unknown = self.client.content_version(ino).is_none();
+        if is_unknown && self.client.cache.shares.are_offered() {
+            // Another mount's change has overtaken the open and ended the share, so no notice would bring the size.
+            Box::pin(self.confirm(ino, Duration::ZERO, SIZE_WITHIN)).await;
+        }
+        let (now, is_alone) = (self.present(ino), self.opens(ino).count() == 1);
         let (is_old, drops, is_short, is_inherited) = self.view.open_file(ino, &now, |file| {
             let is_old = is_unknown || file.is_outdated(&now);
             let drops = file.opens(handle, &now, is_old, is_alone);

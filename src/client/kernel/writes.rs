@@ -199,8 +199,7 @@ impl Frontend {
         // Without a share, no notice would end a page that the write has filled.
         let is_unshared = end - off >= PAGE_BYTES && !state.knows_content(now());
         let may_be_old = file.may_be_reread(&(off..end), writing.call.caller.thread);
-        write.spoils_pages = crate::guard!(UNSHARED_WRITE_STAYS_IN_PAGES, is_unshared)
-            || crate::guard!(REREAD_PAGE_MISSES_WRITE, may_be_old);
+        write.spoils_pages = is_unshared || crate::guard!(REREAD_PAGE_MISSES_WRITE, may_be_old);
         write
     }
 

@@ -201,8 +201,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "an append raises the kernel's size over the zeros of a read that it has waited for";
     REREAD_PAGE_MISSES_WRITE in [share_races 8]:
         "a page keeps what was read into it between a drop and the arrival of a write";
-    UNSHARED_WRITE_STAYS_IN_PAGES in [share_races 8]:
-        "the kernel keeps written pages of a file whose next change brings no notice";
     LATE_ENTRIES_STAY_LISTED in [share_races 8]:
         "the kernel keeps entries that it has added to a listing after its drop";
     OLD_LISTING_KEPT in [share_races 8]:
