@@ -77,7 +77,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "operations are applied that follow a failed one, which a program took for done";
     RECALL_SENT_ONCE in [holder_cut_off 4]:
         "a holder is told only once that others want an inode, and the answer may be lost";
-    SHORT_READ_DURING_TRUNCATE in [programs 12]:
+    SHORT_READ_DURING_TRUNCATE in [truncate_under_reader 4, programs 40]:
         "the kernel gets a short answer for pages of a file that is being truncated";
     LISTING_INCLUDES_NEW_NAMES in [programs 12]:
         "a listing also has the names that were added after it began";
