@@ -111,29 +111,34 @@ fn a_dirty_mapping_undoes_no_truncation() {
 #[test]
 fn a_truncation_beside_a_dirty_mapping_ends() {
     static ROUNDS: AtomicU32 = AtomicU32::new(0);
-    const LAST: u32 = 150;
+    const LAST: u32 = 400;
     on_two_mounts("a_truncation_beside_a_dirty_mapping_ends", |_, here, _| {
-        synced(here, "file", &[b'a'; 4096]);
-        let (fd, reader) = (open(here, "file", O_RDWR), open(here, "file", O_RDONLY));
-        let reads = std::thread::spawn(move || {
-            while ROUNDS.load(Relaxed) < LAST {
-                calls::drop_cache(&reader).unwrap();
-                transfer::read(&reader, Way::Positioned, 0, 4096).unwrap();
-            }
+        synced(here, "file", &vec![b'a'; 65_536]);
+        let fd = open(here, "file", O_RDWR);
+        let reads = [(); 2].map(|()| {
+            let reader = open(here, "file", O_RDONLY);
+            std::thread::spawn(move || {
+                while ROUNDS.load(Relaxed) < LAST {
+                    calls::drop_cache(&reader).unwrap();
+                    transfer::read(&reader, Way::Positioned, 0, 65_536).unwrap();
+                    crate::common::pause(1);
+                }
+            })
         });
         let truncates = std::thread::spawn(move || {
             // SAFETY: no reference into the mapping lives across a truncation, and its first byte stays in the file.
             let mut map = unsafe { memmap2::MmapMut::map_mut(&fd) }.unwrap();
             while ROUNDS.fetch_add(1, Relaxed) < LAST {
-                for size in [100, 4096] {
+                for size in [100, 65_536] {
                     map[0] = b'M';
                     ftruncate(&fd, size).unwrap();
                 }
-                transfer::write(&fd, Way::Positioned, 100, &[b'y'; 3_000]).unwrap();
+                transfer::write(&fd, Way::Positioned, 100, &vec![b'y'; 60_000]).unwrap();
+                fsync(&fd).unwrap();
             }
         });
         until("the truncations end", 120, || truncates.is_finished().then_some(()));
-        [truncates, reads].into_iter().for_each(|thread| thread.join().unwrap());
+        reads.into_iter().chain([truncates]).for_each(|thread| thread.join().unwrap());
     });
 }
 
