@@ -17,11 +17,11 @@ rises() { grep -c 'all masters know rules' masters.log || true; }
 export MOOSENG_LOG__LEVEL=info
 PATH=$old:$PATH local_cluster 3 3 2>> masters.log
 export MOOSENG_LOG__LEVEL=error
-"$old/mooseng" --masters $host volume create /work > /dev/null
-"$old/mooseng" --masters $host quota /work --bytes 100G > /dev/null
+"$old/mooseng" --masters $host volume create /load > /dev/null
+"$old/mooseng" --masters $host quota /load --bytes 100G > /dev/null
 PATH=$old:$PATH mounts old
 mounts new
-python3 "$BENCHES/upgrade.py" old/work new/work stop &
+python3 "$BENCHES/upgrade.py" old/load new/load stop &
 load=$!
 
 for n in 1 2 3; do
@@ -30,7 +30,7 @@ for n in 1 2 3; do
     replace "${master_pids[$n]}"
     MOOSENG_LOG__LEVEL=info local_master $n 2>> masters.log
     soon "mooseng --masters $(master_address $n) status"
-    "$old/mooseng" --masters $host snapshot create /work after-$n > /dev/null
+    "$old/mooseng" --masters $host snapshot create /load after-$n > /dev/null
 done
 soon '[[ $(rises) -gt $before ]]'
 for n in 1 2 3; do
@@ -41,5 +41,5 @@ done
 sleep 5
 touch stop
 wait $load
-for n in 1 2 3; do diff -r {old,new}/work/.snapshots/after-$n; done
+for n in 1 2 3; do diff -r {old,new}/load/.snapshots/after-$n; done
 $admin check
