@@ -11,8 +11,11 @@ mod tally;
 mod tree;
 mod usage;
 
+use crate::pb::IdRow;
 use crate::tables::{Read, Scan, Table, TableError, View};
 use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::hash::Hash;
 use tally::Tally;
 
 /// An invariant that does not hold.
@@ -81,14 +84,19 @@ pub fn violations(read: &View) -> Vec<Violation> {
 }
 
 fn pass(read: &impl Read, tally: &mut Tally) {
-    for part in
-        [tree::check, files::check, history::check, usage::check, chunks::check, sessions::check]
-    {
+    for part in [
+        tree::check,
+        files::check,
+        history::check,
+        usage::check,
+        chunks::check,
+        sessions::check,
+        locks::check,
+    ] {
         let verdict = part(read, tally);
         tally.note(verdict);
     }
     tally.note(leases::check(read));
-    tally.note(locks::check(read));
 }
 
 /// The rows of a table, one at a time.
@@ -97,11 +105,10 @@ fn each<T: Table>(read: &impl Read) -> Result<Scan<'_, T>, Violation> {
 }
 
 /// All rows of a table that does not grow with the number of files.
-fn all<T: Table>(read: &impl Read) -> Result<BTreeMap<T::Key, T::Row>, Violation>
-where
-    T::Key: Ord,
-{
-    Ok(each::<T>(read)?.collect::<Result<_, _>>()?)
+fn all<T: Table<Key: Ord>>(read: &impl Read) -> Result<BTreeMap<T::Key, T::Row>, Violation> {
+    let mut all = BTreeMap::new();
+    each::<T>(read)?.try_for_each(|row| row.map(|(key, row)| _ = all.insert(key, row)))?;
+    Ok(all)
 }
 
 /// The smallest key of a table: the shortest run of zero bytes that decodes to a key.
@@ -112,21 +119,16 @@ fn first_key<T: Table>() -> Result<T::Key, Violation> {
         .ok_or_else(|| Violation(format!("table {} has no smallest key", T::NAME)))
 }
 
-/// Compares the rows of an index or a list with those that follow from the other tables.
-fn same<K: Ord + std::fmt::Debug, V: PartialEq + std::fmt::Debug>(
-    what: &str,
-    stored: &BTreeMap<K, V>,
-    computed: &BTreeMap<K, V>,
+/// Counts the keys of an index as stored.
+fn index<T: Table<Key: Hash + Debug>>(read: &impl Read, tally: &mut Tally) -> Verdict {
+    Ok(each::<T>(read)?.try_for_each(|row| row.map(|(key, _)| tally.stored(T::NAME, key)))?)
+}
+
+/// Counts the keys of an index as stored, each with the id that it leads to.
+fn id_index<T: Table<Key: Hash + Debug, Row = IdRow>>(
+    read: &impl Read,
+    tally: &mut Tally,
 ) -> Verdict {
-    for (key, value) in computed {
-        hold!(
-            stored.get(key) == Some(value),
-            "{what} {key:?}: the row is {:?}, should be {value:?}",
-            stored.get(key)
-        );
-    }
-    for (key, value) in stored {
-        hold!(computed.contains_key(key), "{what} {key:?}: the row {value:?} should not exist");
-    }
-    Ok(())
+    Ok(each::<T>(read)?
+        .try_for_each(|row| row.map(|(key, row)| tally.stored(T::NAME, (key, row.id))))?)
 }

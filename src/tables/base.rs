@@ -3,7 +3,7 @@
 use super::TableError;
 use super::blocks::Blocks;
 use super::fault::Fault;
-use super::view::{Level, bounds};
+use super::view::{Level, Raw, bounds};
 use crate::pb;
 use crate::seam::Mutex;
 use crate::seam::{Disk, OpenMode};
@@ -177,7 +177,7 @@ impl Base {
     /// The description of the checkpoint that wrote these rows.
     pub(super) fn meta(&self) -> Result<pb::CheckpointMeta, TableError> {
         let fault = &self.store.fault;
-        let decoded = self.with_raw(META, |row| row.map(pb::CheckpointMeta::decode))?;
+        let decoded = self.raw(META)?.map(|row| pb::CheckpointMeta::decode(&*row));
         let detail = match decoded {
             Some(Ok(meta)) => return Ok(meta),
             Some(Err(error)) => format!("checkpoint record: {error}"),
@@ -211,14 +211,9 @@ impl Base {
         drop(before);
     }
 
-    /// Calls `see` with the row of this key, or with `None`. The row is not copied.
-    pub(super) fn with_raw<R>(
-        &self,
-        key: &[u8],
-        see: impl FnOnce(Option<&[u8]>) -> R,
-    ) -> Result<R, TableError> {
-        let row = self.rows.get(key).map_err(|error| self.store.fault.error(error))?;
-        Ok(see(row.as_ref().map(AccessGuard::value)))
+    /// The row of a raw key.
+    pub(super) fn raw(&self, key: &[u8]) -> Result<Option<Raw<'static>>, TableError> {
+        Ok(self.rows.get(key).map_err(|error| self.store.fault.error(error))?.map(Raw::Stored))
     }
 
     /// Rows from `from` (inclusive) to `to` (exclusive). If the scan cannot begin, the first row is the error.

@@ -304,9 +304,9 @@ impl Checkpoint {
         let mut rows = view.rows();
         let mut result = Ok(());
         fill.change(|table| {
-            while let Some(row) = rows.next_with(|key, row| table.insert(key, row).map(drop)) {
+            while let Some(row) = rows.next_raw().transpose() {
                 match row {
-                    Ok(inserted) => inserted?,
+                    Ok((key, row)) => drop(table.insert(&*key, &*row)?),
                     Err(error) => {
                         result = Err(error);
                         break;

@@ -305,15 +305,11 @@ impl Db {
             }
             None => {
                 debug_assert!(
-                    !is_new
-                        || !matches!(self.view.with_raw_below(key, |old| old.is_some()), Ok(true)),
+                    !is_new || !matches!(self.view.raw_below(key), Ok(Some(_))),
                     "a row that should be new replaces one"
                 );
-                let old = if is_new {
-                    None
-                } else {
-                    self.view.with_raw_below(key, |old| old.map(measure))?
-                };
+                let old =
+                    if is_new { None } else { self.view.raw_below(key)?.map(|old| measure(&old)) };
                 let slot = if old.is_some() { Slot::Changed } else { Slot::Fresh };
                 self.view.overlay.insert(KeyBytes::new(key), slot(row.into()));
                 self.overlay_bytes += slot_bytes(key);
@@ -348,7 +344,7 @@ impl Db {
                 Some(old)
             }
             None => {
-                let old = self.view.with_raw_below(key, |old| old.map(measure))?;
+                let old = self.view.raw_below(key)?.map(|old| measure(&old));
                 if old.is_some() {
                     self.view.overlay.insert(KeyBytes::new(key), Slot::Gone);
                     self.overlay_bytes += slot_bytes(key);

@@ -3,7 +3,7 @@
 use super::TableError;
 use super::base::{BaseRows, Guard};
 use super::key::KeyBytes;
-use super::view::{Level, Slot, View, bounds};
+use super::view::{Level, Raw, Slot, View, bounds};
 use bytes::Bytes;
 use imbl::ordmap::RangedIter;
 use imbl::shared_ptr::DefaultSharedPtr;
@@ -53,25 +53,22 @@ impl<'a> Rows<'a> {
         Rows { back, memory, base, base_head: None }
     }
 
-    /// Calls `see` with the next row, without copying it; `None` at the end. An error ends the sequence.
-    pub fn next_with<R>(
-        &mut self,
-        see: impl FnOnce(&[u8], &[u8]) -> R,
-    ) -> Option<Result<R, TableError>> {
+    /// The next key with its row; `None` at the end. An error ends the sequence.
+    pub(super) fn next_raw(&mut self) -> Result<Option<(Raw<'a>, Raw<'a>)>, TableError> {
         loop {
-            if let Err(error) = self.fill_base_head() {
-                (self.memory, self.base) = ([None, None], None);
-                return Some(Err(error));
-            }
-            let level = self.first_level()?;
-            if level == self.memory.len() {
-                let (key, row) = self.base_head.take()?;
-                return Some(Ok(see(key.value(), row.value())));
-            }
-            let (key, slot) = self.memory[level].as_ref()?.head?;
+            self.fill_base_head()
+                .inspect_err(|_| (self.memory, self.base) = ([None, None], None))?;
+            let Some(level) = self.first_level() else { return Ok(None) };
+            let Some((key, slot)) = self.memory.get(level).and_then(|rows| rows.as_ref()?.head)
+            else {
+                return Ok(self
+                    .base_head
+                    .take()
+                    .map(|(key, row)| (Raw::Stored(key), Raw::Stored(row))));
+            };
             self.pass(key.as_slice());
-            if let Some(row) = slot.row() {
-                return Some(Ok(see(key.as_slice(), row)));
+            if let Some(row) = slot.raw() {
+                return Ok(Some((Raw::Memory(key.as_slice()), row)));
             }
         }
     }
@@ -119,6 +116,7 @@ impl Iterator for Rows<'_> {
     type Item = Result<(Bytes, Bytes), TableError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.next_with(|key, row| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)))
+        let row = self.next_raw().transpose()?;
+        Some(row.map(|(key, row)| (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&row))))
     }
 }

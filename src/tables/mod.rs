@@ -112,12 +112,12 @@ pub trait Read {
     /// The row of a key.
     fn get<T: Table>(&self, key: &T::Key) -> Result<Option<T::Row>, TableError> {
         let raw = raw_key::<T>(key);
-        self.levels().with_raw(&raw, |row| row.map(|row| decode_row::<T>(&raw, row)).transpose())?
+        self.levels().raw(&raw)?.map(|row| decode_row::<T>(&raw, &row)).transpose()
     }
 
     /// Whether a key has a row.
     fn contains<T: Table>(&self, key: &T::Key) -> Result<bool, TableError> {
-        self.levels().with_raw(&raw_key::<T>(key), |row| row.is_some())
+        Ok(self.levels().raw(&raw_key::<T>(key))?.is_some())
     }
 
     /// Rows from `from` (inclusive) to `to` (exclusive; `None` is the end of the table), in order of keys.
@@ -162,12 +162,11 @@ impl<T: Table> Iterator for Scan<'_, T> {
             Source::Rows(rows) => rows,
             Source::Computed(rows) => return rows.next(),
         };
-        let row = rows.next_with(|raw, row| {
+        Some(rows.next_raw().transpose()?.and_then(|(raw, row)| {
             let key = T::Key::decode(&raw[1..])
-                .ok_or_else(|| malformed::<T>(raw, "the key is malformed".to_owned()))?;
-            Ok((key, decode_row::<T>(raw, row)?))
-        });
-        row.map(|row| row?)
+                .ok_or_else(|| malformed(T::NAME, &raw, &"the key is malformed"))?;
+            Ok((key, decode_row::<T>(&raw, &row)?))
+        }))
     }
 }
 
@@ -181,10 +180,14 @@ fn raw_key<T: Table>(key: &T::Key) -> Vec<u8> {
 
 /// The row of `T` in these bytes, which are stored under this raw key.
 pub(crate) fn decode_row<T: Table>(raw: &[u8], row: &[u8]) -> Result<T::Row, TableError> {
-    <T::Row as prost::Message>::decode(row).map_err(|error| malformed::<T>(raw, error.to_string()))
+    <T::Row as prost::Message>::decode(row).map_err(|error| malformed(T::NAME, raw, &error))
 }
 
-pub(crate) fn malformed<T: Table>(raw: &[u8], detail: String) -> TableError {
+pub(crate) fn malformed(
+    table: &'static str,
+    raw: &[u8],
+    detail: &dyn std::fmt::Display,
+) -> TableError {
     let key = raw.iter().map(|byte| format!("{byte:02x}")).collect();
-    TableError::Malformed { table: T::NAME, key, detail }
+    TableError::Malformed { table, key, detail: detail.to_string() }
 }

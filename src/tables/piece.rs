@@ -14,16 +14,13 @@ impl View {
     ) -> Result<(Bytes, Option<Vec<u8>>), TableError> {
         let from = if after.is_empty() { Vec::new() } else { [after, &[0]].concat() };
         let (mut rows, mut out) = (self.rows_from(&from), BytesMut::new());
-        let mut add = |key: &[u8], row: &[u8]| {
+        while let Some((key, row)) = rows.next_raw()? {
             out.put_u32_le(u32::try_from(key.len()).expect("a key is bounded"));
             out.put_u32_le(u32::try_from(row.len()).expect("a row is bounded"));
-            out.put_slice(key);
-            out.put_slice(row);
-            (out.len() >= bytes).then(|| key.to_vec())
-        };
-        while let Some(last) = rows.next_with(&mut add).transpose()? {
-            if last.is_some() {
-                return Ok((out.freeze(), last));
+            out.put_slice(&key);
+            out.put_slice(&row);
+            if out.len() >= bytes {
+                return Ok((out.freeze(), Some(key.to_vec())));
             }
         }
         Ok((out.freeze(), None))

@@ -1,11 +1,11 @@
 //! All tables at one moment, and the levels that their rows lie in.
 
-use super::base::Base;
+use super::base::{Base, Guard};
 use super::key::KeyBytes;
 use super::merge::Rows;
 use super::{Read, TableError};
 use imbl::OrdMap;
-use std::ops::Bound;
+use std::ops::{Bound, Deref};
 use std::sync::Arc;
 
 /// The entry of a key in a level that lies in memory.
@@ -24,6 +24,27 @@ impl Slot {
         match self {
             Slot::Gone => None,
             Slot::Fresh(row) | Slot::Changed(row) => Some(row),
+        }
+    }
+
+    pub(super) fn raw(&self) -> Option<Raw<'_>> {
+        self.row().map(|row| Raw::Memory(row))
+    }
+}
+
+/// The bytes of a key or a row, where they lie.
+pub(super) enum Raw<'a> {
+    Memory(&'a [u8]),
+    Stored(Guard),
+}
+
+impl Deref for Raw<'_> {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Raw::Memory(bytes) => bytes,
+            Raw::Stored(guard) => guard.value(),
         }
     }
 }
@@ -77,8 +98,8 @@ impl View {
     pub fn hash_of_rows(&self) -> Result<u64, TableError> {
         let mut rows = self.rows();
         let mut sum = 0u64;
-        while let Some(hash) = rows.next_with(super::row_hash) {
-            sum = sum.wrapping_add(hash?);
+        while let Some((key, row)) = rows.next_raw()? {
+            sum = sum.wrapping_add(super::row_hash(&key, &row));
         }
         Ok(sum)
     }
@@ -95,31 +116,20 @@ impl View {
         Rows::new(self, from, to, true)
     }
 
-    /// Calls `see` with the row of a raw key, without copying it.
-    pub(super) fn with_raw<R>(
-        &self,
-        key: &[u8],
-        see: impl FnOnce(Option<&[u8]>) -> R,
-    ) -> Result<R, TableError> {
+    /// The row of a raw key.
+    pub(super) fn raw(&self, key: &[u8]) -> Result<Option<Raw<'_>>, TableError> {
         match self.overlay.get(key) {
-            Some(slot) => Ok(see(slot.row().map(|row| &**row))),
-            None => self.with_raw_below(key, see),
+            Some(slot) => Ok(slot.raw()),
+            None => self.raw_below(key),
         }
     }
 
-    /// As [`View::with_raw`], but without the overlay.
-    pub(super) fn with_raw_below<R>(
-        &self,
-        key: &[u8],
-        see: impl FnOnce(Option<&[u8]>) -> R,
-    ) -> Result<R, TableError> {
+    /// As [`View::raw`], but without the overlay.
+    pub(super) fn raw_below(&self, key: &[u8]) -> Result<Option<Raw<'_>>, TableError> {
         if let Some(slot) = self.frozen.as_ref().and_then(|level| level.get(key)) {
-            return Ok(see(slot.row().map(|row| &**row)));
+            return Ok(slot.raw());
         }
-        match &self.base {
-            Some(base) => base.with_raw(key, see),
-            None => Ok(see(None)),
-        }
+        self.base.as_ref().map_or(Ok(None), |base| base.raw(key))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Checks chunks, their replicas and the indexes over them.
 
-use super::{Tally, Verdict, all, each, hold, same};
+use super::{Tally, Verdict, all, each, hold, id_index, index};
 use crate::ids::{ChunkId, Generation, ServerId, SessionId};
 use crate::namespace::chunks::is_degraded;
 use crate::namespace::holes::hole_unit;
@@ -11,8 +11,6 @@ use crate::namespace::tables::{
 use crate::pb::{Chunk, ChunkState, Hole, PendingReplicaRow, Replica, ServerRow};
 use crate::tables::{Read, Table};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
-use std::hash::Hash;
 
 pub(super) const REFERENCE: &str =
     "references ((chunk, offset, inode, file offset), length, volume)";
@@ -46,16 +44,25 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     })?;
     rows::<PendingReplicas>(read, tally, |key, row| unfinished(read, key, &row))?;
     rows::<Doomed>(read, tally, |key, row| doomed(read, &servers, key, &row))?;
-    let by_uuid = servers.values().map(|row| (row.uuid.to_vec(), row.id)).collect();
-    // The uuids of removed servers stay, without a row in `Servers`.
-    let uuids = all::<ServerUuids>(read)?.into_iter().map(|(uuid, row)| (uuid, row.id));
-    let stored = uuids.filter(|(_, id)| servers.contains_key(&ServerId(*id))).collect();
-    tally.note(same("server by uuid", &stored, &by_uuid));
-    // A removed class keeps its row, without a name.
-    let named = all::<Classes>(read)?.into_values().filter(|class| !class.name.is_empty());
-    let by_name = named.map(|class| (class.name.into_bytes(), class.id.into())).collect();
-    let stored = all::<ClassNames>(read)?.into_iter().map(|(name, row)| (name, row.id)).collect();
-    same("class by name", &stored, &by_name)
+    servers.values().for_each(|row| tally.due(ServerUuids::NAME, (row.uuid.to_vec(), row.id), 1));
+    for row in each::<ServerUuids>(read)? {
+        let (uuid, row) = row?;
+        // The uuids of removed servers stay, without a row in `Servers`.
+        if servers.contains_key(&ServerId(row.id)) {
+            tally.stored(ServerUuids::NAME, (uuid, row.id));
+        }
+    }
+    for row in each::<Classes>(read)? {
+        let class = row?.1;
+        // A removed class keeps its row, without a name.
+        let is_named = !class.name.is_empty();
+        tally.due(
+            ClassNames::NAME,
+            (class.name.into_bytes(), u64::from(class.id)),
+            is_named.into(),
+        );
+    }
+    id_index::<ClassNames>(read, tally)
 }
 
 /// The chunk's row; one without a state if there is none.
@@ -74,11 +81,6 @@ fn rows<T: Table>(
     check: impl Fn(T::Key, T::Row) -> Verdict,
 ) -> Verdict {
     Ok(each::<T>(read)?.try_for_each(|row| row.map(|(key, row)| tally.note(check(key, row))))?)
-}
-
-/// Counts the keys of an index as stored.
-fn index<T: Table<Key: Hash + Debug>>(read: &impl Read, tally: &mut Tally) -> Verdict {
-    Ok(each::<T>(read)?.try_for_each(|row| row.map(|(key, _)| tally.stored(T::NAME, key)))?)
 }
 
 /// Counts the keys that a chunk must have in the indexes.

@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     let (snapshots, counters) =
         (all::<Snapshots>(read)?, read.get::<Counters>(&0)?.unwrap_or_default());
-    let mut keepers: BTreeSet<u64> = all::<Purging>(read)?.into_keys().collect();
+    let mut keepers: BTreeSet<u64> =
+        each::<Purging>(read)?.map(|row| row.map(|(id, _)| id)).collect::<Result<_, _>>()?;
     for (volume, id) in snapshots.keys() {
         let exists = *volume == 0 || read.contains::<Volumes>(&InodeId(*volume))?;
         hold!(

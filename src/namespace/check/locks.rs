@@ -1,19 +1,20 @@
 //! Checks locks and the requests that wait for them. This module implements rules F1 and F2 independently of
 //! `namespace::locks`, so that it notices a mistake there.
 
-use super::{Verdict, all, hold, same};
+use super::{Tally, Verdict, all, each, hold, id_index, index};
 use crate::ids::{InodeId, SessionId};
 use crate::namespace::state::Inode;
 use crate::namespace::tables::{Counters, Inodes, LockWaits, Locks, SessionLocks, Sessions};
-use crate::pb::{EmptyRow, IdRow, Lock, LockFamily, LockKind, LockRow};
-use crate::tables::Read;
-use std::collections::BTreeMap;
+use crate::pb::{Lock, LockFamily, LockKind, LockRow};
+use crate::tables::{Read, Table};
+use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) fn check(read: &impl Read) -> Verdict {
+pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     let sessions = all::<Sessions>(read)?;
     let mut files: BTreeMap<InodeId, Vec<LockRow>> = BTreeMap::new();
-    let (mut by_session, mut waits) = (BTreeMap::new(), BTreeMap::new());
-    for ((id, number), row) in all::<Locks>(read)? {
+    let mut by_session = BTreeSet::new();
+    for row in each::<Locks>(read)? {
+        let ((id, number), row) = row?;
         let (lock, session) = (lock_of(&row), SessionId(row.session));
         hold!(lock.inode == id.get(), "{id}: the row of a lock names another inode: {row:?}");
         hold!(lock.start <= lock.last, "{id}: the range of {row:?} is empty");
@@ -23,17 +24,19 @@ pub(super) fn check(read: &impl Read) -> Verdict {
         let exists = read.get::<Inodes>(&id)?.is_some_and(|row| !Inode::from_row(row).is_gone());
         hold!(exists, "{id} does not exist, but has the lock {row:?}");
         hold!(sessions.contains_key(&session), "{id}: {row:?} belongs to no session");
-        by_session.insert((session, id), EmptyRow {});
-        if row.waits {
-            waits.insert((session, lock.owner, number), IdRow { id: id.get() });
-        }
+        tally.due(
+            SessionLocks::NAME,
+            (session, id),
+            by_session.insert((row.session, id.get())).into(),
+        );
+        tally.due(LockWaits::NAME, ((session, lock.owner, number), id.get()), row.waits.into());
         files.entry(id).or_default().push(row);
     }
+    index::<SessionLocks>(read, tally)?;
+    id_index::<LockWaits>(read, tally)?;
     let count = files.values().map(|rows| rows.len() as u64).sum::<u64>();
     let counted = read.get::<Counters>(&0)?.unwrap_or_default().locks;
     hold!(counted == count, "{counted} locks and requests counted, there are {count}");
-    same("lock by session", &all::<SessionLocks>(read)?, &by_session)?;
-    same("waiting request by owner", &all::<LockWaits>(read)?, &waits)?;
     files.iter().try_for_each(|(id, rows)| file(*id, rows))
 }
 

@@ -82,7 +82,7 @@ impl<'a> Then<'a> {
 /// The key of `T` in a key of `Past`.
 fn key_in<T: Table>(past: &[u8]) -> Result<T::Key, TableError> {
     let key = split_key(past).0.get(1..).and_then(T::Key::decode);
-    key.ok_or_else(|| malformed::<Past>(past, "the key is malformed".to_owned()))
+    key.ok_or_else(|| malformed(Past::NAME, past, &"the key is malformed"))
 }
 
 impl Read for Then<'_> {
