@@ -24,3 +24,12 @@ pub use work::{
 };
 #[cfg(feature = "sim")]
 pub use work::{on_stall, owe, owed};
+
+/// The `main` of each program that was built with the feature `sim`, which has no real network and no real disks.
+#[cfg(feature = "sim")]
+pub fn refuse_simulated_build() -> std::process::ExitCode {
+    eprintln!(
+        "this program was built with the feature `sim`, for simulations only: build it without that feature"
+    );
+    2.into()
+}

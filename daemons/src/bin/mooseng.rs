@@ -1,9 +1,4 @@
-#[cfg(not(feature = "sim"))]
-fn main() -> std::process::ExitCode {
-    mooseng_daemons::cli::main()
-}
-
 #[cfg(feature = "sim")]
-fn main() {
-    mooseng_daemons::refuse_simulated_build();
-}
+use mooseng::seam::refuse_simulated_build as main;
+#[cfg(not(feature = "sim"))]
+use mooseng_daemons::cli::main;

@@ -1,8 +1,8 @@
 //! A disk whose reads and writes hang, beside one that works.
 
 use super::*;
-use crate::seam::{Condvar, Mutex};
-use crate::seam::{DiskFile, DiskLock, Space};
+use crate::seam::real::WatchedDisk;
+use crate::seam::{Condvar, DiskFile, Mutex};
 use futures_util::future::join_all;
 use std::io;
 
@@ -44,57 +44,9 @@ impl Gate {
     }
 }
 
-struct HangingDisk {
-    inner: Arc<dyn Disk>,
-    gate: Arc<Gate>,
-}
-
 struct HangingFile {
     inner: Arc<dyn DiskFile>,
     gate: Arc<Gate>,
-}
-
-impl Disk for HangingDisk {
-    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        let inner = self.inner.open(path, mode)?;
-        Ok(Arc::new(HangingFile { inner, gate: self.gate.clone() }))
-    }
-
-    fn exists(&self, path: &str) -> io::Result<bool> {
-        self.inner.exists(path)
-    }
-
-    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        self.inner.list(dir)
-    }
-
-    fn create_dir(&self, dir: &str) -> io::Result<()> {
-        self.inner.create_dir(dir)
-    }
-
-    fn remove(&self, path: &str) -> io::Result<()> {
-        self.inner.remove(path)
-    }
-
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.inner.rename(from, to)
-    }
-
-    fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        self.inner.sync_dir(dir)
-    }
-
-    fn space(&self) -> io::Result<Space> {
-        self.inner.space()
-    }
-
-    fn lock(&self, path: &str) -> io::Result<Box<dyn DiskLock>> {
-        self.inner.lock(path)
-    }
-
-    fn describe(&self) -> String {
-        self.inner.describe()
-    }
 }
 
 impl DiskFile for HangingFile {
@@ -155,7 +107,8 @@ async fn two_disks(pool: &Arc<Pool>) -> (Node, Arc<Gate>, [ReplicaId; 2]) {
     let limits = Arc::get_mut(&mut config.limits).expect("not shared yet");
     limits.scrub_period = Duration::from_secs(3600);
     (limits.receive_bytes_max, limits.store_queue_bytes_max) = (5 << 20, 6 << 20);
-    let hanging = HangingDisk { inner: dir.disk("disk0"), gate: gate.clone() };
+    let (mut hanging, of_files) = (WatchedDisk::new(dir.disk("disk0")), gate.clone());
+    hanging.wrap = Box::new(move |inner| Arc::new(HangingFile { inner, gate: of_files.clone() }));
     let disks: Vec<Arc<dyn Disk>> = vec![Arc::new(hanging), dir.disk("disk1")];
     let server = Chunkserver::start(config, disks).await.expect("starts");
     let address = server.local_addr().to_string();

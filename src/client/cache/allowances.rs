@@ -76,10 +76,8 @@ impl Allowances {
         });
         let fits = need.least(*left) == need;
         (*left, *asked) = (if fits { left.without(need) } else { *left }, asked.plus(need));
-        for is_low in [left.bytes < asked.bytes, left.inodes < asked.inodes] {
-            if is_low {
-                runs_low.notify_one();
-            }
+        if left.bytes < asked.bytes || left.inodes < asked.inodes {
+            runs_low.notify_one();
         }
         fits
     }

@@ -104,6 +104,14 @@ pub struct Replicas {
     pub counts: Counts,
 }
 
+/// One replica of a chunk.
+#[derive(Clone, Copy)]
+struct Stored<'a> {
+    chunk: ChunkId,
+    layout: Layout,
+    site: &'a Site,
+}
+
 impl Replicas {
     pub(super) fn new(masters: Arc<Masters>) -> Replicas {
         Replicas {
@@ -156,7 +164,7 @@ impl Replicas {
     ) -> Result<Bytes, Bad> {
         let mut worst = Bad::Gone;
         for site in sites {
-            match self.read(chunk, info.layout, site, off, len).await {
+            match self.read(Stored { chunk, layout: info.layout, site }, off, len).await {
                 Ok(data) => return Ok(data),
                 Err(bad) => worst = worse(worst, bad),
             }
@@ -174,7 +182,8 @@ impl Replicas {
         otherwise: impl FnOnce() -> F,
     ) -> Result<Bytes, Bad> {
         let began = seam::now();
-        let mut first = std::pin::pin!(self.read(chunk, info.layout, site, off, len));
+        let mut first =
+            std::pin::pin!(self.read(Stored { chunk, layout: info.layout, site }, off, len));
         // The boxes keep the future of every read small.
         let _probe = tokio::select! {
             biased;
@@ -271,19 +280,12 @@ impl Replicas {
     }
 
     /// Reads blocks from one replica and verifies them: with one call, or piece by piece if the link is too slow.
-    async fn read(
-        &self,
-        chunk: ChunkId,
-        layout: Layout,
-        site: &Site,
-        offset: u64,
-        len: u64,
-    ) -> Result<Bytes, Bad> {
-        if len <= self.piece_of(site) {
-            return self.read_piece(chunk, layout, site, offset, len).await;
+    async fn read(&self, from: Stored<'_>, offset: u64, len: u64) -> Result<Bytes, Bad> {
+        if len <= self.piece_of(from.site) {
+            return self.read_piece(from, offset, len).await;
         }
         // The box keeps the future of every read small.
-        Box::pin(self.read_in_pieces(chunk, layout, site, offset..offset + len)).await
+        Box::pin(self.read_in_pieces(from, offset, len)).await
     }
 
     /// Most bytes that one call should ask of this replica.
@@ -293,15 +295,8 @@ impl Replicas {
         piece
     }
 
-    async fn read_in_pieces(
-        &self,
-        chunk: ChunkId,
-        layout: Layout,
-        site: &Site,
-        range: std::ops::Range<u64>,
-    ) -> Result<Bytes, Bad> {
-        let (offset, len) = (range.start, range.end - range.start);
-        let failed_until = || self.slow.lock().get(&site.server).copied();
+    async fn read_in_pieces(&self, from: Stored<'_>, offset: u64, len: u64) -> Result<Bytes, Bad> {
+        let failed_until = || self.slow.lock().get(&from.site.server).copied();
         let (mut all, failed_before) = (Vec::with_capacity(len as usize), failed_until());
         while (all.len() as u64) < len {
             let _turn = self.pieces.acquire().await;
@@ -310,22 +305,15 @@ impl Replicas {
                 return Err(Bad::Silent);
             }
             let done = all.len() as u64;
-            let piece = self.piece_of(site).min(len - done);
-            let next = self.read_piece(chunk, layout, site, offset + done, piece);
-            all.extend_from_slice(&next.await?);
+            let piece = self.piece_of(from.site).min(len - done);
+            all.extend_from_slice(&self.read_piece(from, offset + done, piece).await?);
         }
         Ok(all.into())
     }
 
     /// Reads blocks from one replica with one call, and verifies them.
-    async fn read_piece(
-        &self,
-        chunk: ChunkId,
-        layout: Layout,
-        site: &Site,
-        offset: u64,
-        len: u64,
-    ) -> Result<Bytes, Bad> {
+    async fn read_piece(&self, from: Stored<'_>, offset: u64, len: u64) -> Result<Bytes, Bad> {
+        let Stored { chunk, layout, site } = from;
         let request = pb::ReadRequest {
             replica: Some(site.replica),
             offset,
@@ -492,7 +480,7 @@ impl Replicas {
                 return Err(worst);
             }
             let reads = next.iter().map(|site| async move {
-                let data = self.read(chunk, info.layout, site, off, len).await;
+                let data = self.read(Stored { chunk, layout: info.layout, site }, off, len).await;
                 (site.replica.shard as usize, data)
             });
             for (other, data) in join_all(reads).await {

@@ -5,14 +5,11 @@ use crate::client::{Client, ClientConfig};
 use crate::erasure::Layout;
 use crate::limits::Limits;
 use crate::master::{self, Master, MasterConfig};
-use crate::seam::disk::{DiskFile, DiskLock};
-use crate::seam::real::RealDisk;
+use crate::seam::Disk;
+use crate::seam::real::{RealDisk, WatchedDisk};
 use crate::seam::rng::random_uuid;
-use crate::seam::{Disk, OpenMode, Space};
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
@@ -34,55 +31,6 @@ impl Drop for TempDir {
     }
 }
 
-/// A disk that reports at most `free` free bytes.
-pub struct SmallDisk {
-    inner: Arc<RealDisk>,
-    pub free: AtomicU64,
-}
-
-impl Disk for SmallDisk {
-    fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        self.inner.open(path, mode)
-    }
-
-    fn exists(&self, path: &str) -> io::Result<bool> {
-        self.inner.exists(path)
-    }
-
-    fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        self.inner.list(dir)
-    }
-
-    fn create_dir(&self, dir: &str) -> io::Result<()> {
-        self.inner.create_dir(dir)
-    }
-
-    fn remove(&self, path: &str) -> io::Result<()> {
-        self.inner.remove(path)
-    }
-
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.inner.rename(from, to)
-    }
-
-    fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        self.inner.sync_dir(dir)
-    }
-
-    fn space(&self) -> io::Result<Space> {
-        let space = self.inner.space()?;
-        Ok(Space { free: self.free.load(Ordering::Relaxed).min(space.free), ..space })
-    }
-
-    fn lock(&self, path: &str) -> io::Result<Box<dyn DiskLock>> {
-        self.inner.lock(path)
-    }
-
-    fn describe(&self) -> String {
-        self.inner.describe()
-    }
-}
-
 struct Node<T> {
     runtime: Runtime,
     node: T,
@@ -97,7 +45,7 @@ pub struct Cluster {
     pub dir: TempDir,
     pub limits: Arc<Limits>,
     pub runtime: Option<Runtime>,
-    pub disks: Vec<Arc<SmallDisk>>,
+    pub disks: Vec<Arc<WatchedDisk>>,
     addresses: Vec<String>,
     masters: Vec<Option<Node<Master>>>,
     servers: Vec<Option<Node<Chunkserver>>>,
@@ -134,7 +82,7 @@ impl Cluster {
         }
         for i in 0..servers {
             let disk = cluster.disk(&format!("c{i}"));
-            cluster.disks.push(Arc::new(SmallDisk { inner: disk, free: u64::MAX.into() }));
+            cluster.disks.push(Arc::new(WatchedDisk::new(disk)));
             cluster.servers.push(None);
             cluster.start_server(i);
         }

@@ -485,72 +485,12 @@ pub(crate) async fn join(
 mod tests {
     use super::*;
     use crate::master::testing::{Dir, config};
-    use crate::seam::OpenMode;
-    use crate::seam::disk::{DiskFile, Space};
-    use crate::seam::real::RealDisk;
-    use std::io;
-
-    /// A disk that records the calls of `keep_blocks` and the creations of files, in order.
-    struct RecordingDisk {
-        inner: Arc<RealDisk>,
-        calls: Mutex<Vec<String>>,
-    }
-
-    impl RecordingDisk {
-        fn record(&self, call: String) {
-            self.calls.lock().push(call);
-        }
-
-        fn take_calls(&self) -> Vec<String> {
-            std::mem::take(&mut *self.calls.lock())
-        }
-    }
-
-    impl Disk for RecordingDisk {
-        fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-            if matches!(mode, OpenMode::Create | OpenMode::CreateNew) {
-                self.record(format!("create {path}"));
-            }
-            self.inner.open(path, mode)
-        }
-        fn exists(&self, path: &str) -> io::Result<bool> {
-            self.inner.exists(path)
-        }
-        fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-            self.inner.list(dir)
-        }
-        fn create_dir(&self, dir: &str) -> io::Result<()> {
-            self.inner.create_dir(dir)
-        }
-        fn keep_blocks(&self) {
-            self.record("keep_blocks".to_owned());
-            self.inner.keep_blocks();
-        }
-        fn remove(&self, path: &str) -> io::Result<()> {
-            self.inner.remove(path)
-        }
-        fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-            self.inner.rename(from, to)
-        }
-        fn sync_dir(&self, dir: &str) -> io::Result<()> {
-            self.inner.sync_dir(dir)
-        }
-        fn space(&self) -> io::Result<Space> {
-            self.inner.space()
-        }
-        fn lock(&self, path: &str) -> io::Result<Box<dyn DiskLock>> {
-            self.inner.lock(path)
-        }
-        fn describe(&self) -> String {
-            self.inner.describe()
-        }
-    }
+    use crate::seam::real::WatchedDisk;
 
     #[test]
     fn a_directory_with_rules_of_no_release_is_refused_untouched() {
         let dir = Dir::new("unreleased");
-        let recording =
-            Arc::new(RecordingDisk { inner: dir.disk("master"), calls: Mutex::default() });
+        let recording = Arc::new(WatchedDisk::new(dir.disk("master")));
         let disk: Arc<dyn Disk> = recording.clone();
         format(&disk, Uuid([5; 16]), Layout::new(1, 1).unwrap(), &Limits::tiny()).unwrap();
         let config = config("", vec![], Limits::tiny());
@@ -570,8 +510,7 @@ mod tests {
     #[test]
     fn the_disk_is_told_to_keep_blocks_before_the_first_file() {
         let dir = Dir::new("identity");
-        let recording =
-            Arc::new(RecordingDisk { inner: dir.disk("master"), calls: Mutex::default() });
+        let recording = Arc::new(WatchedDisk::new(dir.disk("master")));
         let disk: Arc<dyn Disk> = recording.clone();
         format(&disk, Uuid([5; 16]), Layout::new(1, 1).unwrap(), &Limits::tiny()).unwrap();
         let calls = recording.take_calls();
