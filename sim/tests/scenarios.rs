@@ -1,7 +1,7 @@
 //! The simulations of the test suite, with one process per seed: every scenario, planted bugs that must be caught, and
 //! one seed of each general scenario in several processes, which must all do the same. `MOOSENG_SEEDS=1000` sets the number of
-//! seeds, `MOOSENG_SEED=7` runs exactly one. Without a filter only the planted bugs that are [`Due`] are hunted, and the
-//! others count as ignored; the filter `mutant_` hunts all.
+//! seeds, `MOOSENG_SEED=7` runs exactly one. Without a filter only what is [`Due`] runs in full: other planted bugs
+//! count as ignored, and other scenarios run a part of their seeds. `--include-ignored` runs everything.
 
 use libtest_mimic::{Arguments, Failed, Trial};
 use mooseng_sim::harness::due::Due;
@@ -68,10 +68,14 @@ fn main() {
         eprintln!("{why}");
         std::process::exit(2)
     });
+    let is_whole = args.filter.is_some() || args.include_ignored;
     let mut trials = Vec::new();
     for scenario in scenarios::ALL.iter().filter(|scenario| scenario.seeds > 0) {
-        trials
-            .push(Trial::test(scenario.name, || Ok(harness::sweep(scenario, &scenarios::SHARES)?)));
+        let seeds =
+            if is_whole { 1..scenario.seeds + 1 } else { due.seeds(scenario.name, scenario.seeds) };
+        trials.push(Trial::test(scenario.name, || {
+            Ok(harness::sweep(scenario, seeds, &scenarios::SHARES)?)
+        }));
         if scenario.seeds >= GENERAL_SEEDS || std::env::var_os("MOOSENG_PROCESSES").is_some() {
             let name = format!("determinism_{}", scenario.name);
             trials.push(Trial::test(name, || determinism(scenario)));
@@ -91,7 +95,7 @@ fn main() {
             continue;
         }
         let name = format!("mutant_{}_{}", mutant.bug.to_lowercase(), mutant.scenario);
-        let is_left = args.filter.is_none() && !due.includes(&mutant);
+        let is_left = !is_whole && !due.includes(&mutant);
         trials.push(
             Trial::test(name, move || Ok(harness::hunt(&mutant)?)).with_ignored_flag(is_left),
         );
@@ -110,7 +114,7 @@ fn determinism(scenario: &harness::Scenario) -> Result<(), Failed> {
         }
         Err(_) => PROCESSES,
     };
-    for seed in harness::seeds_from_env(1)? {
+    for seed in harness::seeds_from_env(1..2)? {
         harness::determinism(scenario, seed, processes)?;
     }
     Ok(())

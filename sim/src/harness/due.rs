@@ -1,20 +1,21 @@
-//! Chooses the planted bugs that one run of the test suite hunts: those whose code or scenario has changed, and a tenth of
-//! the others. Which tenth depends on the committed sources, so it rotates with each change of them, and a run can be
-//! repeated.
+//! Chooses the planted bugs that one run of the test suite hunts, and the scenarios that it runs with all their seeds:
+//! those whose code has changed, and a tenth of the others. Which tenth depends on the committed sources, so it rotates
+//! with each change of them, and a run can be repeated.
 #![expect(clippy::disallowed_methods, reason = "the harness reads the sources")]
 
 use super::Mutant;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
-/// One of so many other bugs is hunted.
+/// One of so many other bugs and scenarios is due.
 const TURNS: u64 = 10;
 /// A bug's code has changed if its label stands within so many lines of a change.
 const NEAR_LINES: &str = "-U12";
 const SCENARIOS: &str = "sim/src/scenarios";
 
-/// The bugs that are due.
+/// The bugs and scenarios that are due.
 #[derive(Debug, Default)]
 pub struct Due {
     /// The words in and near changed lines of the library and of the tables of planted bugs.
@@ -57,6 +58,15 @@ impl Due {
         self.words.contains(mutant.bug)
             || self.scenarios.contains(mutant.scenario)
             || number_of(mutant.bug) == self.turn
+    }
+
+    /// Which of the seeds from 1 to `seeds` this run gives a scenario: all if it is due, else a tenth and at least one.
+    pub fn seeds(&self, scenario: &str, seeds: u64) -> Range<u64> {
+        if self.scenarios.contains(scenario) || number_of(scenario) == self.turn {
+            return 1..seeds + 1;
+        }
+        let [from, to] = [self.turn, self.turn + 1].map(|turn| 1 + turn * seeds / TURNS);
+        from..to.max(from + 1)
     }
 }
 
@@ -102,6 +112,20 @@ mod tests {
     }
 
     #[test]
+    fn each_turn_runs_some_seeds_of_a_scenario_and_one_turn_runs_all() {
+        for seeds in [2, 7, 104] {
+            let turns = (0..TURNS).map(|turn| Due { turn, ..Due::default() }.seeds("rot", seeds));
+            let (whole, parts): (Vec<_>, Vec<_>) = turns.partition(|run| *run == (1..seeds + 1));
+            assert_eq!(whole.len(), 1);
+            assert!(
+                parts
+                    .iter()
+                    .all(|run| 1 <= run.start && run.start < run.end && run.end <= seeds + 1)
+            );
+        }
+    }
+
+    #[test]
     fn a_change_near_a_label_or_in_a_scenario_makes_a_bug_due() {
         let root = std::env::temp_dir().join(format!("mooseng-due-{}", std::process::id()));
         let write = |path: &str, text: &str| {
@@ -130,6 +154,7 @@ mod tests {
         std::fs::remove_dir_all(&root).expect("this test's folder");
         assert!(due.includes(&mutant("NEAR", "full")) && due.includes(&mutant("FAR", "rot")));
         assert!(!due.includes(&mutant("FAR", "full")));
+        assert_eq!(due.seeds("rot", 20), 1..21);
         assert!(unknown.is_err());
     }
 }

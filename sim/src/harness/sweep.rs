@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The seeds to run. `MOOSENG_SEED` sets a single one; `MOOSENG_SEEDS` sets their number, or a range such as
 /// `500..1000`.
-pub fn seeds_from_env(default: u64) -> Result<Range<u64>, String> {
+pub fn seeds_from_env(default: Range<u64>) -> Result<Range<u64>, String> {
     let number =
         |text: &str| text.trim().parse::<u64>().map_err(|_| format!("not a seed: {text:?}"));
     if let Ok(seed) = std::env::var("MOOSENG_SEED") {
@@ -17,7 +17,7 @@ pub fn seeds_from_env(default: u64) -> Result<Range<u64>, String> {
         return Ok(seed..seed + 1);
     }
     match std::env::var("MOOSENG_SEEDS") {
-        Err(_) => Ok(1..default + 1),
+        Err(_) => Ok(default),
         Ok(text) => match text.split_once("..") {
             Some((from, to)) => Ok(number(from)?..number(to)?),
             None => Ok(1..number(&text)? + 1),
@@ -54,16 +54,20 @@ fn run_all(
     outcomes
 }
 
-/// Runs the scenario over its seeds and prints the sums of the counters. Fails with the first failing seed, or if a
-/// required counter is zero, or if a share is too small.
-pub fn sweep(scenario: &Scenario, shares: &[Share]) -> Result<(), String> {
-    let seeds = seeds_from_env(scenario.seeds)?;
-    // A single seed that was asked for need not reach everything.
-    let single = seeds.end - seeds.start == 1 && seeds != (1..scenario.seeds + 1);
+/// Runs the scenario over the seeds that are `due`, or those that the environment names, and prints the sums of the
+/// counters. Fails with the first failing seed. A run of all seeds also fails if a required counter is zero, or if a
+/// share is too small.
+pub fn sweep(scenario: &Scenario, due: Range<u64>, shares: &[Share]) -> Result<(), String> {
+    let seeds = seeds_from_env(due.clone())?;
+    let is_part =
+        seeds != (1..scenario.seeds + 1) && (seeds == due || seeds.end - seeds.start == 1);
     let outcomes = run_all(scenario.name, None, seeds, |outcome| outcome.report.failure.is_some());
     print!("{}", table::of(scenario, &outcomes));
     if let Some(failed) = outcomes.iter().find(|outcome| outcome.report.failure.is_some()) {
         return Err(describe(failed, scenario.name));
+    }
+    if is_part {
+        return Ok(());
     }
     let sum = |name: &str| {
         outcomes.iter().filter_map(|outcome| outcome.report.counts.get(name)).sum::<u64>()
@@ -72,7 +76,7 @@ pub fn sweep(scenario: &Scenario, shares: &[Share]) -> Result<(), String> {
         println!("  {}", share.judge(sum)?);
     }
     let missing: Vec<&&str> = scenario.must_count.iter().filter(|name| sum(name) == 0).collect();
-    if single || missing.is_empty() {
+    if missing.is_empty() {
         return Ok(());
     }
     let missing: Vec<String> = missing.iter().map(|name| format!("{name:?}")).collect();
@@ -99,7 +103,7 @@ fn describe(outcome: &Outcome, test: &str) -> String {
 
 /// Plants a bug and looks for a seed that catches it. That seed must not fail without the bug.
 pub fn hunt(mutant: &Mutant) -> Result<(), String> {
-    let seeds = seeds_from_env(0)?;
+    let seeds = seeds_from_env(0..0)?;
     let single = std::env::var("MOOSENG_SEED").is_ok();
     let seeds = if single { seeds } else { 1..mutant.seeds + 1 };
     let caught = |outcome: &Outcome| outcome.report.failure.is_some();
