@@ -250,8 +250,7 @@ impl Keeper {
                 .map_err(|error| NotAdmitted::Unreachable(error.to_string()));
         }
         vouched?;
-        let is_here = |disk: &Bytes| self.process.disks.iter().any(|own| own.0 == disk[..]);
-        if crate::guard!(DISCARDED_DISK_KEY_KEPT, !own.disks.iter().all(is_here)) {
+        if crate::guard!(DISCARDED_DISK_KEY_KEPT, !self.has_all_copies(&own)) {
             return self.replace_key().await;
         }
         if !own.issuer.is_empty() && own.issuer != own.roster().root {
@@ -260,15 +259,33 @@ impl Keeper {
         Ok(())
     }
 
+    /// Whether each disk that has had a copy of this secret is still in the server.
+    fn has_all_copies(&self, of: &Credential) -> bool {
+        of.disks.iter().all(|disk| self.process.disks.iter().any(|own| own.0 == disk[..]))
+    }
+
+    /// The key that is to replace the present one. The masters keep only the successor that they have admitted last, and a
+    /// request without an answer may reach them after a later one. So the key is stored, and all requests name the same.
+    async fn successor(&mut self) -> Result<Credential, NotAdmitted> {
+        let mut own = (*self.trust().credential()).clone();
+        if let Some(stored) = own.successor.take().filter(|it| self.has_all_copies(it)) {
+            crate::mark!("new key asked for again");
+            return Ok(*stored);
+        }
+        let disks = self.process.disks.iter().map(Uuid::bytes).collect();
+        let new = Credential { disks, ..Credential::draw(NodeRole::Chunkserver) };
+        (own.successor, own.serial) = (Some(Box::new(new.clone())), own.serial + 1);
+        self.write(own.clone()).await.map_err(NotAdmitted::Unreachable)?;
+        self.trust().install(own);
+        Ok(new)
+    }
+
     /// Takes a new key, because a disk with a copy of the old one has left the server. The masters refuse the old key
     /// when the server has registered with the new one, so the new one is stored first.
     async fn replace_key(&mut self) -> Result<(), NotAdmitted> {
-        let new = Credential {
-            disks: self.process.disks.iter().map(Uuid::bytes).collect(),
-            serial: self.trust().credential().serial + 1,
-            ..Credential::draw(NodeRole::Chunkserver)
-        };
+        let new = self.successor().await?;
         let new = self.have_signed(new).await?;
+        let new = Credential { serial: self.trust().credential().serial + 1, ..new };
         self.write(new.clone()).await.map_err(NotAdmitted::Unreachable)?;
         self.trust().install(new);
         tracing::info!("this chunkserver has a new key, because one of its disks is gone");
@@ -284,6 +301,7 @@ impl Keeper {
         let mut new: Vec<Bytes> = self.process.disks.iter().map(Uuid::bytes).collect();
         new.retain(|disk| !own.disks.contains(disk));
         if !new.is_empty() {
+            own.successor.iter_mut().for_each(|successor| successor.disks.extend(new.clone()));
             own.disks.extend(new);
             own.serial += 1;
             self.trust().install(own.clone());
