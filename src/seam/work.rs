@@ -72,8 +72,8 @@ where
     spawn(future);
 }
 
-/// Runs disk work that may block for long, on a thread that polls no tasks. In a simulation the work runs inline, and
-/// the future then waits for as long as the simulated disk took.
+/// Runs disk work that may block for long, on a thread that polls no tasks. In a simulation the work takes effect at
+/// one moment, its beginning or its end, and the future waits for as long as the simulated disk took.
 ///
 /// Dropping the future does not stop work that has begun.
 pub async fn blocking<T, F>(work: F) -> T
@@ -82,17 +82,15 @@ where
     T: Send + 'static,
 {
     #[cfg(not(feature = "sim"))]
-    {
-        let value = real::blocking(Box::new(move || Box::new(work()))).await;
-        *value.downcast().expect("the work's result")
-    }
+    use real::blocking;
     #[cfg(feature = "sim")]
-    {
-        let value = work();
-        sim::pay(sim::take_owed()).await;
-        value
-    }
+    use sim::blocking;
+    *blocking(Box::new(move || Box::new(work()))).await.downcast().expect("the work's result")
 }
+
+/// With one type for all work and one for all results, the code that runs work elsewhere is compiled only once.
+type Work = Box<dyn FnOnce() -> Done + Send>;
+type Done = Box<dyn std::any::Any + Send>;
 
 /// [`blocking`] for urgent work that is short unless the disk is slow. It runs on the calling thread if the runtime
 /// has other threads to continue with, which saves two switches between threads.
@@ -127,11 +125,11 @@ where
     }
     #[cfg(feature = "sim")]
     {
-        let (value, owed) = (work(), sim::take_owed());
+        let (value, owed) = sim::elsewhere(Box::new(move || Box::new(work()))).await;
         sim::pay(owed.min(patience)).await;
         owe(owed.saturating_sub(patience));
         settle().await;
-        value
+        *value.downcast().expect("the work's result")
     }
 }
 
@@ -170,14 +168,11 @@ pub use sim::{on_stall, owe, owed};
 
 #[cfg(not(feature = "sim"))]
 mod real {
+    use super::{Done, Work};
     use crate::seam::Mutex;
-    use std::any::Any;
     use std::panic::resume_unwind;
 
-    /// With one type for all work and all results, tokio's code for such a task is compiled only once.
-    pub(super) async fn blocking(
-        work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>,
-    ) -> Box<dyn Any + Send> {
+    pub(super) async fn blocking(work: Work) -> Done {
         #[expect(clippy::disallowed_methods, reason = "the seam itself")]
         let joined = tokio::task::spawn_blocking(work).await;
         joined.unwrap_or_else(|error| resume_unwind(error.into_panic()))
@@ -216,6 +211,7 @@ mod real {
 
 #[cfg(feature = "sim")]
 mod sim {
+    use super::{Done, Work};
     use madsim::runtime::Handle;
     use madsim::task::NodeId;
     use std::cell::RefCell;
@@ -258,6 +254,30 @@ mod sim {
 
     pub(super) fn take_owed() -> Duration {
         OWED.with_borrow_mut(|owed| owed.remove(&here()).unwrap_or_default())
+    }
+
+    pub(super) async fn blocking(work: Work) -> Done {
+        let (value, owed) = elsewhere(work).await;
+        pay(owed).await;
+        value
+    }
+
+    /// Carries out work as another thread would. Returns its result, and the time that the caller still has to wait.
+    ///
+    /// Work that takes effect at once shows a caller that counts later writes as synced. Work that takes effect at its end
+    /// shows one that does not wait for it, because a reply or a power loss can overtake it.
+    pub(super) async fn elsewhere(work: Work) -> (Done, Duration) {
+        if !crate::fault!("seam: work takes effect at its end") {
+            return (work(), take_owed());
+        }
+        let before = take_owed();
+        let late = Duration::from_millis(1 + crate::seam::rng::random_u64() % 4);
+        // The work goes on if the caller is dropped, so it has a task of its own.
+        let task = super::spawn(async move {
+            tokio::time::sleep(late).await;
+            (work(), (before + take_owed()).saturating_sub(late))
+        });
+        task.await.expect("the work ends only with its machine")
     }
 
     /// Carries out all items now, one after another, and adds the time that `workers` threads would have taken. Each
