@@ -1,5 +1,5 @@
-//! Masters are upgraded one at a time, under load: on even seeds from version 0.1.0, which has no numbered rules, on
-//! odd ones from version 0.3.0. After that one of them is started with the old program again.
+//! Masters are upgraded one at a time, under load: the seeds take turns to begin with the rules of each release, and
+//! with files that were written by these rules. After that one master is started with the old program again.
 //!
 //! Checked: the leader raises the rules when the last master knows them, and not before (rule V1). All masters have the
 //! same tables after each log entry (O4). Every answer is the model's (O1). Files hold what was written (O3). The old
@@ -26,7 +26,7 @@ use std::time::Duration;
 pub const SCENARIO: Scenario = Scenario {
     name: "upgrade",
     about: "masters are upgraded one at a time under load, and one goes back",
-    seeds: 2,
+    seeds: 3,
     limit: Duration::from_secs(600),
     must_count: &[
         "masters upgraded",
@@ -39,6 +39,8 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
+/// The rules of the versions 0.1.0, 0.3.0 and 0.2.0.
+const OLD: [u32; 3] = [0, mooseng::posix::RULES_0_3, mooseng::posix::RULES_0_2];
 /// Mounts that work during the upgrade.
 const MOUNTS: u32 = 2;
 /// The rules must be raised within this time after the last upgrade.
@@ -53,7 +55,7 @@ async fn run(seed: u64) {
     let Day { world, cluster, steps } = &day;
     let (namespace, _log) = Namespace::watch(world, cluster);
     let machines: Vec<String> = (1..=masters).map(|number| format!("m{number}")).collect();
-    let old = if seed.is_multiple_of(2) { 0 } else { mooseng::posix::RULES_0_3 };
+    let old = OLD[(seed % OLD.len() as u64) as usize];
     machines.iter().for_each(|name| cluster.install(name, old));
     day.form().await;
     let ended = Arc::new(AtomicU32::new(0));
