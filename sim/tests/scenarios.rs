@@ -59,6 +59,14 @@ const REGRESSIONS: &[(&str, &str, u64)] = &[
     ("a_mount_without_shares_asks_for_the_file_that_fills_the_quota", "quotas", 9015),
     ("an_inode_that_was_created_early_reaches_the_other_mount_later", "acls", 551_032_917),
 ];
+/// The same with the mark of the branch that was wrong. A change of the code may turn a seed into a harmless run, and then
+/// such a regression fails.
+const MARKED: &[(&str, &str, u64, &str)] = &[(
+    "a_late_request_for_a_new_key_locks_no_chunkserver_out",
+    "everything",
+    42,
+    "new key asked for again",
+)];
 
 fn main() {
     harness::child_main(&scenarios::ALL);
@@ -81,9 +89,12 @@ fn main() {
             trials.push(Trial::test(name, || determinism(scenario)));
         }
     }
-    for (name, scenario, seed) in REGRESSIONS {
+    let bare = REGRESSIONS.iter().map(|(name, scenario, seed)| (name, scenario, seed, None));
+    let marked =
+        MARKED.iter().map(|(name, scenario, seed, mark)| (name, scenario, seed, Some(*mark)));
+    for (name, scenario, seed, mark) in bare.chain(marked) {
         let name = format!("regression_{name}");
-        trials.push(Trial::test(name, || Ok(harness::regression(scenario, *seed)?)));
+        trials.push(Trial::test(name, move || Ok(harness::regression(scenario, *seed, mark)?)));
     }
     for planted in scenarios::PLANTED.iter() {
         // A bug that is a patch needs another build of the sources. Only `mooseng-sim bank` hunts such bugs.

@@ -10,6 +10,7 @@ pub(super) use sums::{is_counted, sum_below};
 
 use super::state::{Inode, Outcome, State};
 use crate::errno::Errno;
+use crate::guard;
 use crate::ids::InodeId;
 use crate::pb::{self, usage_cmd::Kind};
 use crate::posix::Feature;
@@ -82,7 +83,9 @@ impl State<'_> {
         if !self.has(Feature::Quotas) {
             return Ok(());
         }
-        inode.row.charged = inode.attr.nlink == 0 && inode.row.pins > 0 && !inode.row.donor;
+        inode.row.charged = inode.attr.nlink == 0
+            && inode.row.pins > 0
+            && !guard!(DONOR_COUNTS_IN_QUOTA, inode.row.donor);
         let now = inode.weight();
         let was = std::mem::replace(&mut inode.was, now);
         if was == now {

@@ -17,7 +17,7 @@ use crate::limits::Limits;
 use crate::namespace::Namespace;
 use crate::pb;
 use crate::seam::{Mutex, MutexGuard};
-use crate::tables::{Checkpoint, Db, Finished, Garbage, Received, TableError, View};
+use crate::tables::{Checkpoint, Db, Finished, Garbage, Read, Received, TableError, View};
 use crate::{mark, seam};
 use openraft::entry::EntryPayload;
 use openraft::storage::RaftStateMachine;
@@ -71,7 +71,7 @@ impl Machine for Namespace {
 }
 
 /// An applied entry or installed snapshot.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct Applied<'a> {
     /// Term of the entry, or of the last one that the snapshot covers.
     pub term: Term,
@@ -80,6 +80,8 @@ pub struct Applied<'a> {
     pub index: LogIndex,
     /// The state hash afterwards.
     pub hash: u64,
+    /// The tables afterwards.
+    pub tables: &'a View,
     /// Index of the entry that set the current membership; 0 before the first.
     pub members_since: LogIndex,
     pub what: Taken<'a>,
@@ -214,9 +216,9 @@ impl<M: Machine> Shared<M> {
         if let (Some(observe), Some(last)) = (&self.observe, &inner.last) {
             let (term, index) = (Term(last.leader_id.term), LogIndex(last.index + 1));
             let leader = NodeId(last.leader_id.node_id);
-            let hash = inner.machine.db().hash();
+            let (hash, tables) = (inner.machine.db().hash(), inner.machine.db().levels());
             let since = LogIndex(inner.members.log_id().map_or(0, |id| id.index + 1));
-            observe(&Applied { term, leader, index, hash, members_since: since, what });
+            observe(&Applied { term, leader, index, hash, tables, members_since: since, what });
         }
     }
 

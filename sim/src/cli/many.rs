@@ -3,7 +3,7 @@
 use mooseng_sim::harness::bank::Asserts;
 use mooseng_sim::harness::{
     Scenario, bank as harness_bank, campaign, changes as harness_changes,
-    classes as harness_classes, files, former_names, rotation,
+    classes as harness_classes, files, former_names, pairs as harness_pairs, rotation,
 };
 use mooseng_sim::scenarios;
 use std::ops::Range;
@@ -75,6 +75,12 @@ fn sweep_one(
     }
     println!("no seed counted {missing:?}, which this scenario must reach");
     Ok(1)
+}
+
+pub fn pairs(seeds: Range<u64>) -> i32 {
+    let pairs = harness_pairs::Pairs::count(scenarios::EVERYTHING.name, seeds);
+    print!("{pairs}");
+    pairs.exit_code()
 }
 
 /// Settings of the bug bank.

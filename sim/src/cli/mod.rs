@@ -56,6 +56,12 @@ enum Command {
     },
     /// Runs many seeds of one scenario, or with --all fresh seeds of every scenario for a given time.
     Sweep(many::SweepArgs),
+    /// Counts for each pair of features, and each feature with each class of faults, in how many seeds both took effect.
+    Pairs {
+        /// The seeds of the scenario `everything`, as a range without its end.
+        #[arg(long, value_parser = seeds, default_value = "1..1001")]
+        seeds: Range<u64>,
+    },
     /// Hunts each planted bug and counts the seeds that it takes to catch it.
     Bank(many::BankArgs),
     /// Tries which mechanical changes of the sources the general scenarios miss.
@@ -148,6 +154,7 @@ impl Args {
             }
             Command::Replay { file, times, quiet } => one::replay(&file, times, quiet),
             Command::Sweep(args) => many::sweep(&args),
+            Command::Pairs { seeds } => Ok(many::pairs(seeds)),
             Command::Bank(args) => many::bank(&args),
             Command::Changes(args) => many::changes(&args),
             Command::Classes(args) => many::classes(&args),

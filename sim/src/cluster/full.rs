@@ -13,6 +13,7 @@ use crate::world::absence::Why;
 use crate::world::damage::Operator;
 use crate::world::newcomers::Identified;
 use crate::world::{NodeContext, NodeSpec, Options, Power, Role, World};
+use mooseng::admission::Admission;
 use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
 use mooseng::client::{Client, ClientConfig};
 use mooseng::erasure::Layout;
@@ -342,8 +343,13 @@ impl Cluster {
     /// Whether every machine's master is a member, and votes unless it is an observer. One that has gone on alone votes.
     fn is_complete(&self, world: &World, leader: &RaftNode) -> bool {
         let names = world.names(Role::Master);
+        let votes = |node: Arc<RaftNode>| {
+            leader.members().iter().any(|it| it.node == node.node() && it.voter)
+        };
         let observes = |name: &&String| {
-            world.options.is_observer(name) && self.survivors.appliers(name).is_none()
+            let is_alone =
+                self.survivors.appliers(name).is_some() && self.get(name).is_some_and(votes);
+            world.options.is_observer(name) && !is_alone
         };
         voters(leader) == names.len() - names.iter().filter(observes).count()
             && leader.members().len() >= names.len()
@@ -697,8 +703,14 @@ impl Errand {
 /// Mounts the cluster, and tries again until that succeeds. Then ends the sessions of mounts that have died on this
 /// machine.
 pub async fn connect(context: &NodeContext, config: &ClientConfig) -> Arc<Client> {
+    connect_to(context, config, "").await
+}
+
+/// The same for the open export with this name.
+pub async fn connect_to(context: &NodeContext, config: &ClientConfig, export: &str) -> Arc<Client> {
     loop {
-        match Client::connect_with(config.clone(), context.admission()).await {
+        let admission = context.admission().map(|it| Admission { export: export.to_owned(), ..it });
+        match Client::connect_with(config.clone(), admission).await {
             Ok(client) => {
                 let ending = seam::spawn(end_predecessors(context.clone(), client.clone()));
                 let _ = tokio::time::timeout(Client::DEAD_SESSION_WAIT, ending).await;

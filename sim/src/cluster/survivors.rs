@@ -56,18 +56,19 @@ impl Survivors {
         vetted.await.expect("no fault strikes the machine")
     }
 
-    /// Restores a backup on the empty disk of a master that is off, and starts the master.
+    /// Restores a backup on the empty disk of a master that is off, and starts the master. `appliers` watch the new epoch.
     pub async fn restore(
         &self,
         world: &World,
         name: &str,
         backup: Arc<Backup>,
         plan: RestorePlan,
+        appliers: Appliers,
     ) -> Result<Restored, RestoreError> {
         self.vet_restore(world, "s1", backup.clone(), plan.clone()).await?;
         let (done, outcome) = oneshot::channel();
         self.restores.lock().insert(name.to_owned(), (backup, plan, done));
-        *self.appliers.lock() = Appliers::default();
+        *self.appliers.lock() = appliers;
         self.add(name);
         world.restart(name).await;
         outcome.await.expect("no fault strikes the machine")

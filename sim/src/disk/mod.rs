@@ -236,6 +236,11 @@ impl SimDisk {
         state.dies_at = Some(state.counters.changes + more);
     }
 
+    /// Whether [`SimDisk::die_after`] has set a point.
+    pub fn will_die(&self) -> bool {
+        self.state().dies_at.is_some()
+    }
+
     /// Whether the disk has reached the point that [`SimDisk::die_after`] set.
     pub fn is_dead(&self) -> bool {
         let state = self.state();

@@ -48,6 +48,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("slow_link", "slow_region_copy"),
     ("slow_mounts", "slow_mount_links"),
     ("slow_servers", "slow_server_links"),
+    ("snapshots", "everything"),
     ("stale_cut", "expired_session_truncate"),
     ("strangers", "foreign_cluster"),
     ("told_late", "lost_reports"),

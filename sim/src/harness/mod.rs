@@ -12,6 +12,7 @@ mod hunts;
 mod job;
 mod kept;
 pub mod minimise;
+pub mod pairs;
 mod panics;
 pub mod patched;
 mod pool;

@@ -83,11 +83,17 @@ pub fn sweep(scenario: &Scenario, due: Range<u64>, shares: &[Share]) -> Result<(
     Err(format!("no seed counted {}, which this scenario must reach", missing.join(", ")))
 }
 
-/// Runs one seed that has failed before. The error describes its failure.
-pub fn regression(scenario: &str, seed: u64) -> Result<(), String> {
+/// Runs one seed that has failed before. The error describes its failure, or says that the run no longer reaches the
+/// `mark` of the branch that was wrong.
+pub fn regression(scenario: &str, seed: u64, mark: Option<&str>) -> Result<(), String> {
     let outcomes = run_all(scenario, None, seed..seed + 1, |_| false);
     let failed = outcomes.iter().find(|outcome| outcome.report.failure.is_some());
-    failed.map_or(Ok(()), |failed| Err(describe(failed, scenario)))
+    failed.map_or(Ok(()), |failed| Err(describe(failed, scenario)))?;
+    let missed =
+        mark.filter(|mark| outcomes[0].report.marks.get(*mark).is_none_or(|hits| *hits == 0));
+    missed.map_or(Ok(()), |mark| {
+        Err(format!("seed {seed} of {scenario} no longer reaches {mark:?}: find a seed that does"))
+    })
 }
 
 /// A failed run in words, with the command that repeats it.

@@ -8,7 +8,7 @@ use super::inode::{Group, Inode, PAGE};
 use super::locks::Signals;
 use bytes::Bytes;
 use mooseng::client::kernel::{Cacheable, Dropping, KernelCache, NameChange, Probing};
-use mooseng::ids::{InodeId, ROOT};
+use mooseng::ids::InodeId;
 use mooseng::pb::{Attr, FileKind};
 use mooseng::seam::{Mono, Mutex, now};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +32,7 @@ type Entries = BTreeMap<(InodeId, String), Entry>;
 
 /// The cache of one mount.
 pub struct Cache {
+    root: InodeId,
     entries: Arc<Mutex<Entries>>,
     inodes: Mutex<BTreeMap<InodeId, Arc<Inode>>>,
     /// Rises whenever attributes of any inode change. It tells which answers are older than the cached attributes.
@@ -48,12 +49,13 @@ pub struct Cache {
 
 impl Cache {
     /// Holds only the root, whose attributes are not known yet.
-    pub fn new(minds_dropped: bool) -> Cache {
-        let attr = Attr { inode: ROOT.get(), kind: FileKind::Directory.into(), ..Attr::default() };
-        let root = Arc::new(Inode::new(attr, Mono(0), 0));
+    pub fn new(root: InodeId, minds_dropped: bool) -> Cache {
+        let attr = Attr { inode: root.get(), kind: FileKind::Directory.into(), ..Attr::default() };
+        let inode = Arc::new(Inode::new(attr, Mono(0), 0));
         Cache {
+            root,
             entries: Arc::default(),
-            inodes: Mutex::new(BTreeMap::from([(ROOT, root)])),
+            inodes: Mutex::new(BTreeMap::from([(root, inode)])),
             version: AtomicU64::new(1),
             dropped: AtomicU64::new(0),
             minds_dropped,
@@ -82,7 +84,7 @@ impl Cache {
     }
 
     pub fn root(&self) -> Arc<Inode> {
-        self.get(ROOT).expect("the root is never dropped")
+        self.get(self.root).expect("the root is never dropped")
     }
 
     /// Records attributes of a cached inode. Drops its pages if these show other content.
@@ -206,7 +208,7 @@ impl Cache {
         let mut entries = self.entries.lock();
         entries.retain(|_, entry| now() < entry.valid_until);
         let named = entries.iter().flat_map(|((dir, _), entry)| [*dir, entry.ino]);
-        let named: BTreeSet<InodeId> = named.chain([ROOT]).collect();
+        let named: BTreeSet<InodeId> = named.chain([self.root]).collect();
         let mut inodes = self.inodes.lock();
         let unused = inodes.iter().filter(|(_, inode)| Arc::strong_count(inode) == 1);
         let mut unused: Vec<_> = unused.map(|(ino, inode)| (*ino, inode.state().lookups)).collect();

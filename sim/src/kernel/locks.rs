@@ -56,6 +56,11 @@ impl Process {
         self.thread
     }
 
+    /// The inode of an open file. Unlike fstat(2) this sends no request.
+    pub fn inode(&self, fd: Fd) -> Result<mooseng::ids::InodeId, Errno> {
+        Ok(self.file(fd)?.inode.ino)
+    }
+
     /// The number that the client gets for the owner of a lock.
     pub fn lock_owner(&self, fd: Fd, call: LockCall) -> Result<u64, Errno> {
         owner(self.file(fd)?, self.thread, call)

@@ -63,7 +63,7 @@ pub const O_DIRECT: i32 = 0o40_000;
 pub const O_DIRECTORY: i32 = 0o200_000;
 pub const O_NOFOLLOW: i32 = 0o400_000;
 /// The bits of the flags that choose between reading and writing.
-const O_ACCMODE: i32 = 3;
+pub const O_ACCMODE: i32 = 3;
 
 /// Is shown the attributes in each answer of a client.
 type Watch = Box<dyn Fn(&Attr) + Send + Sync>;
@@ -101,7 +101,7 @@ impl Kernel {
     /// The kernel of a new mount. It may cache what the mount does not share for `ttl` at most.
     pub fn new(client: Arc<Client>, ttl: Duration, rng: Rng) -> Arc<Kernel> {
         let is_old = rng.fork("version").chance(1, 3);
-        let cache = Arc::new(Cache::new(!is_old));
+        let cache = Arc::new(Cache::new(client.root(), !is_old));
         let frontend = Frontend::new(client.clone(), ttl, cache.clone());
         cache.checks_reads.get_or_init(|| frontend.needs_checked_reads());
         if is_old {

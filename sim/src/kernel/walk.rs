@@ -7,7 +7,7 @@ use super::Kernel;
 use super::inode::{Group, Inode};
 use crate::stats;
 use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, ROOT};
+use mooseng::ids::InodeId;
 use mooseng::pb::FileKind;
 use mooseng::seam::now;
 use std::sync::Arc;
@@ -77,7 +77,7 @@ impl Kernel {
 
     /// A path that begins at the root of the mount, or without a slash at the process' working directory.
     pub(super) fn walk(&self, path: &str, attempt: Try) -> Walk {
-        let from = if path.starts_with('/') { ROOT } else { attempt.from };
+        let from = if path.starts_with('/') { self.client.root() } else { attempt.from };
         let dir = self.cache.get(from).expect("the kernel never drops a working directory");
         let mut walk = Walk { dir, left: Vec::new(), links: 0 };
         walk.add(path);

@@ -24,6 +24,7 @@
 //! | O19 | each synced record is in the file once, whole and in order; bytes that were read never move | `appends` |
 //! | O20 | a call sees every change whose call returned before it began | `exact` |
 //! | O21 | the masters name each lasting fault, and nothing in a healthy cluster | `health` |
+//! | O22, O23 | files, snapshots, the trash and quotas hold what follows from the log | `truth` |
 //!
 //! `log` combines the oracles of the masters' log (O5, O13).
 //!
@@ -78,6 +79,7 @@ pub mod raft;
 pub mod reporting;
 pub mod state_hash;
 pub mod traffic;
+pub mod truth;
 pub mod waits;
 
 use mooseng::raft::Applied;

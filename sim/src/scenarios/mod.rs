@@ -21,6 +21,7 @@ mod access;
 mod chaos;
 mod coherence;
 mod disks;
+mod everything;
 mod full_disks;
 mod models;
 mod networks;
@@ -33,6 +34,7 @@ mod upkeep;
 mod writeback;
 
 pub use coherence::conformance;
+pub use everything::SCENARIO as EVERYTHING;
 
 use crate::harness::{Mutant, Planted, Scenario, Share, former_names};
 use std::sync::LazyLock;
@@ -46,6 +48,7 @@ struct Subject {
 }
 
 static SUBJECTS: &[&Subject] = &[
+    &everything::SUBJECT,
     &chaos::SUBJECT,
     &models::SUBJECT,
     &raft::SUBJECT,

@@ -248,8 +248,8 @@ struct DamageInjector {
     rng: Rng,
     /// Chunkservers that may lose data for good.
     victims: Vec<String>,
-    /// The last disk that was taken out of a machine, with the machine's name.
-    old: Option<(String, Arc<SimDisk>)>,
+    /// The last disks that were taken out of a machine, with the machine's name.
+    old: Option<(String, Vec<Arc<SimDisk>>)>,
     /// Kinds that may strike only once in a run, and have not struck yet.
     once: Vec<DamageKind>,
     /// Simulated time at which the faults end, in nanoseconds.
@@ -410,7 +410,7 @@ impl DamageInjector {
         true
     }
 
-    /// Replaces a chunkserver's disk by an empty one, or by the disk that was taken out of the same machine before.
+    /// Replaces a chunkserver's disks by empty ones, or by the disks that were taken out of the same machine before.
     fn other_disk(&mut self, kind: DamageKind) -> bool {
         let victims = self.victims.clone();
         let Some(name) = self.one_up(&victims) else { return false };
@@ -422,11 +422,20 @@ impl DamageInjector {
             }
             _ => {
                 let seed = self.rng.u64();
-                SimDisk::new(&format!("{name} new {}", seed & 0xffff), DISK_BYTES, seed)
+                let empty = |nth| {
+                    SimDisk::new(
+                        &format!("{name} new {}", (seed & 0xffff) + u64::from(nth)),
+                        DISK_BYTES,
+                        seed,
+                    )
+                };
+                (0..self.world.options.server_disks).map(empty).collect()
             }
         };
         self.world.power_loss(&name);
-        self.old = Some((name.clone(), self.world.replace_disk(&name, 0, new)));
+        let old =
+            new.into_iter().enumerate().map(|(nth, new)| self.world.replace_disk(&name, nth, new));
+        self.old = Some((name.clone(), old.collect()));
         // With its new disk the machine is a different chunkserver. The masters refuse it until they have declared the
         // previous chunkserver dead.
         let refused = self.world.limits().server_dead + REFUSED_PAUSE;

@@ -154,6 +154,11 @@ impl Frames {
         self.watchers.write().push(Box::new(watcher));
     }
 
+    /// Ends all watching, because the cluster begins another history.
+    pub fn forget_watchers(&self) {
+        self.watchers.write().clear();
+    }
+
     fn show(&self, look: impl Fn(&dyn Watcher)) {
         let watchers = self.watchers.read();
         watchers.iter().for_each(|watcher| look(watcher.as_ref()));

@@ -371,6 +371,7 @@ mod tests {
             leader: NodeId(1),
             index: next_index(watches),
             hash: 0,
+            tables: &crate::tables::Db::memory().view(),
             members_since: LogIndex(0),
             what,
         });

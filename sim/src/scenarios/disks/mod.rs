@@ -5,7 +5,7 @@ mod hung_disk;
 mod hung_disk_repaired;
 mod local_cache;
 mod master_disk_damage;
-mod moved_disks;
+pub(super) mod moved_disks;
 mod mutants;
 mod rotten_and_absent_shard;
 mod single_fault;

@@ -79,7 +79,7 @@ pub(super) fn disks(world: &World, machine: &str) -> Vec<Arc<dyn Disk>> {
 }
 
 /// The ids of those disks of a machine that have one.
-pub(super) fn ids(world: &World, machine: &str) -> Vec<Uuid> {
+pub(in crate::scenarios) fn ids(world: &World, machine: &str) -> Vec<Uuid> {
     let id = |disk: Arc<dyn Disk>| {
         let read = codec::read_file(&*disk, "superblock", codec::kind::CHUNK_DISK_SUPERBLOCK);
         read.expect("intact").and_then(|it: pb::ChunkDiskSuperblock| Uuid::from_bytes(&it.disk))
@@ -88,7 +88,7 @@ pub(super) fn ids(world: &World, machine: &str) -> Vec<Uuid> {
 }
 
 /// Does what `--adopt-disk` does for the disks that are new in this machine, and `--forget-disk` for those that left.
-fn prepare(world: &World, machine: &str, before: &[Uuid]) {
+pub(in crate::scenarios) fn prepare(world: &World, machine: &str, before: &[Uuid]) {
     let now = ids(world, machine);
     let without = |all: &[Uuid], these: &[Uuid]| -> Vec<Uuid> {
         all.iter().filter(|id| !these.contains(id)).copied().collect()

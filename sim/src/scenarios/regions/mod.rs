@@ -5,7 +5,7 @@ mod master_goes_alone;
 mod mutants;
 mod nearest_master;
 mod region_burns;
-mod region_chaos;
+pub(super) mod region_chaos;
 mod region_copies;
 mod region_order;
 

@@ -60,7 +60,7 @@ async fn names(seed: u64) {
         .await;
 }
 
-fn disturb(world: &Arc<World>, cluster: &Cluster) {
+pub(in crate::scenarios) fn disturb(world: &Arc<World>, cluster: &Cluster) {
     seam::spawn(cut(world.clone(), world.rng("cuts")));
     seam::spawn(shift(world.clone(), cluster.clone()));
 }

@@ -144,7 +144,7 @@ impl Open<'_> {
 }
 
 /// Changes one file, perhaps with the bytes of another one. Both may have dirty bytes and cached extents at that moment.
-pub(super) async fn change(client: &Arc<Client>, files: &mut Files, rng: &mut Rng, converts: bool) {
+async fn change(client: &Arc<Client>, files: &mut Files, rng: &mut Rng, converts: bool) {
     let first = rng.below(NAMES);
     let names = [first, (first + rng.range(1, NAMES)) % NAMES].map(|nth| format!("f{nth}"));
     let mut both = Vec::new();

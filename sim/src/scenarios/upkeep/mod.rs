@@ -12,10 +12,10 @@ mod quotas;
 mod rebalanced;
 mod restored;
 mod scale;
-mod snapshots;
 mod trashed;
 
 use super::Subject;
+use super::everything::about_history;
 use super::support::calm_day::Day;
 use crate::cluster::administrator::Administrator;
 use crate::scenarios::support::strikes::masters_know_rules;
@@ -35,7 +35,6 @@ pub(super) static SUBJECT: Subject = Subject {
         converted::SCENARIO,
         mover_chaos::SCENARIO,
         cloned::SCENARIO,
-        snapshots::SCENARIO,
         trashed::SCENARIO,
         history_gives_way::SCENARIO,
         quotas::SCENARIO,
@@ -66,7 +65,7 @@ async fn insist(day: &Day, call: Call) -> Answer {
 
 /// Sets what the whole filesystem keeps without being asked.
 pub(super) async fn set_history(day: &Day, history: pb::History) {
-    insist(day, snapshots::call(pb::snapshot_cmd::Kind::History(history.into()))).await;
+    insist(day, about_history("", pb::snapshot_cmd::Kind::History(history.into()))).await;
 }
 
 async fn set(day: &Day, kind: Kind) {

@@ -49,16 +49,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a file gets bytes that are stored by another class than its own";
     MOVE_CONVERTS_CLONES in [cloned 20]:
         "the conversion of a file takes along the files that share its bytes";
-    SNAPSHOT_SHOWS_LATER_ROWS in [snapshots 3]:
-        "a snapshot shows rows that were written before the next one";
-    PAST_EXTENT_HAS_NO_REFERENCE in [snapshots 3]:
-        "bytes that only a snapshot shows count as garbage";
-    PURGE_NEVER_HANDS_ON in [snapshots 3]:
-        "deleting a snapshot drops rows that an older one shows";
-    SNAPSHOT_WAITS_FOR_NO_MOUNT in [snapshots 6]:
-        "a snapshot is taken before the mounts have committed their changes";
-    MOVE_HIDES_EXTENT_FROM_SNAPSHOTS in [snapshots 10]:
-        "a moved extent counts as written after all snapshots";
     TRASHED_FILE_IS_PURGED in [trashed 1]:
         "a file is freed although the trash has its name";
     TRASH_KEEPS_ONLY_LAST_NAME in [trashed 2]:

@@ -178,7 +178,10 @@ async fn restore(day: &Day, saved: &Saved, epoch: Option<u64>) {
     world.power_loss("m1");
     world.empty_disk("m1", world.options.seed);
     let plan = RestorePlan { epoch, ..RestorePlan::default() };
-    let restored = cluster.survivors.restore(world, "m1", saved.backup.clone(), plan).await;
+    let restored = cluster
+        .survivors
+        .restore(world, "m1", saved.backup.clone(), plan, Default::default())
+        .await;
     let restored = restored.unwrap_or_else(|error| violation("O7", error.to_string()));
     *world.newcomers.survivor.lock() = restored.survivor.unwrap_or_default();
     let mut rng = world.rng(&format!("restore {}", trace::now_ns()));

@@ -1,0 +1,173 @@
+//! O22: what each volume uses, and what its quota allows (docs/guide/quotas.md).
+
+use super::Moment;
+use super::files::ACLS;
+use crate::failure::violation;
+use mooseng::ids::InodeId;
+use mooseng::namespace::account;
+use mooseng::namespace::tables::Orphans;
+use mooseng::pb::{self, op::Op};
+use mooseng::tables::{Read, View};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Bytes and inodes.
+type Use = [u64; 2];
+
+fn parts(amount: Option<pb::Amount>) -> Use {
+    amount.map_or([0; 2], |it| [it.bytes, it.inodes])
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Quota {
+    /// 0 stands for no limit.
+    limit: Use,
+    /// Mounts may have promised their programs room that this quota does not have.
+    is_late: bool,
+}
+
+/// What the files alone do not tell about the use of volumes.
+#[derive(Clone, Debug, Default)]
+pub struct Accounts {
+    quotas: BTreeMap<u64, Quota>,
+    /// The mover's files, which count nowhere.
+    pub(super) donors: BTreeSet<u64>,
+    /// By inode, the most bytes that truncations have left to the purge. They count until then.
+    pub(super) cut: BTreeMap<u64, u64>,
+    /// The most that each session may have been allowed in each volume.
+    allowances: BTreeMap<(u64, u64), Use>,
+}
+
+impl Accounts {
+    pub(super) fn set_limit(&mut self, command: &pb::LimitCmd, is_late: bool) {
+        let quota = self.quotas.entry(command.volume).or_default();
+        quota.limit =
+            [command.bytes.unwrap_or(quota.limit[0]), command.inodes.unwrap_or(quota.limit[1])];
+        quota.is_late = is_late;
+    }
+
+    pub(super) fn reserve(&mut self, session: u64, op: &pb::ReserveOp, result: &pb::OpResult) {
+        let (kept, more) = (parts(op.keep), parts(result.allowed));
+        let all = self.allowances.entry((session, op.volume)).or_default();
+        *all = [0, 1].map(|nth| all[nth].min(kept[nth]) + more[nth]);
+    }
+
+    pub(super) fn end_session(&mut self, session: u64) {
+        self.allowances.retain(|(of, _), _| *of != session);
+    }
+
+    pub(super) fn has_quotas(&self) -> bool {
+        !self.quotas.is_empty()
+    }
+}
+
+impl Moment {
+    /// Adds each amount to its volume and to those around it.
+    fn by_volume(&self, amounts: &mut dyn Iterator<Item = (u64, Use)>) -> BTreeMap<u64, Use> {
+        let mut all: BTreeMap<u64, Use> =
+            self.tree.volumes.keys().chain(&[0]).map(|it| (*it, [0; 2])).collect();
+        for (volume, [bytes, inodes]) in amounts {
+            for volume in self.tree.outwards(volume) {
+                all.entry(volume).and_modify(|sum| *sum = [sum[0] + bytes, sum[1] + inodes]);
+            }
+        }
+        all
+    }
+
+    /// What each volume uses: the files that have a name or are open, without holes and ACLs.
+    pub(super) fn used(&self) -> BTreeMap<u64, Use> {
+        let is_open = |ino: &u64| {
+            self.pins.iter().any(|(_, pinned)| pinned == ino) && !self.accounts.donors.contains(ino)
+        };
+        let counted = self.tree.nodes.iter().filter(|(ino, node)| node.names > 0 || is_open(ino));
+        self.by_volume(&mut counted.map(|(_, node)| {
+            let xattrs = node.xattrs.iter().filter(|(name, _)| !ACLS.contains(&name.as_str()));
+            let xattrs: usize = xattrs.map(|(name, value)| name.len() + value.len()).sum();
+            (node.volume, [node.content.stored() + xattrs as u64, 1])
+        }))
+    }
+
+    fn cut(&self) -> BTreeMap<u64, Use> {
+        let of_file = |(ino, bytes): (&u64, &u64)| (self.tree.node(*ino).volume, [*bytes, 0]);
+        self.by_volume(&mut self.accounts.cut.iter().map(of_file))
+    }
+
+    /// Compares the masters' accounts with the files.
+    pub(super) fn compare_accounts(&mut self, tables: &View) -> Result<(), String> {
+        self.accounts
+            .cut
+            .retain(|ino, _| tables.contains::<Orphans>(&InodeId(*ino)).expect("tables"));
+        let cut = self.cut();
+        for (volume, [bytes, inodes]) in self.used() {
+            let counted = parts(account(tables, volume).expect("tables").used);
+            if counted[1] != inodes || !(bytes..=bytes + cut[&volume][0]).contains(&counted[0]) {
+                return Err(format!(
+                    "volume {volume} counts {counted:?} as used bytes and inodes, but its files have {:?}",
+                    [bytes, inodes]
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// No operation makes a volume grow above its quota. Pins are never refused, and neither is what a mount has promised
+    /// before the quota came.
+    pub(super) fn vet_growth(&self, before: &BTreeMap<u64, Use>, op: &pb::Op) {
+        let is_promised = op.early || matches!(&op.op, Some(Op::Commit(op)) if op.promised > 0);
+        let used = self.used();
+        for (volume, quota) in &self.accounts.quotas {
+            let is_above = |nth: usize| {
+                quota.limit[nth] > 0
+                    && used[volume][nth] > quota.limit[nth].max(before[volume][nth])
+            };
+            let is_spared = matches!(op.op, Some(Op::Pin(_))) || (quota.is_late && is_promised);
+            if (is_above(0) || is_above(1)) && !is_spared {
+                let (from, to, limit) = (before[volume], used[volume], quota.limit);
+                violation(
+                    "O22",
+                    format!(
+                        "volume {volume} grows from {from:?} to {to:?} bytes and inodes, above its quota of {limit:?}"
+                    ),
+                );
+            }
+        }
+    }
+
+    /// An operation gets EDQUOT only if a quota may lack the room, and not after its program was told that it succeeds.
+    pub(super) fn vet_refusal(&self, op: &pb::Op) {
+        let bytes = |extents: &[pb::Extent]| extents.iter().map(|it| it.len).sum();
+        let (ino, need) = match &op.op {
+            Some(Op::Create(op)) => (op.parent, [bytes(&op.extents), u64::from(!op.donor)]),
+            Some(Op::Commit(op)) => (op.inode, [bytes(&op.extents), 0]),
+            Some(Op::Clone(op)) if op.source != 0 => (op.inode, [op.len, 0]),
+            Some(Op::Setxattr(op)) => (op.inode, [(op.name.len() + op.value.len()) as u64, 0]),
+            other => violation("O22", format!("a quota refuses {other:?}, which adds nothing")),
+        };
+        if op.early {
+            violation(
+                "O22",
+                format!(
+                    "a quota refuses an operation on inode {ino} that was answered early, and so ends a session"
+                ),
+            );
+        }
+        let allowed =
+            &mut self.accounts.allowances.iter().map(|((_, volume), amount)| (*volume, *amount));
+        let taken = [self.used(), self.cut(), self.by_volume(allowed)];
+        let may_lack = |volume: u64| {
+            let limit = self.accounts.quotas.get(&volume).map_or([0; 2], |quota| quota.limit);
+            let wanted = |nth: usize| {
+                need[nth].saturating_add(taken.iter().map(|it| it[&volume][nth]).sum())
+            };
+            (0..2).any(|nth| need[nth] > 0 && limit[nth] > 0 && wanted(nth) > limit[nth])
+        };
+        if !self.tree.outwards(self.tree.node(ino).volume).any(may_lack) {
+            let quotas = &self.accounts.quotas;
+            violation(
+                "O22",
+                format!(
+                    "{need:?} bytes and inodes for inode {ino} are refused, although they fit into {quotas:?} beside {taken:?}"
+                ),
+            );
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The snapshots and the trash, and when they may go (docs/guide/undo.md).
+
+use super::Tree;
+use super::files::text;
+use crate::failure::violation;
+use crate::world::damage::DamageKind;
+use crate::{stats, trace};
+use mooseng::pb::{self, Period, snapshot_cmd::Kind};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The leader marks so many parts of the trash's time.
+const MARKS: u64 = 24;
+/// The automatic snapshots of so many minutes stay.
+const MINUTES_KEPT: usize = 15;
+
+/// A snapshot.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    pub volume: u64,
+    pub name: String,
+    pub period: Period,
+    pub tree: Tree,
+    /// When the first master applied it, simulated nanoseconds.
+    pub taken_ns: u64,
+    /// The minute of the log's time in which it was taken.
+    minute: u64,
+}
+
+/// A name in the trash.
+#[derive(Clone, Debug)]
+pub struct Removed {
+    pub dir: u64,
+    pub name: String,
+    pub ino: u64,
+    /// The file had other names, so a later change of it hides this one.
+    pub had_others: bool,
+    /// When the first master applied the removal, simulated nanoseconds.
+    pub removed_ns: u64,
+    /// The log's time at the removal, and the number of marks before it.
+    time_ns: u64,
+    marks: u64,
+    /// An administrator has emptied the trash since.
+    is_emptied: bool,
+}
+
+/// What is kept of the past.
+#[derive(Clone, Debug, Default)]
+pub struct History {
+    /// By their ids.
+    pub snapshots: BTreeMap<u64, Snapshot>,
+    /// By the times in their names.
+    pub trash: BTreeMap<u64, Removed>,
+    /// The snapshots that an administrator has asked to delete.
+    pub doomed: BTreeSet<String>,
+    /// How long the trash keeps a name.
+    pub(super) trash_time: Duration,
+    /// The latest time of a command, nanoseconds.
+    pub(super) time_ns: u64,
+    /// The leader's disk is nearly full.
+    pub(super) is_frugal: bool,
+    pub(super) settings: BTreeMap<u64, pb::History>,
+    /// By their volumes.
+    pub schedules: BTreeMap<u64, pb::ScheduleRow>,
+    last_removal_ns: u64,
+    marks: u64,
+}
+
+impl History {
+    /// Whether names that are removed in this volume go into the trash.
+    pub fn has_trash(&self, tree: &Tree, volume: u64) -> bool {
+        let own = |volume| self.settings.get(&volume).filter(|it| **it != pb::History::Unspecified);
+        tree.outwards(volume).find_map(own).is_some_and(|it| *it >= pb::History::Removals)
+    }
+
+    /// An inode has lost a name.
+    pub(super) fn removed(&mut self, tree: &Tree, (dir, name): (u64, String), ino: u64) {
+        if self.has_trash(tree, tree.node(dir).volume) && !self.is_frugal {
+            let (time_ns, marks, had_others) = (self.time_ns, self.marks, tree.node(ino).names > 0);
+            self.last_removal_ns = time_ns.max(self.last_removal_ns + 1);
+            let removed = Removed {
+                dir,
+                name,
+                ino,
+                had_others,
+                removed_ns: trace::now_ns(),
+                time_ns,
+                marks,
+                is_emptied: false,
+            };
+            self.trash.insert(self.last_removal_ns, removed);
+        }
+    }
+
+    /// Follows a command that has succeeded with this number as its outcome.
+    pub(super) fn obey(&mut self, tree: &Tree, command: &pb::SnapshotCmd, outcome: u64) {
+        let volume = command.volume;
+        match &command.kind {
+            Some(Kind::Take(new)) => {
+                let (name, period, taken_ns) = (text(&new.name), new.period(), trace::now_ns());
+                let new = Snapshot {
+                    volume,
+                    name,
+                    period,
+                    tree: tree.clone(),
+                    taken_ns,
+                    minute: self.time_ns / 60_000_000_000,
+                };
+                // A repeated request gets the first one's snapshot.
+                self.snapshots.entry(outcome).or_insert(new);
+            }
+            Some(Kind::Delete(_)) => self.delete(outcome),
+            Some(Kind::Schedule(kept)) => _ = self.schedules.insert(volume, *kept),
+            Some(Kind::History(setting)) => {
+                self.settings.insert(volume, (*setting).try_into().unwrap_or_default());
+            }
+            Some(Kind::Mark(_)) => self.marks += 1,
+            Some(Kind::EmptyTrash(_)) => {
+                self.trash.values_mut().for_each(|it| it.is_emptied = true)
+            }
+            Some(Kind::Expire(_)) => (0..outcome).for_each(|_| self.expire()),
+            Some(Kind::Purge(_)) | None => {}
+        }
+    }
+
+    /// O23: no snapshot goes early.
+    fn delete(&mut self, id: u64) {
+        let Some(gone) = self.snapshots.remove(&id) else {
+            violation("O23", format!("the masters delete snapshot {id}, which does not exist"))
+        };
+        let is_alike = |it: &&Snapshot| (it.volume, it.period) == (gone.volume, gone.period);
+        let newer = self.snapshots.range(id..).map(|(_, it)| it).filter(is_alike).count();
+        let schedule = self.schedules.get(&gone.volume).copied().unwrap_or_default();
+        let is_due = match gone.period {
+            Period::Unspecified => false,
+            Period::Automatic => {
+                // A leader whose clock is behind takes more than one in a minute of the log's time.
+                let is_second =
+                    self.snapshots.values().filter(is_alike).any(|it| it.minute == gone.minute);
+                is_second
+                    || newer >= MINUTES_KEPT
+                    || self.settings.get(&gone.volume) != Some(&pb::History::All)
+                    || may_lack_room()
+            }
+            Period::Hourly => newer >= schedule.hourly as usize,
+            Period::Daily => newer >= schedule.daily as usize,
+            Period::Weekly => newer >= schedule.weekly as usize,
+            Period::Monthly => newer >= schedule.monthly as usize,
+        };
+        if !is_due && !self.doomed.contains(&gone.name) {
+            let (name, period) = (gone.name, gone.period);
+            violation(
+                "O23",
+                format!(
+                    "the leader deletes the snapshot {name} of the kind {period:?}, which has only {newer} newer ones"
+                ),
+            );
+        }
+        stats::add("snapshots that the leader has thinned out", is_due.into());
+    }
+
+    /// O23: no name leaves the trash early. Its time must be over by the clocks, and by the marks that survive their jumps.
+    fn expire(&mut self) {
+        let Some((_, gone)) = self.trash.pop_first() else {
+            violation("O23", "the masters take more names out of the trash than it has")
+        };
+        let (age, marks) =
+            (Duration::from_nanos(self.time_ns - gone.time_ns), self.marks - gone.marks);
+        if !gone.is_emptied && (age < self.trash_time || marks < MARKS) {
+            let (name, ino, time) = (gone.name, gone.ino, self.trash_time);
+            violation(
+                "O23",
+                format!(
+                    "{name} (inode {ino}) leaves the trash after {age:?} and {marks} marks, but it must stay for {time:?} and {MARKS} marks"
+                ),
+            );
+        }
+        stats::add("names that have expired in the trash", (!gone.is_emptied).into());
+    }
+
+    /// O23: the trash gives way only if room is missing.
+    pub(super) fn give_up(&mut self, times: &[u64]) {
+        if !may_lack_room() {
+            violation(
+                "O23",
+                format!(
+                    "{} names leave the trash for room, although no disk was full",
+                    times.len()
+                ),
+            );
+        }
+        times.iter().for_each(|time| _ = self.trash.remove(time));
+    }
+}
+
+/// Whether a disk has been full in this run.
+pub fn may_lack_room() -> bool {
+    stats::get(DamageKind::FullDisk.counter()) > 0
+}

@@ -1,0 +1,338 @@
+//! O23: files, snapshots, the trash and quotas hold what follows from the committed log. Sources: the commands that the
+//! masters apply with their outcomes, and the bytes that clients send to chunkservers.
+//!
+//! The model shares no code with the product. It knows nothing of extents, references and versions of rows: a file is its
+//! bytes, and a snapshot is a copy of all files. So whatever repair, the mover or a purge does, the model stays as it is.
+//! Faults cannot make it uncertain, because the log says which operations took effect.
+//!
+//! The model itself checks sizes, the accounts of volumes (O22), and that nothing leaves the trash or the snapshots early.
+//! Programs compare what they write and read with it.
+//!
+//! Not checked: whether an operation should have failed, except for quotas (O1); modes, owners and times; default ACLs.
+
+mod accounts;
+mod content;
+mod files;
+mod history;
+mod tree;
+
+pub use content::Content;
+pub use files::ACLS;
+pub use history::{Removed, Snapshot, may_lack_room};
+pub use tree::{Node, ROOT, Tree};
+
+use super::Applies;
+use crate::failure::violation;
+use crate::world::frames::Watcher;
+use crate::{stats, trace};
+use mooseng::errno::Errno;
+use mooseng::pb::{self, outcome, proposal::Kind};
+use mooseng::raft::{Applied, Taken};
+use mooseng::seam::{Mutex, MutexGuard};
+use mooseng::wire::hook::FrameInfo;
+use mooseng::wire::{Call, calls};
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Bytes of a cell of a stripe (docs/internals/disk-format.md).
+const CELL: u64 = 64 << 10;
+/// A report lists so many of the last operations on a file.
+const REPORTED_MAX: usize = 40;
+
+/// The counters of references that the mover has pointed at another layout or class, and at the same.
+pub const CONVERTED: &str = "moves that converted";
+pub const COMPACTED: &str = "moves that compacted";
+/// The counter of operations that the masters have refused with EDQUOT.
+pub const REFUSED: &str = "operations that a quota refused";
+
+/// All that the masters' tables hold at one index of the log.
+#[derive(Clone, Debug, Default)]
+pub struct Moment {
+    pub tree: Tree,
+    pub history: history::History,
+    accounts: accounts::Accounts,
+    /// Sessions, and the inodes that they keep open.
+    pins: BTreeSet<(u64, u64)>,
+    sessions: BTreeMap<u64, Session>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Session {
+    host: String,
+    /// The number of its last operation.
+    done: u64,
+    has_ended: bool,
+}
+
+#[derive(Default)]
+struct Chunk {
+    /// The bytes that its writer has sent.
+    sent: Content,
+    form: (Option<pb::Layout>, u32),
+}
+
+/// The model.
+#[derive(Default)]
+pub struct Model {
+    /// The state after the last entry.
+    pub now: Moment,
+    /// The states at recent indexes, while a scenario wants them.
+    pub kept: Option<BTreeMap<u64, Moment>>,
+    /// Programs have begun, so a new quota may come after their early answers.
+    pub is_in_use: bool,
+    index: u64,
+    chunks: BTreeMap<u64, Chunk>,
+    /// The chunk of each inode's last commit.
+    last_chunks: BTreeMap<u64, u64>,
+    /// Each inode's contents, with the simulated time from which it had them.
+    versions: BTreeMap<u64, Vec<(u64, Content)>>,
+    /// What programs and masters have done to each inode, in words.
+    operations: BTreeMap<u64, Vec<String>>,
+    /// When each inode has last got or lost a name.
+    renamed_ns: BTreeMap<u64, u64>,
+    /// Inodes of which a quota has refused a commit.
+    refused: BTreeSet<u64>,
+}
+
+/// The oracle. Clones share their model.
+#[derive(Clone)]
+pub struct Truth(Arc<Mutex<Model>>);
+
+impl Truth {
+    /// An oracle for a new cluster whose trash keeps names for this time. It must watch the frames and the masters.
+    pub fn new(trash_time: Duration) -> Truth {
+        let mut model = Model::default();
+        model.now.history.trash_time = trash_time;
+        model.now.tree.nodes.insert(ROOT, Arc::new(Node { is_dir: true, ..Node::default() }));
+        Truth(Arc::new(Mutex::new(model)))
+    }
+
+    /// Locks the model. The caller must not await before it unlocks it.
+    pub fn model(&self) -> MutexGuard<'_, Model> {
+        self.0.lock()
+    }
+}
+
+impl Watcher for Truth {
+    fn sent(&self, _node: &str, frame: &FrameInfo<'_>) {
+        if frame.method != calls::Append::METHOD || !frame.is_request {
+            return;
+        }
+        let request = pb::AppendRequest::decode(frame.body).unwrap_or_default();
+        let replica = request.replica.unwrap_or_default();
+        let (data, shard) = (u64::from(replica.data_shards), u64::from(replica.shard));
+        if data > 1 && shard >= data {
+            return;
+        }
+        let (mut model, mut at) = (self.model(), request.offset);
+        let sent = &mut model.chunks.entry(replica.chunk).or_default().sent;
+        for mut rest in frame.payload.iter().cloned() {
+            while !rest.is_empty() {
+                let cell = rest.split_to(rest.len().min((CELL - at % CELL) as usize));
+                let in_chunk =
+                    if data > 1 { (at / CELL * data + shard) * CELL + at % CELL } else { at };
+                at += cell.len() as u64;
+                sent.put(in_chunk, cell);
+            }
+        }
+    }
+}
+
+impl Applies for Truth {
+    fn applied(&self, _node: &str, applied: &Applied<'_>) {
+        let mut model = self.model();
+        let Taken::Command(command, outcomes) = applied.what else { return };
+        if applied.index.0 <= model.index {
+            return;
+        }
+        model.index = applied.index.0;
+        let history = &mut model.now.history;
+        (history.time_ns, history.is_frugal) =
+            (history.time_ns.max(command.time_ns), command.frugal);
+        for (proposal, outcome) in
+            command.proposals.iter().zip(outcomes).filter(|(_, it)| it.errno == 0)
+        {
+            proposal.kind.iter().for_each(|kind| model.follow(kind, outcome));
+        }
+        if let Err(why) = model.now.compare_accounts(applied.tables) {
+            violation("O22", format!("at index {}: {why}", model.index));
+        }
+        let Model { kept, index, now, .. } = &mut *model;
+        kept.iter_mut().for_each(|kept| _ = kept.insert(*index, now.clone()));
+    }
+}
+
+impl Model {
+    /// Begins to keep the state at each index.
+    pub fn keep(&mut self) {
+        self.kept = Some(BTreeMap::from([(self.index, self.now.clone())]));
+    }
+
+    /// The cluster begins another history from this state.
+    pub fn go_back(&mut self, to: Moment) {
+        self.versions.clear();
+        (self.now, self.index) = (to, 0);
+    }
+
+    /// How many sessions of mounts on this host have ended.
+    pub fn ended_sessions(&self, host: &str) -> usize {
+        self.now
+            .sessions
+            .values()
+            .filter(|session| session.host == host && session.has_ended)
+            .count()
+    }
+
+    /// Whether a quota has ever refused a commit of this inode.
+    pub fn was_refused(&self, ino: u64) -> bool {
+        self.refused.contains(&ino)
+    }
+
+    /// Whether the inode has got or lost a name since this time.
+    pub fn is_renamed(&self, ino: u64, since_ns: u64) -> bool {
+        self.renamed_ns.get(&ino).is_some_and(|at_ns| *at_ns >= since_ns)
+    }
+
+    /// Adds a line to the operations on an inode, which a report lists.
+    pub fn note(&mut self, ino: u64, what: &str) {
+        let line = format!("{:>9.4} {what}", trace::now_ns() as f64 / 1e9);
+        self.operations.entry(ino).or_default().push(line);
+    }
+
+    /// Fails the run, and lists the last operations on the inode.
+    pub fn wrong(&self, ino: u64, what: &str) -> ! {
+        let all = self.operations.get(&ino).map_or(&[][..], Vec::as_slice);
+        let last = all[all.len().saturating_sub(REPORTED_MAX)..].join("\n  ");
+        violation("O23", format!("{what}. The last operations on inode {ino}:\n  {last}"))
+    }
+
+    /// Checks a read of a whole file that other mounts may change. Each byte must be that of a content which the file has
+    /// had since `since_ns`, and the length that of one.
+    pub fn vet_read(&self, ino: u64, since_ns: u64, found: &[u8]) -> Result<(), String> {
+        let now = &self.now.tree.node(ino).content;
+        let Some(why) = now.difference(found) else { return Ok(()) };
+        let all = self.versions.get(&ino).map_or(&[][..], Vec::as_slice);
+        let first = all.partition_point(|(from_ns, _)| *from_ns < since_ns).saturating_sub(1);
+        let all: Vec<Vec<u8>> = all[first..].iter().map(|(_, content)| content.bytes()).collect();
+        let is_known =
+            |at: &usize| all.iter().any(|bytes| *bytes.get(*at).unwrap_or(&0) == found[*at]);
+        let count = all.len();
+        if let Some(at) = (0..found.len()).find(|at| !is_known(at)) {
+            return Err(format!(
+                "{why}. None of the file's last {count} contents has {:02x} at offset {at}",
+                found[at]
+            ));
+        }
+        let lengths = || all.iter().map(Vec::len);
+        let is_between =
+            lengths().any(|len| len <= found.len()) && lengths().any(|len| len >= found.len());
+        if is_between {
+            Ok(())
+        } else {
+            Err(format!("{why}. None of the file's last {count} contents has that length"))
+        }
+    }
+
+    fn record(&mut self, ino: u64, session: u64, what: &str) {
+        let host = &self.now.sessions[&session].host;
+        self.note(ino, &format!("index {}, {host}: {what}", self.index));
+        let content = self.now.tree.node(ino).content.clone();
+        self.versions.entry(ino).or_default().push((trace::now_ns(), content));
+    }
+
+    /// Follows a proposal that has succeeded.
+    fn follow(&mut self, proposal: &Kind, outcome: &pb::Outcome) {
+        let number = if let Some(outcome::Kind::Id(number)) = outcome.kind { number } else { 0 };
+        match (proposal, &outcome.kind) {
+            (Kind::InitCluster(init), _) => _ = self.now.history.settings.insert(0, init.history()),
+            (Kind::OpenSession(new), Some(outcome::Kind::Session(reply))) => {
+                self.now.sessions.entry(reply.session).or_default().host.clone_from(&new.host);
+            }
+            (Kind::EndSession(end), _) => {
+                self.end_session(end.session);
+                let pins = self.now.pins.iter().filter(|(by, _)| *by == end.session);
+                let dropped: Vec<_> = pins.take(number as usize).copied().collect();
+                self.now.pins.retain(|pin| !dropped.contains(pin));
+            }
+            (Kind::Batch(batch), Some(outcome::Kind::Batch(reply))) => self.batch(batch, reply),
+            (Kind::OpenChunk(_), Some(outcome::Kind::Chunk(new))) => {
+                self.chunks.entry(new.id).or_default().form = (new.layout, new.class);
+            }
+            (Kind::Move(command), _) if number > 0 => {
+                let form = |chunk: Option<&u64>| Some(self.chunks.get(chunk?)?.form);
+                let new = form(self.last_chunks.get(&command.donor));
+                let is_same = command.runs.iter().all(|run| form(Some(&run.chunk)) == new);
+                stats::count(if is_same { COMPACTED } else { CONVERTED });
+            }
+            (Kind::Snapshot(command), _) => self.now.history.obey(&self.now.tree, command, number),
+            (Kind::Usage(command), _) => match &command.kind {
+                Some(pb::usage_cmd::Kind::Limit(limit)) => {
+                    self.now.accounts.set_limit(limit, self.is_in_use)
+                }
+                Some(pb::usage_cmd::Kind::GiveUp(names)) => self.now.history.give_up(&names.times),
+                _ => {}
+            },
+            _ => {}
+        }
+    }
+
+    fn end_session(&mut self, session: u64) {
+        self.now.sessions.entry(session).or_default().has_ended = true;
+        self.now.accounts.end_session(session);
+    }
+
+    fn batch(&mut self, batch: &pb::Batch, reply: &pb::BatchReply) {
+        let session = batch.session;
+        for (seq, (op, result)) in (batch.first_seq..).zip(batch.ops.iter().zip(&reply.results)) {
+            let done = &mut self.now.sessions.entry(session).or_default().done;
+            if std::mem::replace(done, seq.max(*done)) >= seq {
+                continue;
+            }
+            if result.errno == Errno::EDQUOT.get() {
+                stats::count(REFUSED);
+                self.now.vet_refusal(op);
+            }
+            match &op.op {
+                Some(kind) if result.errno == 0 => self.succeeds(session, (op, kind), result),
+                Some(pb::op::Op::Commit(commit)) => {
+                    self.note(
+                        commit.inode,
+                        &format!("a commit fails with {:?}", Errno::new(result.errno)),
+                    );
+                    self.refused
+                        .extend((result.errno == Errno::EDQUOT.get()).then_some(commit.inode));
+                }
+                _ => {}
+            }
+        }
+        if reply.errno == Errno::ESTALE.get() {
+            self.end_session(session);
+        }
+    }
+
+    fn succeeds(
+        &mut self,
+        session: u64,
+        (op, kind): (&pb::Op, &pb::op::Op),
+        result: &pb::OpResult,
+    ) {
+        let before = self.now.accounts.has_quotas().then(|| self.now.used());
+        let Some((ino, what)) = self.operate(session, kind, result) else { return };
+        self.record(ino, session, &what);
+        before.iter().for_each(|before| self.now.vet_growth(before, op));
+        let (node, cut) = (self.now.tree.node(ino), self.now.accounts.cut.get(&ino).unwrap_or(&0));
+        let (size, stored) = (node.content.size(), node.content.stored());
+        let is_right = |attr: &pb::Attr| {
+            (attr.size, attr.nlink) == (size, node.names)
+                && (stored..=stored + cut).contains(&attr.allocated)
+        };
+        if let Some(attr) =
+            result.attr.filter(|attr| attr.inode == ino && !node.is_dir && !is_right(attr))
+        {
+            let names = node.names;
+            self.wrong(ino, &format!("the masters answer {attr:?}, but the file has {names} names and {size} bytes, of which {stored} are stored"));
+        }
+    }
+}

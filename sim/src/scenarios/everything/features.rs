@@ -1,0 +1,92 @@
+//! The features that a seed draws, and how a run shows that one has taken effect.
+
+use crate::harness::pairs::FEATURE;
+use crate::oracles::truth;
+use crate::rng::Rng;
+use crate::stats;
+use clap::ValueEnum;
+use std::collections::BTreeSet;
+
+/// A feature of the product. A new one gets a variant here, and steps of the tenants or the administrator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Feature {
+    Volumes,
+    Exports,
+    Quotas,
+    Trash,
+    Snapshots,
+    /// Automatic and scheduled snapshots.
+    Schedules,
+    Clones,
+    Holes,
+    Acls,
+    Locks,
+    Appends,
+    Conversions,
+    Compaction,
+    Rebalancing,
+    Drains,
+    MovedDisks,
+    Regions,
+    LocalCache,
+    Backups,
+    /// Mounts below the model of Linux.
+    Kernel,
+    /// Mounts whose programs call the client directly.
+    Library,
+}
+
+impl Feature {
+    fn counter(self) -> String {
+        format!("{FEATURE}{}", self.to_possible_value().expect("no variant is skipped").get_name())
+    }
+
+    /// Counts that the feature has taken effect. The caller has checked the effect.
+    pub fn took_effect(self) {
+        stats::count(&self.counter());
+    }
+
+    /// In how many of six runs the feature is on. Those that cost much time are rarer.
+    fn sixths(self) -> u32 {
+        match self {
+            Feature::Regions => 1,
+            Feature::Exports | Feature::MovedDisks | Feature::Backups | Feature::Schedules => 2,
+            Feature::Volumes | Feature::Rebalancing | Feature::Drains | Feature::Quotas => 3,
+            _ => 4,
+        }
+    }
+}
+
+/// The features that are on in a run.
+#[derive(Clone, Debug)]
+pub struct Features(BTreeSet<Feature>);
+
+impl Features {
+    /// Each feature has random numbers of its own, so a new one does not change which others a seed has.
+    pub fn draw(seed: u64) -> Features {
+        let is_on = |it: &Feature| Rng::new(seed).fork(&it.counter()).chance(it.sixths(), 6);
+        Features(Feature::value_variants().iter().copied().filter(is_on).collect())
+    }
+
+    pub fn has(&self, feature: Feature) -> bool {
+        self.0.contains(&feature)
+    }
+}
+
+/// Gives every feature its counter, and adds the effects that only the masters' log and marks show.
+pub fn count_effects() {
+    let marked = |name| mooseng::marks::hits().get(name).copied().unwrap_or(0);
+    for feature in Feature::value_variants() {
+        let more = match feature {
+            Feature::Quotas => stats::get(truth::REFUSED),
+            Feature::Conversions => stats::get(truth::CONVERTED),
+            Feature::Compaction => stats::get(truth::COMPACTED),
+            Feature::Rebalancing => marked("replica moves to an emptier server"),
+            Feature::Drains => stats::get("chunkservers emptied"),
+            Feature::MovedDisks => marked("replicas moved with their disk"),
+            Feature::Regions => stats::get("policies changed"),
+            _ => 0,
+        };
+        stats::add(&feature.counter(), more);
+    }
+}

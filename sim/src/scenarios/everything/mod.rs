@@ -1,0 +1,234 @@
+//! All features under all faults. The seed draws both, and switches some of each off so that the others go deep.
+//!
+//! Tenants write, clone, link, lock and remove files, and read each other's files, the snapshots and the trash. An
+//! administrator takes snapshots, changes quotas and policies, moves disks and makes a backup. Meanwhile the leader repairs,
+//! converts, compacts, balances and lets the trash expire. After the faults a new mount reads everything, the backup is
+//! restored and read too, and all is removed.
+//!
+//! Checked: O22 and O23, so that every file, snapshot, trash and quota holds what follows from the log; that the log has what
+//! a program has synced (O3); that each error has a cause (O7); O4, O5, O6, O10, O13, O15 and O19. Not checked: how soon a
+//! mount sees a change (`exact_caches`); names that several mounts change at once (`namespace_chaos`); what rights forbid
+//! (`export_rights`); how soon clients are served again (`cluster_chaos`).
+
+mod administrator;
+mod audit;
+mod features;
+mod mount;
+mod mutants;
+mod neighbours;
+mod own_files;
+mod restore;
+mod tenant;
+mod visits;
+
+use super::Subject;
+use super::regions::region_chaos;
+use super::support::calm_day::CalmDay;
+use super::support::calm_day::Day;
+use super::support::strikes::masters_know_rules;
+use crate::cluster::administrator::Administrator;
+use crate::cluster::full::Cluster;
+use crate::harness::Scenario;
+use crate::oracles::liveness::{CONVERGED, within};
+use crate::oracles::persist_chunks::PersistChunks;
+use crate::oracles::truth::Truth;
+use crate::oracles::{chunks, log};
+use crate::plan::FaultClass;
+use crate::rng::{Ratio, Rng};
+use crate::world::damage::{DamageKind, DamageOptions, damage};
+use crate::world::inject::{Budget, chaos};
+use crate::world::newcomers::Identified;
+use crate::world::{Options, Role, World};
+use crate::{plan, stats, trace};
+pub(super) use administrator::about_history;
+use audit::Job;
+use features::{Feature, Features};
+use mooseng::client::Client;
+use mooseng::seam::{self, Mutex};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+pub const SCENARIO: Scenario = Scenario {
+    name: "everything",
+    about: "all features work together through all faults, and one model knows what must hold",
+    seeds: 20,
+    limit: Duration::from_secs(600),
+    must_count: &[
+        stats::FSYNCS,
+        "homes compared",
+        "files audited",
+        "names that have expired in the trash",
+        "O6 chunks checked",
+    ],
+    run: |seed| Box::pin(run(seed)),
+};
+
+pub(super) static SUBJECT: Subject =
+    Subject { scenarios: &[SCENARIO], planted: mutants::ALL, shares: &[] };
+
+/// The paths of the volumes, outer ones first.
+const VOLUMES: [&str; 4] = ["", "/a", "/a/in", "/b"];
+
+/// The name of a volume's export.
+fn export_of(volume: &str) -> String {
+    format!("of{}", volume.replace('/', "-"))
+}
+
+/// A file that a tenant has written up to this size.
+#[derive(Clone)]
+pub struct Log {
+    ino: u64,
+    size: u64,
+    host: String,
+    client: Arc<Client>,
+}
+
+/// What the scenario and its programs share.
+pub struct Stage {
+    world: Arc<World>,
+    cluster: Cluster,
+    features: Features,
+    truth: Truth,
+    /// Whether the clocks are set ahead again and again.
+    hurries: bool,
+    /// A tenant has yet to make a directory with very many names.
+    is_crowded: AtomicBool,
+    /// By their machines, the homes that tenants live in, and their files that have dirty bytes.
+    homes: Mutex<BTreeMap<String, String>>,
+    logs: Mutex<BTreeMap<String, Log>>,
+    /// For each locked inode the machine and the host of its locker, and how many sessions that host had lost before.
+    lockers: Mutex<BTreeMap<u64, (String, String, usize)>>,
+    /// The tenants are to stop, and these have.
+    stops: AtomicBool,
+    stopped: Mutex<BTreeSet<String>>,
+}
+
+fn options(seed: u64, features: &Features) -> Options {
+    let (drawn, mut rng) = (Options::draw(seed).with_points(), Rng::new(seed).fork("everything"));
+    let (data, parity) = *rng.pick(&[(1, 1), (1, 1), (1, 2), (2, 1), (3, 2)]);
+    let mut damage = DamageOptions::draw(seed, (1, parity));
+    let is_spared = rng.chance(1, 3);
+    damage.kinds.retain(|kind| *kind != DamageKind::Drain && !is_spared);
+    damage.kinds.extend(features.has(Feature::Drains).then_some(DamageKind::Drain));
+    damage.pause_ms *= 2;
+    let mut options = Options {
+        data,
+        parity,
+        // One server more than the wider layout needs can take the shards of a lost one.
+        chunkservers: drawn.chunkservers.min(6).max(data.max(2) + parity + 1),
+        server_disks: if features.has(Feature::MovedDisks) { 2 } else { 1 },
+        clients: rng.range(2, 4) as u32,
+        racks: *rng.pick(&[0, 0, 0, 2, 3]),
+        trash_s: if features.has(Feature::Trash) { rng.range(3, 9) } else { 0 },
+        monitored: rng.chance(1, 4),
+        tiny: true,
+        damage,
+        ..drawn
+    };
+    if features.has(Feature::Regions) {
+        options = options.in_regions(&mut rng);
+    }
+    // A run lasts through several times of the trash. A long one also outlasts the automatic snapshots of 15 minutes.
+    let is_long = features.has(Feature::Schedules) && rng.chance(1, 8);
+    options.faults.pause_ms *= if is_long { 6 } else { 2 };
+    Options { chaos_ms: if is_long { 100_000 } else { rng.range(12_000, 25_000) }, ..options }
+}
+
+async fn run(seed: u64) {
+    let features = Features::draw(seed);
+    let day = CalmDay::of(options(seed, &features)).prepare();
+    trace::line("world", &format!("{features:?}"));
+    let (stage, log) = begin(&day, features).await;
+    let (world, cluster) = (&stage.world, &stage.cluster);
+    (1..=world.options.clients).for_each(|number| tenant::add(&stage, number));
+    let backup = stage.features.has(Feature::Backups).then(|| seam::spawn(stage.clone().back_up()));
+    let administrator = seam::spawn(stage.clone().administer());
+    if stage.hurries {
+        seam::spawn(stage.clone().hurry_clocks());
+    }
+    if stage.features.has(Feature::Regions) {
+        region_chaos::disturb(world, cluster);
+    }
+    let time = Duration::from_millis(world.options.chaos_ms);
+    seam::spawn(damage(world.clone(), Arc::new(log.operator(world, cluster)), time));
+    chaos(world.clone(), Budget::of(world), time).await;
+    let healed = world.heal().await;
+    healed.is_led(|| cluster.leader(world).is_some()).await;
+    stop_tenants(&stage).await;
+    administrator.await.expect("the administrator ends");
+    if plan::struck().contains_key(&FaultClass::DiskLost) {
+        stage.after_lost_disk().await;
+    }
+    cluster.empties(world).await;
+    cluster.converge(world).await;
+    stage.conversions_end().await;
+    stage.schedules_are_followed().await;
+    stage.audit(Job::Compare).await;
+    match backup {
+        Some(backup) => stage.restore(backup.await.expect("the backup ends")).await,
+        None => chunks::check(world, cluster).await,
+    }
+    stage.clear_up().await;
+    cluster.converge(world).await;
+    chunks::check(world, cluster).await;
+    world.count_disk_faults();
+    features::count_effects();
+}
+
+/// Starts the oracles and the cluster, and sets the features up.
+async fn begin(day: &Day, features: Features) -> (Arc<Stage>, log::Log) {
+    let (world, cluster) = (day.world.clone(), day.cluster.clone());
+    let (truth, log) = (Truth::new(world.limits().trash_time), log::Log::watch(&world, &cluster));
+    world.frames.watch(truth.clone());
+    cluster.appliers.add(Arc::new(truth.clone()));
+    let mut rng = world.rng("beginning");
+    if features.has(Feature::Exports) || features.has(Feature::Volumes) {
+        Administrator::of(&world, &cluster, Identified::FromTheStart);
+    }
+    if features.has(Feature::Conversions) || features.has(Feature::Compaction) {
+        cluster.start_movers();
+    }
+    if rng.chance(1, 2) {
+        plan::choose_point("seam: work takes effect at its end", Ratio::one_in(2));
+    }
+    cluster.add(&world);
+    world.frames.watch(PersistChunks::new(&world));
+    cluster.form(&world).await;
+    masters_know_rules(day).await;
+    seam::spawn(world.clone().supervise());
+    let hurries =
+        features.has(Feature::Schedules) && (world.options.chaos_ms > 60_000 || rng.chance(1, 2));
+    let (homes, logs, lockers, stops, stopped) = Default::default();
+    let stage = Arc::new(Stage {
+        world,
+        cluster,
+        features,
+        truth,
+        hurries,
+        is_crowded: rng.chance(1, 16).into(),
+        homes,
+        logs,
+        lockers,
+        stops,
+        stopped,
+    });
+    stage.set_up().await;
+    (stage, log)
+}
+
+/// Lets the tenants work a little without faults. Then each compares its home with the log, and unmounts.
+async fn stop_tenants(stage: &Stage) {
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    stage.stops.store(true, Ordering::Relaxed);
+    let tenants = stage.world.names(Role::Client);
+    within("ms until the tenants had stopped", CONVERGED, trace::now_ns(), || {
+        let stopped = stage.stopped.lock();
+        tenants
+            .iter()
+            .find(|name| !stopped.contains(*name))
+            .map_or(Ok(()), |name| Err(format!("{name} is not served")))
+    })
+    .await;
+}
