@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a read starts again because its extents were out of date.
-const ATTEMPTS_MAX: usize = 32;
+const ATTEMPTS_MAX: u32 = 32;
 /// The client reads at most so many pieces ahead (rule N2): on a slow link about five seconds.
 const PIECES_AHEAD_MAX: u64 = 32;
 /// A read of at most this length mostly needs few extents.
@@ -85,7 +85,7 @@ impl Client {
         off: u64,
         len: u64,
     ) -> Result<Vec<Bytes>, Errno> {
-        let mut age = self.limits.follower_age();
+        let (mut age, mut stale) = (self.limits.follower_age(), None);
         for attempt in 0..ATTEMPTS_MAX {
             let parts = plan(&mut inode.lock(), off, len);
             let unknown = parts.iter().find_map(|part| match part {
@@ -104,6 +104,12 @@ impl Client {
                     // These bytes are gone from the chunk, but the file may refer to other ones by now (rules A5 and
                     // A6). So the read starts again with new extents.
                     crate::mark!("extents were out of date");
+                    if stale.replace(chunk) == Some(chunk) {
+                        // The leader names a chunk that its servers deny. Their disks may have moved to servers that
+                        // have yet to report them (rule A11). Each second attempt ends here.
+                        crate::mark!("read waits for a chunk that its servers deny");
+                        tokio::time::sleep(self.limits.server_suspect / (ATTEMPTS_MAX / 2)).await;
+                    }
                     // The mover changes the extents of many chunks at once, so all of the range are forgotten.
                     let mut state = inode.lock();
                     state.file().extents.forget_chunk(chunk);
