@@ -61,12 +61,26 @@ const REGRESSIONS: &[(&str, &str, u64)] = &[
 ];
 /// The same with the mark of the branch that was wrong. A change of the code may turn a seed into a harmless run, and then
 /// such a regression fails.
-const MARKED: &[(&str, &str, u64, &str)] = &[(
-    "a_late_request_for_a_new_key_locks_no_chunkserver_out",
-    "everything",
-    42,
-    "new key asked for again",
-)];
+const MARKED: &[(&str, &str, u64, &str)] = &[
+    (
+        "a_late_request_for_a_new_key_locks_no_chunkserver_out",
+        "everything",
+        42,
+        "new key asked for again",
+    ),
+    (
+        "a_read_waits_for_the_report_of_a_moved_disk",
+        "everything",
+        1086,
+        "read waits for a chunk that its servers deny",
+    ),
+    (
+        "a_failed_write_during_a_refresh_cuts_no_record_off",
+        "descriptors",
+        869_544_784,
+        "truncation meets a raise",
+    ),
+];
 
 fn main() {
     harness::child_main(&scenarios::ALL);

@@ -343,8 +343,12 @@ impl FileState {
     /// Whether a truncation to `size` through a descriptor may be the kernel's own, after a failed direct write, and
     /// so must not change the size (rule P4). `is_current` says that the client has heard of every change that has returned.
     pub fn keeps_size(&self, size: u64, now: &Present, is_current: bool) -> bool {
+        // A refresh that has raised the size still waits for truncations to the former one.
+        let is_raised = self.is_refreshing && self.is_shared() && self.has_former_size();
+        let is_behind = self.is_behind(now);
+        crate::maybe!(is_raised && !is_behind && self.notices == 0, "truncation meets a raise");
         // A program's truncation can count as having come before another mount's change that has not returned.
-        let is_overtaken = self.notices > 0 || (is_current && self.is_behind(now));
+        let is_overtaken = self.notices > 0 || (is_current && (is_behind || is_raised));
         let may_be_old =
             is_overtaken || (self.has_failed && (self.is_shared() || self.is_outdated(now)));
         (may_be_old && self.truncates_to.0.contains(&size))
@@ -601,7 +605,11 @@ mod tests {
         file.raised(500);
         assert!(file.has_former_size() && file.keeps_size(100, &grown, false));
         assert!(!file.keeps_size(200, &grown, false), "the kernel never had this size");
+        file.share();
+        file.refreshed(grown.version);
+        (file.notices, file.is_refreshing) = (0, true);
+        assert!(file.keeps_size(100, &grown, true), "a refresh may come before the notice");
         file.forget_former_sizes();
-        assert!(!file.keeps_size(100, &grown, false));
+        assert!(!file.keeps_size(100, &grown, true));
     }
 }
