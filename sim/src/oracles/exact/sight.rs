@@ -1,7 +1,8 @@
 //! Which changes a call must see: all that returned before it began, with three exceptions.
 //!
 //! - The kernel drops a name under the lock of its directory. So it may show a name that another mount has removed
-//!   until the calls have returned that were running on this mount at that time.
+//!   until the calls have returned that were running on this mount at that time, and those that have queued behind them:
+//!   the mount asks for the lock only when it is free, and the kernel grants it in turn.
 //! - A kernel before Linux 6.2 keeps names for a second.
 //! - The kernel answers from its caches while the mount's process is stopped, and until the process has emptied them.
 //!
@@ -45,6 +46,11 @@ fn first_begun(spans: &[Span], at_ns: u64, after_ns: u64) -> u64 {
     lasting.map(|(from, _)| *from).fold(at_ns, u64::min)
 }
 
+/// Since when these calls may have kept the kernel from dropping a name.
+fn locked_since(calls: &[Span], now_ns: u64) -> u64 {
+    first_begun(calls, first_begun(calls, now_ns, DROPPED_NS), DROPPED_NS)
+}
+
 /// When the process of a machine was stopped. Clones share their state.
 #[derive(Clone, Default)]
 pub struct Stops(Arc<Mutex<Vec<Span>>>);
@@ -73,7 +79,7 @@ impl Sights {
     /// The sight of a call that begins now.
     pub fn now(&self) -> Sight {
         let (now_ns, stops) = (trace::now_ns(), self.stops.0.lock());
-        let mut names_ns = first_begun(&self.calls.lock(), now_ns, DROPPED_NS);
+        let mut names_ns = locked_since(&self.calls.lock(), now_ns);
         if self.is_old_kernel {
             names_ns = names_ns.min(now_ns.saturating_sub(OLD_NAMES_NS));
         }
@@ -87,9 +93,23 @@ impl Sights {
         self.calls.lock().push(running);
         let outcome = call.await;
         let (mut calls, now_ns) = (self.calls.lock(), trace::now_ns());
-        calls.retain(|(_, to)| now_ns < to.saturating_add(DROPPED_NS));
+        let oldest_ns = first_begun(&calls, now_ns, DROPPED_NS);
+        calls.retain(|(_, to)| oldest_ns < to.saturating_add(DROPPED_NS));
         let this = calls.iter_mut().find(|call| **call == running);
         this.expect("a running call stays in the list").1 = now_ns;
         outcome
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_name_outlasts_the_running_calls_and_one_queue_behind_them() {
+        let spans = |ms: &[Span]| Vec::from_iter(ms.iter().map(|(from, to)| (from * MS, to * MS)));
+        let calls = spans(&[(500, 600), (587, 673), (633, 720)]);
+        assert_eq!(locked_since(&calls, 676 * MS), 587 * MS);
+        assert_eq!(locked_since(&calls, 723 * MS), 723 * MS);
     }
 }
