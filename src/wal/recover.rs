@@ -301,7 +301,12 @@ fn look_beyond(bytes: &[u8], from: usize, seen: &mut Seen) {
                 seen.note_beyond(&parsed.header);
                 at = parsed.end();
             }
-            None => at += record::ALIGN,
+            None => {
+                // Most of a new segment is zeros, with which no record begins.
+                let rest = bytes[at + record::ALIGN..].as_chunks::<{ record::ALIGN }>().0.iter();
+                at +=
+                    record::ALIGN * (1 + rest.take_while(|it| **it == [0; record::ALIGN]).count());
+            }
         }
     }
 }
