@@ -342,7 +342,10 @@ fn no_line_is_marked_as_open_work() {
 /// The first vague word of a line. The Unix user `nobody` may be named in backquotes, or in a line with its number or
 /// the word `uid`.
 fn vague_word(line: &str) -> Option<&'static str> {
-    let line = line.to_lowercase().replace(&format!("`{UNIX_USER}`"), "");
+    let line = line.to_lowercase();
+    // This program is not optimised, and nearly all lines end here.
+    VAGUE_WORDS.iter().find(|word| line.contains(**word))?;
+    let line = line.replace(&format!("`{UNIX_USER}`"), "");
     let names_uid = line.split(|c: char| !c.is_alphanumeric()).any(|word| word == "uid");
     let means_user = names_uid || line.replace('_', "").contains("65534");
     let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');

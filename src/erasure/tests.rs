@@ -2,6 +2,7 @@ use super::field::Path;
 use super::*;
 use crate::checksum::crc32c;
 use crate::limits::{BLOCK_BYTES, CELL_BYTES, CHUNK_BYTES_MAX};
+use crate::seam::testing::noise;
 use reed_solomon_erasure::galois_8;
 use std::cell::Cell;
 
@@ -17,18 +18,6 @@ fn on_every_path(test: impl Fn(Path)) {
         test(path);
     }
     FORCED.set(None);
-}
-
-/// Bytes without a pattern; the same seed always gives the same bytes.
-fn noise(seed: u64, len: usize) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut step = || {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state
-    };
-    (0..len).map(|_| step() as u8).collect()
 }
 
 fn layout(text: &str) -> Layout {

@@ -155,27 +155,24 @@ fn register(place: &Place) -> pb::Proposal {
 }
 
 /// Waits until `holds`, which `what` describes.
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    for _ in 0..1000 {
-        if holds() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("did not happen within 10 s: {what}");
+async fn wait_until_leading(running: &Running) {
+    seam::testing::eventually("the node leads and is ready", || running.node.is_leader_ready())
+        .await;
 }
 
-async fn wait_until_leading(running: &Running) {
-    until("the node leads and is ready", || running.node.is_leader_ready()).await;
+/// Starts the first master of a new cluster.
+async fn found(place: &Place) -> Running {
+    prepare(&place.disk(), &place.limits).expect("an empty log");
+    let running = place.start(true).await.expect("starts");
+    wait_until_leading(&running).await;
+    running.node.propose(init_cluster()).await.expect("initialised");
+    running
 }
 
 #[tokio::test]
 async fn a_single_master_keeps_its_state_and_does_not_start_without_its_log() {
     let place = place("one", 1, Limits::tiny());
-    prepare(&place.disk(), &place.limits).expect("an empty log");
-    let running = place.start(true).await.expect("starts");
-    wait_until_leading(&running).await;
-    running.node.propose(init_cluster()).await.expect("initialised");
+    let running = found(&place).await;
     for nonce in 1..400 {
         let (_, index, outcome) = running.node.propose(session(nonce)).await.expect("proposed");
         assert_eq!(outcome.errno, 0);
@@ -209,10 +206,7 @@ async fn a_single_master_keeps_its_state_and_does_not_start_without_its_log() {
 #[tokio::test]
 async fn many_proposals_share_an_entry() {
     let place = place("many", 1, Limits::production());
-    prepare(&place.disk(), &place.limits).expect("an empty log");
-    let running = place.start(true).await.expect("starts");
-    wait_until_leading(&running).await;
-    running.node.propose(init_cluster()).await.expect("initialised");
+    let running = found(&place).await;
     let before = running.node.metrics();
     let clients: Vec<_> = (0..64u64)
         .map(|client| {
@@ -267,11 +261,8 @@ async fn join_group(first: &Running, place: &mut Place) -> Running {
 async fn masters_join_fail_over_and_leave() {
     let mut places = [2, 3].map(|node| place("group", node, Limits::tiny()));
     let mut first_home = place("group", 1, Limits::tiny());
-    prepare(&first_home.disk(), &first_home.limits).expect("an empty log");
-    let first = first_home.start(true).await.expect("starts");
+    let first = found(&first_home).await;
     first_home.address = first.address.clone();
-    wait_until_leading(&first).await;
-    first.node.propose(init_cluster()).await.expect("initialised");
     first.node.propose(register(&first_home)).await.expect("registered");
     // So many entries are purged from the log, and the others need a snapshot.
     for nonce in 1..300 {
@@ -281,12 +272,15 @@ async fn masters_join_fail_over_and_leave() {
     for place in &mut places {
         others.push(join_group(&first, place).await);
     }
-    until("there are three voters", || {
+    seam::testing::eventually("there are three voters", || {
         first.node.members().iter().filter(|member| member.voter).count() == 3
     })
     .await;
     let (_, index, _) = first.node.propose(session(1000)).await.expect("proposed");
-    until("all have applied the entry", || others.iter().all(|o| o.node.applied() >= index)).await;
+    seam::testing::eventually("all have applied the entry", || {
+        others.iter().all(|o| o.node.applied() >= index)
+    })
+    .await;
     let hashes = |nodes: &[Running]| -> Vec<u64> {
         nodes.iter().map(|o| o.node.with_namespace(|namespace| namespace.db().hash())).collect()
     };
@@ -295,7 +289,10 @@ async fn masters_join_fail_over_and_leave() {
 
     // The leader stops; one of the others takes over.
     first.stop().await;
-    until("there is a new leader", || others.iter().any(|o| o.node.is_leader_ready())).await;
+    seam::testing::eventually("there is a new leader", || {
+        others.iter().any(|o| o.node.is_leader_ready())
+    })
+    .await;
     let leader = others.iter().find(|o| o.node.is_leader_ready()).expect("a leader");
     leader.node.propose(session(2000)).await.expect("proposed");
     let follower = others.iter().find(|o| !o.node.is_leader()).expect("a follower");
@@ -307,12 +304,13 @@ async fn masters_join_fail_over_and_leave() {
     let disk = other.disk();
     let refused = other.start_on(disk.clone(), false).await.err().expect("refused");
     assert!(matches!(refused, StartError::Identity(_)), "{refused}");
-    until("openraft has ended", || Arc::strong_count(&disk) == 1).await;
+    seam::testing::eventually("openraft has ended", || Arc::strong_count(&disk) == 1).await;
 
     // The first master returns, catches up, and is removed.
     let first = first_home.start(true).await.expect("starts again");
     let (_, index, _) = leader.node.propose(session(2002)).await.expect("proposed");
-    until("the first master has caught up", || first.node.applied() >= index).await;
+    seam::testing::eventually("the first master has caught up", || first.node.applied() >= index)
+        .await;
     leader.node.remove_master(NodeId(1)).await.expect("removed");
     assert_eq!(leader.node.members().len(), 2);
     leader.node.propose(session(2003)).await.expect("proposed");
@@ -373,11 +371,9 @@ fn block(work: &DiskWork) -> Arc<Blockade> {
 #[tokio::test]
 async fn a_complete_snapshot_is_installed_even_if_its_handler_is_dropped() {
     let places = [1, 2].map(|node| place("dropped", node, Limits::tiny()));
-    places.iter().for_each(|place| prepare(&place.disk(), &place.limits).expect("an empty log"));
-    let first = places[0].start(true).await.expect("starts");
+    let first = found(&places[0]).await;
+    prepare(&places[1].disk(), &places[1].limits).expect("an empty log");
     let second = places[1].start(false).await.expect("starts");
-    wait_until_leading(&first).await;
-    first.node.propose(init_cluster()).await.expect("initialised");
     let send = |id: &str, done: bool| {
         let request = snapshot_request(&first, &second, id, done);
         let peer = Arc::new(Peer {
@@ -402,17 +398,18 @@ async fn a_complete_snapshot_is_installed_even_if_its_handler_is_dropped() {
     let before_last_piece = block(&core.shared.work);
     tokio::task::yield_now().await;
     let handler = send("one", true);
-    until("the last piece waits", || core.receiving.try_lock().is_err()).await;
+    seam::testing::eventually("the last piece waits", || core.receiving.try_lock().is_err()).await;
     let before_installation = block(&core.shared.work);
     before_last_piece.ended.store(true, Ordering::Relaxed);
     let is_blocked = || before_installation.running.load(Ordering::Relaxed) == work::JOBS_MAX;
-    until("the installation waits", is_blocked).await;
+    seam::testing::eventually("the installation waits", is_blocked).await;
     tokio::time::sleep(Duration::from_millis(10)).await;
 
     handler.abort();
     assert!(handler.await.is_err(), "the handler is dropped before the installation ends");
     let another = send("another", false);
-    until("the other snapshot waits", || core.receiving.try_lock().is_err()).await;
+    seam::testing::eventually("the other snapshot waits", || core.receiving.try_lock().is_err())
+        .await;
     before_installation.ended.store(true, Ordering::Relaxed);
     another.await.expect("the handler ends").expect("the rows are accepted");
     assert_eq!(second.node.applied(), first.node.applied());

@@ -12,6 +12,9 @@ pub mod work;
 
 #[cfg(not(feature = "sim"))]
 pub mod real;
+#[cfg(test)]
+#[cfg_attr(feature = "sim", allow(dead_code))]
+pub(crate) mod testing;
 
 pub use clock::{Mono, now, wall_ns};
 pub use disk::{DIRECT_ALIGN, Disk, DiskFile, DiskLock, OpenMode, Space, is_full, is_out_of_files};

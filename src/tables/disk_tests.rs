@@ -7,6 +7,7 @@ use crate::limits::Limits;
 use crate::pb;
 use crate::seam::Disk;
 use crate::seam::real::RealDisk;
+use crate::seam::testing::Dice;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,16 +33,6 @@ impl Drop for Scratch {
     }
 }
 
-/// A reproducible sequence of numbers.
-struct Lcg(u64);
-
-impl Lcg {
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-        (self.0 >> 33) % n
-    }
-}
-
 /// The description of a checkpoint at this log index.
 fn meta(index: u64) -> pb::CheckpointMeta {
     let last = pb::RaftLogId { term: 1, node: 1, index };
@@ -49,14 +40,14 @@ fn meta(index: u64) -> pb::CheckpointMeta {
 }
 
 /// A random key with one of `names` names, some of which are too long to be stored inline in the overlay.
-fn key(rng: &mut Lcg, names: u64) -> (InodeId, Bytes) {
+fn key(rng: &mut Dice, names: usize) -> (InodeId, Bytes) {
     let name = rng.below(names);
     let long = if name.is_multiple_of(7) { "a-long-name-that-does-not-fit-inline-" } else { "n" };
-    (InodeId(rng.below(4)), format!("{long}{name}").into())
+    (InodeId(rng.below(4) as u64), format!("{long}{name}").into())
 }
 
 /// Compares a random range and a random row.
-fn compare(view: &View, model: &Model, rng: &mut Lcg) {
+fn compare(view: &View, model: &Model, rng: &mut Dice) {
     let (from, to) = (key(rng, 60), key(rng, 60));
     let rows: Vec<_> = view.range::<Names>(&from, Some(&to)).map(|row| row.unwrap()).collect();
     let expected = if from < to { model.range(from..to.clone()).collect() } else { Vec::new() };
@@ -80,7 +71,7 @@ fn compare_all(view: &View, model: &Model) {
 struct History {
     db: Db,
     model: Model,
-    rng: Lcg,
+    rng: Dice,
     /// A checkpoint that has begun, and one that is written but not shown to readers yet.
     running: Option<Checkpoint>,
     written: Option<Finished>,
@@ -97,12 +88,13 @@ impl History {
         let names = 60;
         match self.rng.below(40) {
             0..16 => {
-                let (key, row) = (key(&mut self.rng, names), dentry(self.rng.below(1 << 40)));
+                let (key, row) =
+                    (key(&mut self.rng, names), dentry(self.rng.below(1 << 31) as u64));
                 self.db.put::<Names>(&key, &row).unwrap();
                 self.model.insert(key, row);
             }
             16..19 => {
-                let (from, most) = (key(&mut self.rng, names), self.rng.below(3) as usize);
+                let (from, most) = (key(&mut self.rng, names), self.rng.below(3));
                 let rows = self.db.first_rows::<Names>(&from, None, most).unwrap();
                 let expected = self.model.range(from..).take(most);
                 assert!(rows.iter().map(|(key, row)| (key, row)).eq(expected));
@@ -169,7 +161,7 @@ fn random_histories_agree_with_a_map_across_checkpoints_installs_and_restarts() 
             let mut history = History {
                 db,
                 model: durable.1.clone(),
-                rng: Lcg(seed * 100 + start),
+                rng: Dice(seed * 100 + start),
                 running: None,
                 written: None,
                 pending: durable.clone(),
@@ -189,8 +181,8 @@ fn rows_can_be_changed_and_read_while_another_thread_writes_a_checkpoint() {
     let (_scratch, disk) = Scratch::new("threads");
     let limits = Limits { table_slack_bytes: 1 << 20, ..Limits::tiny() };
     let (mut db, _) = Db::open(disk.clone(), "tables.redb", &limits).unwrap();
-    let (mut model, mut rng) = (Model::new(), Lcg(3));
-    let change = |db: &mut Db, rng: &mut Lcg, model: &mut Model, value| {
+    let (mut model, mut rng) = (Model::new(), Dice(3));
+    let change = |db: &mut Db, rng: &mut Dice, model: &mut Model, value| {
         let key = key(rng, 4000);
         if rng.below(3) == 0 {
             db.delete::<Names>(&key).unwrap();
@@ -221,7 +213,7 @@ fn filled(name: &str, rows: u64) -> (Scratch, Arc<RealDisk>, Model) {
     let (scratch, disk) = Scratch::new(name);
     let (mut db, _) = Db::open(disk.clone(), "tables.redb", &Limits::tiny()).unwrap();
     let mut model = Model::new();
-    let mut rng = Lcg(rows);
+    let mut rng = Dice(rows);
     for round in 0..3 {
         for _ in 0..rows {
             let (key, row) = (key(&mut rng, 1000), dentry(round));
@@ -249,10 +241,10 @@ fn a_damaged_block_is_refused_or_has_no_effect() {
     let path = format!("{}/tables.redb", disk.describe());
     let good = std::fs::read(&path).unwrap();
     let (mut refused, mut without_effect) = (0, 0);
-    let mut rng = Lcg(1);
+    let mut rng = Dice(1);
     for block in 0..good.len() / 4096 {
         let mut bad = good.clone();
-        let at = block * 4096 + rng.below(4096) as usize;
+        let at = block * 4096 + rng.below(4096);
         bad[at] ^= 1 << rng.below(8);
         if rng.below(4) == 0 {
             bad[block * 4096..][..4096].fill(0);
@@ -323,11 +315,12 @@ fn the_size_of_the_file_is_bounded() {
     let limits = Limits { table_slack_bytes: 1 << 20, ..Limits::tiny() };
     let (_scratch, disk) = Scratch::new("growth");
     let (mut db, _) = Db::open(disk.clone(), "tables.redb", &limits).unwrap();
-    let mut rng = Lcg(5);
+    let mut rng = Dice(5);
     let mut most = 0;
     for round in 0..60 {
         for _ in 0..400 {
-            let key = (InodeId(rng.below(4000)), Bytes::from_static(b"a-name-of-usual-length"));
+            let key =
+                (InodeId(rng.below(4000) as u64), Bytes::from_static(b"a-name-of-usual-length"));
             db.put::<Names>(&key, &dentry(round)).unwrap();
         }
         let finished = db.begin_checkpoint(meta(round), false).unwrap().write().unwrap();

@@ -6,7 +6,7 @@ use super::*;
 async fn appended_bytes_are_read_back() {
     let (node, pool) = (Node::new(1).await, pool());
     let id = copy_id(5);
-    let data = fill(1, 3 * BLOCK_BYTES + 100);
+    let data = noise(1, 3 * BLOCK_BYTES + 100);
     let reply = append(&pool, &node.address, id, 0, &data, true).await.expect("appended");
     assert_eq!(reply.length, 4 * BLOCK);
     assert_eq!(reply.incarnation, node.server.incarnation().0);
@@ -64,7 +64,7 @@ async fn damaged_and_invalid_requests_are_refused() {
 async fn appends_that_overtake_each_other_are_put_in_order() {
     let (node, pool) = (Node::new(3).await, pool());
     let id = copy_id(5);
-    let data = fill(1, 24 * BLOCK_BYTES);
+    let data = noise(1, 24 * BLOCK_BYTES);
     let append_at = |block: usize| {
         let piece = data[block * BLOCK_BYTES..][..BLOCK_BYTES].to_vec();
         let (pool, address) = (pool.clone(), node.address.clone());
@@ -86,7 +86,7 @@ async fn appends_that_overtake_each_other_are_put_in_order() {
 async fn a_sync_covers_only_bytes_that_this_incarnation_acknowledged() {
     let (node, pool) = (Node::new(1).await, pool());
     let id = copy_id(5);
-    let data = fill(1, BLOCK_BYTES);
+    let data = noise(1, BLOCK_BYTES);
     let old = append(&pool, &node.address, id, 0, &data, false).await.expect("appended");
     let sync = |address: &str, up_to, incarnation| {
         let request =
@@ -114,7 +114,7 @@ async fn a_sync_covers_only_bytes_that_this_incarnation_acknowledged() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_of_old_terms_are_refused() {
     let (node, pool) = (Node::new(1).await, pool());
-    let (id, data) = (copy_id(5), fill(1, 2 * BLOCK_BYTES));
+    let (id, data) = (copy_id(5), noise(1, 2 * BLOCK_BYTES));
     append(&pool, &node.address, id, 0, &data, true).await.expect("appended");
     let delete = |address: &str, term| {
         let request = pb::DeleteRequest { replica: Some(id.to_pb()), term };
@@ -147,7 +147,7 @@ async fn commands_of_old_terms_are_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_spread_over_the_disks_and_are_found_again() {
     let (node, pool) = (Node::new(3).await, pool());
-    let data = fill(1, 10_000);
+    let data = noise(1, 10_000);
     for chunk in 1..=30 {
         append(&pool, &node.address, copy_id(chunk), 0, &data, true).await.expect("appended");
     }

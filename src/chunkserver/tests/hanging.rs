@@ -115,7 +115,7 @@ async fn two_disks(pool: &Arc<Pool>) -> (Node, Arc<Gate>, [ReplicaId; 2]) {
     let mut found = [None, None];
     for chunk in 1..=64 {
         let id = copy_id(chunk);
-        append(pool, &address, id, 0, &fill(chunk, BLOCK_BYTES), true).await.expect("appended");
+        append(pool, &address, id, 0, &noise(chunk, BLOCK_BYTES), true).await.expect("appended");
         let on_first = dir.disk("disk0").list(&format!("chunks/{chunk:02x}"));
         let on_first = on_first.is_ok_and(|names| !names.is_empty());
         found[usize::from(!on_first)].get_or_insert(id);
@@ -135,7 +135,7 @@ async fn a_disk_that_hangs_leaves_memory_to_the_others() {
     let pool = pool();
     let (node, gate, [hangs, works]) = two_disks(&pool).await;
     gate.shut();
-    let long = fill(7, 2 << 20);
+    let long = noise(7, 2 << 20);
     let append_to = |id: ReplicaId| {
         let (pool, address, long) = (pool.clone(), node.address.clone(), long.clone());
         async move { append(&pool, &address, id, BLOCK, &long, true).await.map(|a| a.length) }

@@ -4,6 +4,7 @@ use super::*;
 use crate::errno::Errno;
 use crate::ids::{ServerId, Uuid};
 use crate::seam::Mutex;
+use crate::seam::testing::eventually;
 use crate::wire::{Handler, Incoming, Outgoing, Peer, Refusal, Server};
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -109,16 +110,6 @@ async fn master() -> (Arc<Master>, Server, String) {
 }
 
 /// Waits until `done` returns true, at most 10 s.
-async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    for _ in 0..1000 {
-        if done() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("this did not happen in time: {what}");
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_chunkserver_finds_the_leader_registers_and_reports() {
     let (follower, follower_server, follower_at) = master().await;
@@ -130,7 +121,7 @@ async fn a_chunkserver_finds_the_leader_registers_and_reports() {
     for chunk in 1..=10 {
         append(&pool, &node.address, copy_id(chunk), 0, b"x", true).await.expect("appended");
     }
-    place(&pool, &node, copy_id(11), &fill(1, 100_000)).await;
+    place(&pool, &node, copy_id(11), &noise(1, 100_000)).await;
     eventually("a heartbeat", || leader.heard(|heard| heard.heartbeats) > 0).await;
     leader.heard(|heard| heard.reports.clear());
     leader.script(|script| script.want_report = true);

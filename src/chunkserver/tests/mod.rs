@@ -13,6 +13,7 @@ use crate::ids::{ChunkId, Generation};
 use crate::limits::{BLOCK_BYTES, CELL_BYTES, Limits};
 use crate::pb;
 use crate::seam::real::RealDisk;
+use crate::seam::testing::noise;
 use crate::seam::{Disk, OpenMode, rng};
 use crate::store::ReplicaId;
 use crate::wire::{Call, CallError, Identity, Pool, RefusalCode, Role, calls};
@@ -136,17 +137,6 @@ async fn call<C: Call>(
 
 fn copy_id(chunk: u64) -> ReplicaId {
     ReplicaId { chunk: ChunkId(chunk), generation: Generation(3), shard: 0, data_shards: 1 }
-}
-
-/// Bytes that differ from offset to offset and from seed to seed.
-fn fill(seed: u64, len: usize) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut step = || {
-        state =
-            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 33) as u8
-    };
-    (0..len).map(|_| step()).collect()
 }
 
 async fn append(

@@ -34,7 +34,7 @@ async fn a_copy_is_built_from_the_good_source() {
     let layout = Layout::copies(2).expect("a layout");
     let other = ReplicaId { shard: 1, ..id };
     let target = ReplicaId { generation: Generation(9), shard: 1, ..id };
-    let data = fill(1, (5 << 20) + 12 * BLOCK_BYTES + 1);
+    let data = noise(1, (5 << 20) + 12 * BLOCK_BYTES + 1);
     place(&pool, &one, id, &data).await;
     place(&pool, &two, other, &data).await;
     one.rot(id, 3 << 20);
@@ -71,7 +71,7 @@ async fn any_shard_of_4_and_2_is_rebuilt_from_degraded_sources() {
         nodes.push(Node::new(1).await);
     }
     let spare = Node::new(1).await;
-    let logical = fill(2, 9 * 4 * CELL_BYTES);
+    let logical = noise(2, 9 * 4 * CELL_BYTES);
     let shards = shards_of(layout, &logical);
     let id_of = |shard: usize| ReplicaId { shard: shard as u8, data_shards: 4, ..copy_id(77) };
     for (shard, data) in shards.iter().enumerate() {

@@ -286,11 +286,8 @@ mod tests {
     #[test]
     fn agrees_with_an_array_of_bytes() {
         const LEN: usize = 300;
-        let mut seed = 12345u64;
-        let mut next = |bound: usize| {
-            seed = seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-            (seed >> 33) as usize % bound
-        };
+        let mut dice = crate::seam::testing::Dice(12345);
+        let mut next = |bound| dice.below(bound);
         for _ in 0..200 {
             let (mut map, mut model) = (PieceMap::default(), vec![None; LEN]);
             let mut at = 0;

@@ -448,11 +448,8 @@ mod tests {
     #[test]
     fn agrees_with_an_array() {
         const LEN: u64 = 120;
-        let mut seed = 99u64;
-        let mut next = |bound: u64| {
-            seed = seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-            (seed >> 33) % bound
-        };
+        let mut dice = crate::seam::testing::Dice(99);
+        let mut next = |bound: u64| dice.below(bound as usize) as u64;
         for _ in 0..300 {
             let mut map = ExtentMap::default();
             let mut model: Vec<Option<(u64, u64)>> = vec![None; LEN as usize];

@@ -133,33 +133,23 @@ impl Cluster {
 
     /// Waits until the first master has committed the cluster's settings and all masters are voters.
     fn wait_for_masters(&self, count: usize) {
-        self.block_on(async {
-            for _ in 0..600 {
-                let raft = self.masters[0].as_ref().unwrap().node.raft();
-                let founded = crate::namespace::cluster(&raft.view()).is_ok_and(|c| c.is_some());
-                let voters = raft.members().iter().filter(|member| member.voter).count();
-                if founded && voters == count {
-                    return;
-                }
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-            panic!("the masters did not all become voters");
-        });
+        let raft = self.masters[0].as_ref().unwrap().node.raft();
+        self.block_on(crate::seam::testing::eventually("all masters are voters", || {
+            let founded = crate::namespace::cluster(&raft.view()).is_ok_and(|c| c.is_some());
+            founded && raft.members().iter().filter(|member| member.voter).count() == count
+        }));
     }
 
     /// Waits until all chunkservers are registered.
     fn wait_for_servers(&self, count: usize) {
+        let known = || self.servers.iter().flatten().filter(|s| s.node.server_id().is_some());
         self.block_on(async {
-            for _ in 0..600 {
-                let known = self.servers.iter().flatten();
-                if known.filter(|s| s.node.server_id().is_some()).count() >= count {
-                    // The servers' first heartbeats tell the leader how much free space they have.
-                    tokio::time::sleep(self.limits.server_heartbeat * 2).await;
-                    return;
-                }
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-            panic!("the chunkservers did not register");
+            crate::seam::testing::eventually("the chunkservers register", || {
+                known().count() >= count
+            })
+            .await;
+            // The servers' first heartbeats tell the leader how much free space they have.
+            tokio::time::sleep(self.limits.server_heartbeat * 2).await;
         });
     }
 

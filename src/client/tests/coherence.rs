@@ -15,7 +15,7 @@ fn close_to_open() {
     let (a, b) = (cluster.mount(), cluster.mount());
     cluster.block_on(async {
         for round in 0..20u64 {
-            let data = pattern(round, 100 + round as usize * 3000);
+            let data = noise(round, 100 + round as usize * 3000);
             let (writer, reader) = if round % 2 == 0 { (&a, &b) } else { (&b, &a) };
             if round == 0 {
                 let (_, handle) = create(writer, "f").await;
@@ -36,7 +36,7 @@ fn unlinked_files_live_while_they_are_open() {
     let cluster = Cluster::start("unlinked", 1, 2, (1, 1));
     let (a, b) = (cluster.mount(), cluster.mount());
     cluster.block_on(async {
-        let data = pattern(3, 150_000);
+        let data = noise(3, 150_000);
         let (ino, handle) = create(&a, "u").await;
         write(&a, handle, 0, &data[..100_000]).await.unwrap();
         a.unlink(ROOT, b"u").await.unwrap();
@@ -200,7 +200,7 @@ fn a_renamed_file_has_its_data() {
     let cluster = Cluster::start("rename", 1, 2, (1, 1));
     let (a, b) = (cluster.mount(), cluster.mount());
     cluster.block_on(async {
-        let data = pattern(4, 20_000);
+        let data = noise(4, 20_000);
         for round in 0..5 {
             let (_, handle) = create(&a, "new").await;
             write(&a, handle, 0, &data).await.unwrap();

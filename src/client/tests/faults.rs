@@ -20,7 +20,7 @@ fn short_deadlines() -> Limits {
 fn a_chunkserver_dies_under_a_writer() {
     let mut cluster = Cluster::start("kill-server", 1, 4, (1, 1));
     let (a, b) = (cluster.mount(), cluster.mount());
-    let data = pattern(1, 3_000_000);
+    let data = noise(1, 3_000_000);
     let (_, handle) = cluster.block_on(create(&a, "f"));
     for (i, part) in data.chunks(100_000).enumerate() {
         if i == 9 {
@@ -54,7 +54,7 @@ fn a_chunkserver_dies_under_a_writer() {
 fn the_leader_dies_under_a_writer() {
     let mut cluster = Cluster::start("kill-leader", 3, 3, (1, 1));
     let (a, b) = (cluster.mount(), cluster.mount());
-    let data = pattern(2, 600_000);
+    let data = noise(2, 600_000);
     let (_, handle) = cluster.block_on(create(&a, "f"));
     let mut longest = Duration::ZERO;
     for (i, part) in data.chunks(10_000).enumerate() {
@@ -103,7 +103,7 @@ fn damage(cluster: &Cluster, server: usize) -> usize {
 fn a_corrupt_replica_is_passed_over() {
     let cluster = Cluster::start("corrupt", 1, 2, (1, 1));
     let (a, b) = (cluster.mount(), cluster.mount());
-    let data = pattern(3, 900_000);
+    let data = noise(3, 900_000);
     cluster.block_on(async {
         let (_, handle) = create(&a, "f").await;
         write(&a, handle, 0, &data).await.unwrap();
@@ -120,7 +120,7 @@ fn a_corrupt_replica_is_passed_over() {
 fn reads_survive_the_loss_of_m_shards() {
     let mut cluster = Cluster::start("degraded", 1, 6, (4, 2));
     let a = cluster.mount();
-    let data = pattern(4, 1_500_000);
+    let data = noise(4, 1_500_000);
     cluster.block_on(async {
         let (_, handle) = create(&a, "f").await;
         write(&a, handle, 0, &data).await.unwrap();
@@ -147,7 +147,7 @@ fn damage_beyond_redundancy_is_an_error() {
     let (a, b) = (cluster.mount(), cluster.mount());
     cluster.block_on(async {
         let (_, handle) = create(&a, "f").await;
-        write(&a, handle, 0, &pattern(5, 100_000)).await.unwrap();
+        write(&a, handle, 0, &noise(5, 100_000)).await.unwrap();
         close(&a, handle).await.unwrap();
     });
     damage(&cluster, 0);
@@ -168,7 +168,7 @@ fn a_full_cluster_says_so_and_recovers() {
         set_free(0);
         tokio::time::sleep(cluster.limits.server_heartbeat * 3).await;
         let (_, handle) = create(&a, "f").await;
-        write(&a, handle, 0, &pattern(6, 50_000)).await.unwrap();
+        write(&a, handle, 0, &noise(6, 50_000)).await.unwrap();
         assert_eq!(a.fsync(handle, false).await, Err(Errno::ENOSPC));
         // Names can still be removed, and small files created.
         let (_, small) = create(&a, "small").await;
@@ -180,7 +180,7 @@ fn a_full_cluster_says_so_and_recovers() {
         a.fsync(handle, false).await.unwrap();
         close(&a, handle).await.unwrap();
         a.drop_caches();
-        assert!(contents(&a, "f").await.unwrap() == pattern(6, 50_000));
+        assert!(contents(&a, "f").await.unwrap() == noise(6, 50_000));
     });
 }
 
@@ -188,7 +188,7 @@ fn a_full_cluster_says_so_and_recovers() {
 fn each_descriptor_reports_a_failed_write_back_once_and_no_byte_is_lost() {
     let mut cluster = Cluster::with("failed-write-back", 1, 2, (1, 1), short_deadlines());
     let a = cluster.mount();
-    let data = pattern(7, 50_000);
+    let data = noise(7, 50_000);
     let (h1, h2) = cluster.block_on(async {
         let (_, h1) = create(&a, "f").await;
         let (_, h2) = open(&a, "f", libc::O_RDWR).await;
@@ -223,10 +223,10 @@ fn an_expired_session_loses_dirty_bytes_and_reports_the_loss() {
     let a = cluster.mount();
     cluster.block_on(async {
         let (_, clean) = create(&a, "clean").await;
-        write(&a, clean, 0, &pattern(8, 9000)).await.unwrap();
+        write(&a, clean, 0, &noise(8, 9000)).await.unwrap();
         a.fsync(clean, false).await.unwrap();
         let (_, dirty) = create(&a, "dirty").await;
-        write(&a, dirty, 0, &pattern(8, 9000)).await.unwrap();
+        write(&a, dirty, 0, &noise(8, 9000)).await.unwrap();
         // Ends the session at the masters, so that the client does not know of it.
         let request = crate::pb::CloseSessionRequest { session: a.session.current().id.get() };
         let until = seam::now() + Duration::from_secs(5);

@@ -19,7 +19,7 @@ fn sizes_from_nothing_to_several_chunks() {
             [0, 1, 511, 513, 4095, 4096, 5000, 70_000, 300_000, 1_000_000].iter().enumerate()
         {
             let name = format!("f{i}");
-            let data = pattern(i as u64, *len);
+            let data = noise(i as u64, *len);
             let (_, handle) = create(&a, &name).await;
             for (at, part) in data.chunks(13_000).enumerate() {
                 write(&a, handle, at as u64 * 13_000, part).await.unwrap();
@@ -30,7 +30,7 @@ fn sizes_from_nothing_to_several_chunks() {
             assert!(contents(&b, &name).await.unwrap() == data, "{name} on another mount");
         }
         a.drop_caches();
-        assert!(contents(&a, "f9").await.unwrap() == pattern(9, 1_000_000), "with cold caches");
+        assert!(contents(&a, "f9").await.unwrap() == noise(9, 1_000_000), "with cold caches");
         assert_eq!(a.stats().dirty_bytes, 0);
         a.shutdown().await.unwrap();
         b.shutdown().await.unwrap();
@@ -94,7 +94,7 @@ async fn compare_with_array(client: &Arc<Client>, other: &Arc<Client>, name: &st
             _ => {
                 let most = [100, 5000, 80_000][dice.below(3)];
                 let off = dice.below(MAX);
-                let data = pattern(seed + step, 1 + dice.below(most));
+                let data = noise(seed + step, 1 + dice.below(most));
                 write(client, handle, off as u64, &data).await.unwrap();
                 let end = off + data.len();
                 if model.len() < end {
@@ -166,7 +166,7 @@ fn truncation_is_ordered_with_dirty_data() {
     let (a, b) = (cluster.mount(), cluster.mount());
     cluster.block_on(async {
         let (ino, handle) = create(&a, "t").await;
-        let data = pattern(1, 200_000);
+        let data = noise(1, 200_000);
         write(&a, handle, 0, &data).await.unwrap();
         a.setattr(ino, resize(1000)).await.unwrap();
         assert_eq!(read(&a, handle, 0, 5000).await.unwrap(), data[..1000]);

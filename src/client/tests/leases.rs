@@ -13,15 +13,17 @@ use std::time::Duration;
 const DIR: NewNode = NewNode { kind: FileKind::Directory, mode: 0o755, uid: 0, gid: 0, rdev: 0 };
 const FILE: NewNode = NewNode { kind: FileKind::Regular, ..DIR };
 
-/// A cluster whose mounts hold inodes.
-pub fn start(name: &str) -> Cluster {
+/// A cluster with two mounts that hold inodes.
+pub fn start(name: &str) -> (Cluster, Arc<Client>, Arc<Client>) {
     let limits = Limits {
         inodes_held_max: 1000,
         inodes_cached_max: 1000,
         inode_range: 1000,
         ..Limits::tiny()
     };
-    Cluster::with(name, 1, 2, (1, 1), limits)
+    let cluster = Cluster::with(name, 1, 2, (1, 1), limits);
+    let (a, b) = mounts(&cluster);
+    (cluster, a, b)
 }
 
 fn is_held(client: &Client, inode: InodeId) -> bool {
@@ -34,8 +36,7 @@ async fn mkdir(client: &Client, name: &str) -> InodeId {
 
 #[test]
 fn a_mount_need_not_ask_about_what_it_holds() {
-    let cluster = start("held");
-    let (a, _) = mounts(&cluster);
+    let (cluster, a, _) = start("held");
     cluster.block_on(async {
         let made = mkdir(&a, "made").await;
         assert!(is_held(&a, made), "from its creation");
@@ -56,8 +57,7 @@ fn a_mount_need_not_ask_about_what_it_holds() {
 
 #[test]
 fn a_holder_gets_back_what_another_mount_has_only_read() {
-    let cluster = start("lent");
-    let (a, b) = mounts(&cluster);
+    let (cluster, a, b) = start("lent");
     cluster.block_on(async {
         let dir = mkdir(&a, "d").await;
         let (log, handle) = create(&a, "log").await;
@@ -83,8 +83,7 @@ fn a_holder_gets_back_what_another_mount_has_only_read() {
 
 #[test]
 fn names_stay_cached_while_another_mount_fills_their_directory() {
-    let cluster = start("lasting");
-    let (a, b) = mounts(&cluster);
+    let (cluster, a, b) = start("lasting");
     cluster.block_on(async {
         let dir = mkdir(&a, "d").await;
         let old = a.mknod(dir, b"old", FILE).await.unwrap().inode;
@@ -104,15 +103,13 @@ fn names_stay_cached_while_another_mount_fills_their_directory() {
 /// Each mount repeatedly needs inodes that the other holds.
 #[test]
 fn two_mounts_work_in_one_directory() {
-    let cluster = start("shared");
-    let (a, b) = mounts(&cluster);
+    let (cluster, a, b) = start("shared");
     cluster.block_on(async {
         let dir = mkdir(&a, "d").await;
         for i in 0..30 {
             let (writer, other) = if i % 3 == 0 { (&b, &a) } else { (&a, &b) };
             let name = format!("f{i}");
-            let new = NewFile { mode: 0o644, flags: libc::O_RDWR, ..NewFile::default() };
-            let (attr, handle) = writer.create(dir, name.as_bytes(), new).await.unwrap();
+            let (attr, handle) = writer.create(dir, name.as_bytes(), READ_WRITE).await.unwrap();
             write(writer, handle, 0, name.as_bytes()).await.unwrap();
             close(writer, handle).await.unwrap();
             let theirs = other.open(InodeId(attr.inode), libc::O_RDONLY).await.unwrap();
@@ -131,8 +128,7 @@ fn two_mounts_work_in_one_directory() {
 
 #[test]
 fn a_held_file_that_was_replaced_is_not_opened_by_its_old_name() {
-    let cluster = start("replaced");
-    let (a, b) = mounts(&cluster);
+    let (cluster, a, b) = start("replaced");
     cluster.block_on(async {
         let (old, handle) = create(&a, "f").await;
         close(&a, handle).await.unwrap();
@@ -146,14 +142,12 @@ fn a_held_file_that_was_replaced_is_not_opened_by_its_old_name() {
 /// When a directory is given back, so are the directories in it. Then other mounts reach the files below.
 #[test]
 fn other_mounts_link_files_that_are_open_in_inner_directories() {
-    let cluster = start("inner");
-    let (a, b) = mounts(&cluster);
+    let (cluster, a, b) = start("inner");
     cluster.block_on(async {
         let dir = mkdir(&a, "d").await;
         wait_for_room(&a).await;
         let inner = InodeId(a.mkdir(dir, b"inner", DIR).await.unwrap().inode);
-        let new = NewFile { mode: 0o644, flags: libc::O_RDWR, ..NewFile::default() };
-        let (attr, _) = a.create(inner, b"open", new).await.unwrap();
+        let (attr, _) = a.create(inner, b"open", READ_WRITE).await.unwrap();
         let file = InodeId(attr.inode);
         b.readdir(dir, 0, 10).await.unwrap();
         assert!(!is_held(&a, inner) && is_held(&a, file));
@@ -165,8 +159,7 @@ fn other_mounts_link_files_that_are_open_in_inner_directories() {
 
 #[test]
 fn what_a_dead_mount_held_is_free_after_a_while() {
-    let cluster = start("dead-holder");
-    let (a, b) = mounts(&cluster);
+    let (cluster, a, b) = start("dead-holder");
     let dir = cluster.block_on(mkdir(&a, "d"));
     // The mount goes silent without closing its session.
     drop(a);
@@ -181,8 +174,7 @@ fn what_a_dead_mount_held_is_free_after_a_while() {
 
 #[test]
 fn the_next_mount_of_a_machine_ends_the_session_of_a_dead_one() {
-    let cluster = start("successor");
-    let (a, b) = mounts(&cluster);
+    let (cluster, a, b) = start("successor");
     let dir = cluster.block_on(mkdir(&a, "d"));
     let nonce = a.session_nonce();
     assert_ne!(nonce, b.session_nonce());
@@ -198,8 +190,7 @@ fn the_next_mount_of_a_machine_ends_the_session_of_a_dead_one() {
 
 #[test]
 fn the_next_mount_keeps_trying_to_end_a_dead_session_while_no_master_answers() {
-    let mut cluster = start("patient-successor");
-    let (a, b) = mounts(&cluster);
+    let (mut cluster, a, b) = start("patient-successor");
     let nonce = a.session_nonce();
     drop(a);
     cluster.kill_leader();
@@ -214,24 +205,25 @@ fn the_next_mount_keeps_trying_to_end_a_dead_session_while_no_master_answers() {
 
 /// Waits until the masters have said that there is room for early answers.
 async fn wait_for_room(client: &Client) {
-    let until = seam::now() + Duration::from_secs(10);
-    while !client.session.leases.current().has_space() {
-        assert!(seam::now() < until, "the masters have no room");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    seam::testing::eventually("the masters have room", || {
+        client.session.leases.current().has_space()
+    })
+    .await;
+}
+
+/// Creates the file `f`, and ends both chunkservers when the mount may close it early.
+fn create_without_servers(cluster: &mut Cluster, client: &Arc<Client>) -> (InodeId, Handle) {
+    let made = cluster.block_on(create(client, "f"));
+    cluster.block_on(wait_for_room(client));
+    (0..2).for_each(|server| cluster.kill_server(server));
+    made
 }
 
 #[test]
 fn close_of_a_new_file_does_not_wait_but_other_mounts_do() {
-    let mut cluster = start("early-close");
-    let (a, b) = mounts(&cluster);
-    let data = pattern(1, 20_000);
-    let handle = cluster.block_on(async {
-        let (_, handle) = create(&a, "f").await;
-        wait_for_room(&a).await;
-        handle
-    });
-    (0..2).for_each(|server| cluster.kill_server(server));
+    let (mut cluster, a, b) = start("early-close");
+    let data = noise(1, 20_000);
+    let (_, handle) = create_without_servers(&mut cluster, &a);
     cluster.block_on(async {
         let began = seam::now();
         write(&a, handle, 0, &data).await.unwrap();
@@ -253,15 +245,9 @@ fn close_of_a_new_file_does_not_wait_but_other_mounts_do() {
 /// The file was closed before, and cannot be written back for a moment.
 #[test]
 fn close_waits_while_another_mount_wants_the_file() {
-    let mut cluster = start("wanted");
-    let (a, b) = mounts(&cluster);
-    let data = pattern(1, 20_000);
-    let (file, handle) = cluster.block_on(async {
-        let made = create(&a, "f").await;
-        wait_for_room(&a).await;
-        made
-    });
-    (0..2).for_each(|server| cluster.kill_server(server));
+    let (mut cluster, a, b) = start("wanted");
+    let data = noise(1, 20_000);
+    let (file, handle) = create_without_servers(&mut cluster, &a);
     cluster.block_on(async {
         write(&a, handle, 0, &data).await.unwrap();
         a.flush(handle).await.unwrap();
@@ -281,15 +267,9 @@ fn close_waits_while_another_mount_wants_the_file() {
 /// The chunkservers are down for a while during the unmount.
 #[test]
 fn what_was_closed_before_an_unmount_is_stored() {
-    let mut cluster = start("early-unmount");
-    let (a, b) = mounts(&cluster);
-    let data = pattern(1, 20_000);
-    let handle = cluster.block_on(async {
-        let (_, handle) = create(&a, "f").await;
-        wait_for_room(&a).await;
-        handle
-    });
-    (0..2).for_each(|server| cluster.kill_server(server));
+    let (mut cluster, a, b) = start("early-unmount");
+    let data = noise(1, 20_000);
+    let (_, handle) = create_without_servers(&mut cluster, &a);
     cluster.block_on(async {
         write(&a, handle, 0, &data).await.unwrap();
         close(&a, handle).await.unwrap();
@@ -312,10 +292,9 @@ fn what_was_closed_before_an_unmount_is_stored() {
 
 /// Runs ten operations of the kinds that are answered early, in a directory that the mount holds.
 async fn work(client: &Arc<Client>, dir: InodeId) {
-    let new = NewFile { mode: 0o644, flags: libc::O_RDWR, ..NewFile::default() };
     let mode = SetAttr { mode: Some(0o600), ..SetAttr::default() };
     let sub = InodeId(client.mkdir(dir, b"sub", DIR).await.unwrap().inode);
-    let (attr, handle) = client.create(sub, b"file", new).await.unwrap();
+    let (attr, handle) = client.create(sub, b"file", READ_WRITE).await.unwrap();
     let file = InodeId(attr.inode);
     assert_eq!(client.setattr(file, mode).await.unwrap().mode, 0o600);
     close(client, handle).await.unwrap();
@@ -330,8 +309,7 @@ async fn work(client: &Arc<Client>, dir: InodeId) {
 
 #[test]
 fn a_mount_does_not_wait_where_it_is_alone() {
-    let cluster = start("early");
-    let (a, b) = mounts(&cluster);
+    let (cluster, a, b) = start("early");
     cluster.block_on(async {
         let dir = mkdir(&a, "d").await;
         wait_for_room(&a).await;
@@ -353,8 +331,7 @@ fn a_mount_does_not_wait_where_it_is_alone() {
 /// Mount `b` caches the file's name before mount `a` gets the lease of the directory.
 #[test]
 fn a_file_that_another_mount_may_know_is_removed_at_once() {
-    let cluster = start("known-elsewhere");
-    let (a, b) = mounts(&cluster);
+    let (cluster, a, b) = start("known-elsewhere");
     cluster.block_on(async {
         wait_for_room(&a).await;
         a.mknod(ROOT, b"known", FILE).await.unwrap();
@@ -376,16 +353,14 @@ fn a_file_that_another_mount_may_know_is_removed_at_once() {
 
 #[test]
 fn times_and_names_of_new_files_do_not_wait_for_chunkservers() {
-    let mut cluster = start("early-content");
-    let (a, b) = mounts(&cluster);
-    let (small, large) = (pattern(1, 300), pattern(2, 20_000));
-    let new = NewFile { mode: 0o644, flags: libc::O_RDWR, ..NewFile::default() };
+    let (mut cluster, a, b) = start("early-content");
+    let (small, large) = (noise(1, 300), noise(2, 20_000));
     let time = SetAttr { mtime: Some(SetTime::At(5)), ..SetAttr::default() };
     let dir = cluster.block_on(async {
         let dir = mkdir(&a, "d").await;
         wait_for_room(&a).await;
         // From this first file the client learns that the masters store content of this length inline.
-        let (_, handle) = a.create(dir, b"first", new).await.unwrap();
+        let (_, handle) = a.create(dir, b"first", READ_WRITE).await.unwrap();
         write(&a, handle, 0, &small).await.unwrap();
         a.fsync(handle, false).await.unwrap();
         close(&a, handle).await.unwrap();
@@ -396,7 +371,7 @@ fn times_and_names_of_new_files_do_not_wait_for_chunkservers() {
         let began = seam::now();
         for data in [&large, &small] {
             let name = format!("new{}", data.len());
-            let (attr, handle) = a.create(dir, name.as_bytes(), new).await.unwrap();
+            let (attr, handle) = a.create(dir, name.as_bytes(), READ_WRITE).await.unwrap();
             write(&a, handle, 0, data).await.unwrap();
             let shown = a.setattr(InodeId(attr.inode), time).await.unwrap();
             assert_eq!((shown.mtime_ns, shown.size), (5, data.len() as u64));
@@ -420,8 +395,7 @@ fn times_and_names_of_new_files_do_not_wait_for_chunkservers() {
 
 #[test]
 fn changes_that_were_lost_with_the_session_are_reported_once() {
-    let cluster = start("early-loss");
-    let (a, b) = mounts(&cluster);
+    let (cluster, a, b) = start("early-loss");
     cluster.block_on(async {
         let dir = mkdir(&a, "d").await;
         wait_for_room(&a).await;
@@ -445,13 +419,11 @@ fn changes_that_were_lost_with_the_session_are_reported_once() {
 /// A cluster whose chunkservers are dead. The first mount has replaced the file `old`, whose content was `before`, by a
 /// new one with uncommitted data, and has then made a directory.
 fn replace(name: &str, before: &[u8], after: &[u8]) -> (Cluster, [Arc<Client>; 2], InodeId) {
-    let mut cluster = start(name);
-    let (a, b) = mounts(&cluster);
-    let new = NewFile { mode: 0o644, flags: libc::O_RDWR, ..NewFile::default() };
+    let (mut cluster, a, b) = start(name);
     let dir = cluster.block_on(async {
         let dir = mkdir(&a, "d").await;
         wait_for_room(&a).await;
-        let (_, handle) = a.create(dir, b"old", new).await.unwrap();
+        let (_, handle) = a.create(dir, b"old", READ_WRITE).await.unwrap();
         write(&a, handle, 0, before).await.unwrap();
         a.fsync(handle, false).await.unwrap();
         close(&a, handle).await.unwrap();
@@ -460,7 +432,7 @@ fn replace(name: &str, before: &[u8], after: &[u8]) -> (Cluster, [Arc<Client>; 2
     (0..2).for_each(|server| cluster.kill_server(server));
     cluster.block_on(async {
         let began = seam::now();
-        let (_, handle) = a.create(dir, b"new", new).await.unwrap();
+        let (_, handle) = a.create(dir, b"new", READ_WRITE).await.unwrap();
         write(&a, handle, 0, after).await.unwrap();
         close(&a, handle).await.unwrap();
         a.rename(dir, b"new", dir, b"old", 0).await.unwrap();
@@ -485,7 +457,7 @@ async fn found(client: &Arc<Client>, dir: InodeId) -> (Vec<bytes::Bytes>, Vec<u8
 
 #[test]
 fn a_rename_does_not_wait_for_data_but_comes_after_it() {
-    let (before, after) = (pattern(1, 20_000), pattern(2, 30_000));
+    let (before, after) = (noise(1, 20_000), noise(2, 30_000));
     let (mut cluster, [a, b], dir) = replace("early-rename", &before, &after);
     (0..2).for_each(|server| cluster.start_server(server));
     cluster.block_on(async {
@@ -499,7 +471,7 @@ fn a_rename_does_not_wait_for_data_but_comes_after_it() {
 
 #[test]
 fn a_rename_is_lost_with_the_data_and_the_session_stays() {
-    let (before, after) = (pattern(1, 20_000), pattern(2, 30_000));
+    let (before, after) = (noise(1, 20_000), noise(2, 30_000));
     let (mut cluster, [a, b], dir) = replace("lost-rename", &before, &after);
     cluster.block_on(async {
         let file = a.lookup(dir, b"old").await.unwrap().inode;

@@ -235,8 +235,7 @@ fn a_program_that_lost_its_lock_is_shut_out_and_one_that_waits_goes_on() {
 /// The list of local locks has a bound, and so has the operation that hands them over.
 #[test]
 fn a_held_file_may_have_many_locks() {
-    let cluster = super::leases::start("locks-many");
-    let (a, b) = mounts(&cluster);
+    let (cluster, a, b) = super::leases::start("locks-many");
     cluster.block_on(async {
         let (ino, ours) = create(&a, "f").await;
         let byte = |client: &Client, handle, at| LockRequest {
@@ -258,8 +257,7 @@ fn a_held_file_may_have_many_locks() {
 
 #[test]
 fn a_deadlock_between_local_locks_is_found() {
-    let cluster = super::leases::start("locks-circle");
-    let (a, _) = mounts(&cluster);
+    let (cluster, a, _) = super::leases::start("locks-circle");
     cluster.block_on(async {
         let ((f, one), (g, two)) = (create(&a, "f").await, create(&a, "g").await);
         let by = |owner, handle, kind| LockRequest { owner, ..request(&a, handle, kind) };

@@ -1,7 +1,7 @@
 //! Memory that a mount takes for many readers at once.
 
 use super::cluster::Cluster;
-use super::{close, create, open, pattern, write};
+use super::{close, create, noise, open, write};
 use crate::limits::Limits;
 use futures_util::future::join_all;
 
@@ -20,7 +20,7 @@ fn many_readers_share_the_memory() {
     cluster.block_on(async {
         for file in 0..FILES {
             let (_, handle) = create(&a, &format!("f{file}")).await;
-            write(&a, handle, 0, &pattern(file as u64, FILE_BYTES)).await.unwrap();
+            write(&a, handle, 0, &noise(file as u64, FILE_BYTES)).await.unwrap();
             close(&a, handle).await.unwrap();
         }
         a.drop_caches();

@@ -14,12 +14,14 @@ mod watch;
 use crate::client::{Client, Handle, NewFile};
 use crate::errno::Errno;
 use crate::ids::{InodeId, ROOT};
+use crate::seam::testing::{Dice, noise};
 use std::sync::Arc;
+
+const READ_WRITE: NewFile = NewFile { mode: 0o644, flags: libc::O_RDWR, uid: 0, gid: 0 };
 
 /// Creates a file in the root directory, or opens the one that is there.
 async fn create(client: &Arc<Client>, name: &str) -> (InodeId, Handle) {
-    let new = NewFile { mode: 0o644, flags: libc::O_RDWR, ..NewFile::default() };
-    let (attr, handle) = client.create(ROOT, name.as_bytes(), new).await.unwrap();
+    let (attr, handle) = client.create(ROOT, name.as_bytes(), READ_WRITE).await.unwrap();
     (InodeId(attr.inode), handle)
 }
 
@@ -85,28 +87,4 @@ async fn contents(client: &Arc<Client>, name: &str) -> Result<Vec<u8>, Errno> {
     assert!(read(client, handle, size, 10).await?.is_empty());
     close(client, handle).await?;
     Ok(all)
-}
-
-/// Bytes that differ from place to place and from seed to seed.
-fn pattern(seed: u64, len: usize) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut bytes = Vec::with_capacity(len + 8);
-    while bytes.len() < len {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        bytes.extend_from_slice(&state.to_le_bytes());
-    }
-    bytes.truncate(len);
-    bytes
-}
-
-/// Random numbers that follow from a seed.
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-        (self.0 >> 33) as usize % bound.max(1)
-    }
 }

@@ -186,16 +186,8 @@ async fn run(client: &Arc<Client>, op: Op) -> i32 {
 }
 
 fn whole(request: u64) -> pb::LockOp {
-    let lock = pb::Lock {
-        inode: ROOT.get(),
-        owner: 1,
-        handle: 1,
-        pid: 1,
-        kind: pb::LockKind::Exclusive as i32,
-        start: 0,
-        last: u64::MAX,
-        family: 0,
-    };
+    let (inode, kind, last) = (ROOT.get(), pb::LockKind::Exclusive as i32, u64::MAX);
+    let lock = pb::Lock { inode, owner: 1, handle: 1, pid: 1, kind, start: 0, last, family: 0 };
     pb::LockOp { lock: Some(lock), request }
 }
 

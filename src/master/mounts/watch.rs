@@ -552,16 +552,9 @@ mod lock_tests {
         }
 
         async fn lock(&mut self, request: u64) -> i32 {
-            let lock = pb::Lock {
-                inode: ROOT.get(),
-                owner: 1,
-                handle: 1,
-                pid: 1,
-                kind: pb::LockKind::Exclusive as i32,
-                start: 0,
-                last: u64::MAX,
-                family: 0,
-            };
+            let (inode, kind, last) = (ROOT.get(), pb::LockKind::Exclusive as i32, u64::MAX);
+            let lock =
+                pb::Lock { inode, owner: 1, handle: 1, pid: 1, kind, start: 0, last, family: 0 };
             self.run(Op::Lock(pb::LockOp { lock: Some(lock), request })).await
         }
 

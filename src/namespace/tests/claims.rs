@@ -3,6 +3,7 @@
 use crate::ids::SessionId;
 use crate::namespace::locks::claims::{Claim, FileLocks};
 use crate::pb::{Lock, LockKind, LockRow};
+use crate::seam::testing::Dice;
 use std::collections::BTreeMap;
 
 /// Bytes of the file.
@@ -115,18 +116,8 @@ impl Rows {
     }
 }
 
-/// A seeded pseudo-random number generator.
-pub(super) struct Random(pub u64);
-
-impl Random {
-    pub fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.0 >> 33) as usize % bound
-    }
-}
-
 /// Carries out one random operation on the rows and on the model. Returns how many waiting requests were granted.
-fn step(rows: &mut Rows, model: &mut Model, random: &mut Random, request: u64) -> usize {
+fn step(rows: &mut Rows, model: &mut Model, random: &mut Dice, request: u64) -> usize {
     let (who, start) = (random.below(PROGRAMS.len()), random.below(BYTES));
     let last = start + random.below(BYTES - start);
     let mut file = rows.read();
@@ -174,7 +165,7 @@ fn ranges_agree_with_a_model_of_single_bytes() {
     let mut granted = 0;
     for seed in 0..300 {
         let (mut rows, mut model) = (Rows::default(), Model::default());
-        let mut random = Random(seed);
+        let mut random = Dice(seed);
         for request in 1..=60 {
             granted += step(&mut rows, &mut model, &mut random, request);
             rows.compare(&model);

@@ -1,10 +1,10 @@
 //! Locks of programs on several mounts.
 
-use super::claims::Random;
 use super::*;
 use crate::namespace::locks::LOCKS_MAX;
 use crate::pb::LockKind::{Exclusive, Shared};
 use crate::pb::{Lock, LockFamily, LockKind, LockOp, UnlockOp};
+use crate::seam::testing::Dice;
 
 const WHOLE: (u64, u64) = (0, u64::MAX);
 
@@ -506,7 +506,7 @@ fn the_locks_of_a_file_are_bounded() {
 #[test]
 fn random_operations_keep_the_invariants() {
     let mut m = Mounts::new(Rig::tiny());
-    let (mut random, mut granted) = (Random(1), 0);
+    let (mut random, mut granted) = (Dice(1), 0);
     for step in 1..1000 {
         let mount = random.below(3);
         let by = (mount, 1 + random.below(2) as u64);

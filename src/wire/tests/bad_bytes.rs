@@ -346,14 +346,7 @@ async fn requests_that_are_not_served_are_refused() {
 async fn random_bytes_do_no_harm() {
     let (server, address, _) = serve().await;
     let pool = pool();
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut noise = vec![0u8; 10_000_000];
-    for byte in &mut noise {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        *byte = state as u8;
-    }
+    let noise = crate::seam::testing::noise(1, 10_000_000);
     let mut raw = Raw::new(TcpStream::connect(&address).await.unwrap());
     let _ = raw.send(&noise).await;
     ask(&pool, &address).await.unwrap();
