@@ -85,8 +85,7 @@ const MARKED: &[(&str, &str, u64, &str)] = &[
 fn main() {
     harness::child_main(&scenarios::ALL);
     let mut args = Arguments::from_args();
-    let since = std::env::var("MOOSENG_SINCE").ok();
-    let due = Due::find(harness::patched::root(), since.as_deref()).unwrap_or_else(|why| {
+    let due = Due::from_env().unwrap_or_else(|why| {
         eprintln!("{why}");
         std::process::exit(2)
     });

@@ -2,15 +2,15 @@
 //! crash at every call that changes the disk, and every fate of the unsynced data. Cases in which two units of this
 //! data survive take long, and run only with `MOOSENG_SMALL=full`.
 
-use mooseng_sim::models::tables::small_world;
+use mooseng_sim::models::tables::{small_programs, small_world};
 
 #[test]
 fn the_small_world_is_complete() {
     let full = std::env::var("MOOSENG_SMALL").is_ok_and(|set| set == "full");
-    let report = small_world(full).unwrap();
+    let (programs, is_whole) = crate::due("tables", small_programs());
+    let report = small_world(&programs, full).unwrap();
     println!("{report:?}");
-    assert!(
-        report.changes > 200 && report.crashes > 2_000 && report.went_forward > 0,
-        "{report:?}"
-    );
+    let least = if is_whole { (200, 2_000) } else { (0, 0) };
+    assert!(report.changes > least.0 && report.crashes > least.1, "{report:?}");
+    assert!(report.went_forward > 0, "{report:?}");
 }

@@ -20,7 +20,7 @@ const SCENARIOS: &str = "sim/src/scenarios";
 pub struct Due {
     /// The words in and near changed lines of the library and of the tables of planted bugs.
     words: BTreeSet<String>,
-    /// The names of the scenarios whose files have changed.
+    /// The names of the scenarios whose files have changed, and of the library's modules that have.
     scenarios: BTreeSet<String>,
     /// Tells the tenth.
     turn: u64,
@@ -48,9 +48,18 @@ impl Due {
         let Some(base) = base else { return Ok(Due { turn, ..Due::default() }) };
         let tables = format!("{SCENARIOS}/*/mutants.rs");
         let diff = git(&["diff", NEAR_LINES, &base, "--", "src", &tables]).unwrap_or_default();
-        let files = git(&["diff", "--name-only", &base, "--", SCENARIOS]).unwrap_or_default();
-        let scenarios = files.lines().flat_map(|file| scenarios_of(&root.join(file))).collect();
-        Ok(Due { words: words_of(&diff), scenarios, turn })
+        let files =
+            git(&["diff", "--name-only", &base, "--", SCENARIOS, "src"]).unwrap_or_default();
+        let names = files.lines().flat_map(|file| match file.strip_prefix("src/") {
+            Some(path) => Vec::from_iter(path.split('/').next().map(str::to_owned)),
+            None => scenarios_of(&root.join(file)),
+        });
+        Ok(Due { words: words_of(&diff), scenarios: names.collect(), turn })
+    }
+
+    /// [`Due::find`] for these sources and the revision in `MOOSENG_SINCE`.
+    pub fn from_env() -> Result<Due, String> {
+        Due::find(super::patched::root(), std::env::var("MOOSENG_SINCE").ok().as_deref())
     }
 
     /// Whether this run hunts the bug.
@@ -61,6 +70,7 @@ impl Due {
     }
 
     /// Which of the seeds from 1 to `seeds` this run gives a scenario: all if it is due, else a tenth and at least one.
+    /// The same holds for the programs of a module's small world.
     pub fn seeds(&self, scenario: &str, seeds: u64) -> Range<u64> {
         if self.scenarios.contains(scenario) || number_of(scenario) == self.turn {
             return 1..seeds + 1;

@@ -59,7 +59,7 @@ pub struct Report {
 
 /// One step of a program.
 #[derive(Clone, Debug)]
-enum Step {
+pub enum Step {
     /// Writes a row: the two parts of its key (see [`key`]), and its size in bytes.
     Put(u64, usize, usize),
     /// Deletes the row with this key.
@@ -243,19 +243,22 @@ pub fn crash_everywhere(seed: u64, steps: usize) -> Result<Report, String> {
     Ok(report)
 }
 
-/// Runs every program of one and of two steps before a checkpoint, on tables with one checkpoint, crashed at
+/// Every program of one and of two steps.
+pub fn small_programs() -> Vec<Vec<Step>> {
+    let steps = [Step::Put(0, 1, 50), Step::Put(1, 2, 5000), Step::Delete(0, 1), Step::Install];
+    let ones = steps.iter().map(|a| vec![a.clone()]);
+    let twos = steps.iter().flat_map(|a| steps.iter().map(move |b| vec![a.clone(), b.clone()]));
+    ones.chain(twos).collect()
+}
+
+/// Runs each program before a checkpoint, on tables with one checkpoint, crashed at
 /// every call that changes the disk, with every fate of the unsynced data: nothing survives, everything does, only
 /// one unit does, only half a unit does, or, if `pairs` is set, only two units do.
-pub fn small_world(pairs: bool) -> Result<Report, String> {
-    let steps = [Step::Put(0, 1, 50), Step::Put(1, 2, 5000), Step::Delete(0, 1), Step::Install];
+pub fn small_world(programs: &[Vec<Step>], pairs: bool) -> Result<Report, String> {
     let begun = [Step::Put(0, 1, 30), Step::Put(2, 5, 200), Step::Checkpoint];
     let mut report = Report::default();
-    let ones = steps.iter().map(|a| vec![a]);
-    let twos = steps.iter().flat_map(|a| steps.iter().map(move |b| vec![a, b]));
-    for program in ones.chain(twos) {
-        let mut all: Vec<Step> = begun.to_vec();
-        all.extend(program.into_iter().cloned());
-        all.push(Step::Checkpoint);
+    for program in programs {
+        let all = [&begun[..], program, &[Step::Checkpoint]].concat();
         for at in 0.. {
             let disk = fresh(1);
             let mut tables =

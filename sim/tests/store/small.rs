@@ -176,10 +176,11 @@ fn the_small_world_is_complete() {
     let _turn = alone();
     let ones = ALL.iter().map(|a| vec![*a]);
     let twos = ALL.iter().flat_map(|a| ALL.iter().map(move |b| vec![*a, *b]));
-    let programs: Vec<Vec<Step>> = ones.chain(twos).collect();
+    let (programs, is_whole) = crate::due("store", ones.chain(twos).collect());
     let tried = harness::map(&programs, |program| crash_everywhere(program));
     let points: u64 = tried.iter().map(|(points, _)| points).sum();
     let fates: u64 = tried.iter().map(|(_, fates)| fates).sum();
     println!("{} programs, {points} crash points, {fates} fates", programs.len());
-    assert!(points > 200 && fates > 5_000, "the small world has shrunk");
+    let least = if is_whole { (200, 5_000) } else { (0, 0) };
+    assert!(points > least.0 && fates > least.1, "the small world has shrunk");
 }
