@@ -19,6 +19,8 @@ mod handshakes;
 mod hello;
 pub mod hook;
 #[cfg(not(feature = "sim"))]
+mod key_exchange;
+#[cfg(not(feature = "sim"))]
 mod local;
 mod memory;
 mod others;

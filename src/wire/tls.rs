@@ -6,7 +6,7 @@
 use crate::pb::Credential;
 use crate::trust::{Proof, keys};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, aws_lc_rs, ring};
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::time_provider::TimeProvider;
@@ -42,9 +42,12 @@ const WRITE_BYTES: usize = 256 << 10;
 const HANDSHAKE_RECORD: u8 = 0x16;
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-    let mut provider = aws_lc_rs::default_provider();
-    // Only aws-lc has a key exchange that resists quantum computers.
-    // aws-lc uses the wide AES instructions only with AVX-512. On other processors that have them, ring is twice as fast.
+    #[expect(
+        deprecated,
+        reason = "ring has no post-quantum key exchange, and the next line adds one"
+    )]
+    let mut provider = ring::default_provider();
+    provider.kx_groups.insert(0, &super::key_exchange::Hybrid);
     let fastest = ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.retain(|suite| suite.suite() != fastest.suite());
     provider.cipher_suites.insert(0, fastest);
