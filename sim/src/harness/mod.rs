@@ -30,7 +30,7 @@ pub use pool::{map, run as run_child};
 pub use recipe::Recipe;
 pub use run::{Report, run_here};
 pub use share::Share;
-pub use sweep::{determinism, hunt, regression, seeds_from_env, sweep};
+pub use sweep::{Branch, determinism, hunt, regression, seeds_from_env, sweep};
 
 use std::future::Future;
 use std::pin::Pin;

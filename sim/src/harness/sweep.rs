@@ -83,17 +83,35 @@ pub fn sweep(scenario: &Scenario, due: Range<u64>, shares: &[Share]) -> Result<(
     Err(format!("no seed counted {}, which this scenario must reach", missing.join(", ")))
 }
 
-/// Runs one seed that has failed before. The error describes its failure, or says that the run no longer reaches the
-/// `mark` of the branch that was wrong.
-pub fn regression(scenario: &str, seed: u64, mark: Option<&str>) -> Result<(), String> {
-    let outcomes = run_all(scenario, None, seed..seed + 1, |_| false);
-    let failed = outcomes.iter().find(|outcome| outcome.report.failure.is_some());
-    failed.map_or(Ok(()), |failed| Err(describe(failed, scenario)))?;
-    let missed =
-        mark.filter(|mark| outcomes[0].report.marks.get(*mark).is_none_or(|hits| *hits == 0));
-    missed.map_or(Ok(()), |mark| {
-        Err(format!("seed {seed} of {scenario} no longer reaches {mark:?}: find a seed that does"))
-    })
+/// How a regression shows that it reaches the branch that was wrong. Any change of the code may make a seed harmless.
+#[derive(Clone, Copy, Debug)]
+pub enum Branch {
+    /// The run reaches this `mark!`.
+    Mark(&'static str),
+    /// The run fails with this planted bug, which undoes the fix.
+    Bug(&'static str),
+    /// Nothing shows it, so the seed may be harmless by now.
+    Unknown,
+}
+
+/// Runs one seed that has failed before. The error describes its failure, or says that the run no longer reaches its branch.
+pub fn regression(scenario: &str, seed: u64, branch: Branch) -> Result<(), String> {
+    let run = |bug| run_all(scenario, bug, seed..seed + 1, |_| false).remove(0);
+    let outcome = run(None);
+    if outcome.report.failure.is_some() {
+        return Err(describe(&outcome, scenario));
+    }
+    let is_reached = match branch {
+        Branch::Mark(mark) => outcome.report.marks.contains_key(mark),
+        Branch::Bug(bug) => {
+            let report = run(Some(bug)).report;
+            report.failure.is_some() && report.bug_reached > 0
+        }
+        Branch::Unknown => true,
+    };
+    let harmless =
+        || format!("seed {seed} of {scenario} no longer reaches {branch:?}: find a seed that does");
+    is_reached.then_some(()).ok_or_else(harmless)
 }
 
 /// A failed run in words, with the command that repeats it.

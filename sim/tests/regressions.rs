@@ -1,0 +1,45 @@
+//! Seeds that sweeps have found to fail.
+
+use mooseng_sim::harness::Branch::{self, Bug, Mark, Unknown};
+
+/// What was wrong, the scenario, the seed, and how the run shows that it still reaches the branch that was wrong.
+#[rustfmt::skip]
+pub const ALL: &[(&str, &str, u64, Branch)] = &[
+    ("a_new_name_is_used_only_when_the_other_mount_must_see_it", "programs", 661_141_634, Unknown),
+    ("the_model_drops_capabilities_at_a_truncation", "client_model", 661_141_645, Unknown),
+    ("a_leader_whose_last_entry_has_rotted_does_not_go_on_in_its_term", "single_fault", 19, Unknown),
+    ("an_old_copy_of_the_leader_does_not_vote", "cloned_machines", 133_901_588, Unknown),
+    ("the_original_of_an_old_copy_may_lead_again", "cloned_machines", 5_000_148, Unknown),
+    ("an_own_truncation_shows_no_bytes_that_another_mount_has_cut_off", "exact_caches", 31, Unknown),
+    ("an_own_write_under_way_does_not_hide_the_growth_below_it", "exact_caches", 32, Unknown),
+    ("a_full_reply_may_leave_queries_out", "lease_races", 15, Unknown),
+    ("a_new_leader_does_not_delay_the_pin_of_an_open_file", "exact_caches", 916_422_432, Unknown),
+    ("readers_beside_appends_tear_no_record_and_see_none_misplaced", "shared_log", 1, Unknown),
+    ("a_waiting_read_makes_way_for_the_rest_of_a_record", "shared_log", 102, Bug("APPEND_SPLIT_AT_PAGE")),
+    ("a_holder_that_ends_a_closed_flock_itself_refuses_no_other_mount", "flock_after_close", 924_608_056, Bug("CLOSED_FLOCK_REFUSES_OTHERS")),
+    ("a_flock_is_free_after_close_although_its_release_is_read_late", "flock_after_close", 924_608_061, Bug("LATE_RELEASE_REFUSES_OTHERS")),
+    ("a_frozen_mount_loses_its_session_under_a_new_leader_too", "error_reporting", 924_608_049, Unknown),
+    ("a_raised_size_shows_no_record_at_the_old_end", "shared_log", 10, Unknown),
+    ("a_read_of_a_later_page_makes_way_for_the_rest_of_a_record", "shared_log", 10, Unknown),
+    ("an_append_on_its_way_keeps_the_old_end_hidden", "shared_log", 199_807_980, Unknown),
+    ("a_reader_finds_no_record_at_the_old_end", "shared_log", 199_808_975, Unknown),
+    ("a_read_beside_a_longer_overwrite_may_end_at_the_old_size", "leases", 33, Unknown),
+    ("what_a_program_finds_after_enospc_may_be_unwritten", "leases", 40, Unknown),
+    ("a_read_that_hangs_may_lose_a_file_that_was_not_pinned", "exact_caches", 21, Unknown),
+    ("the_disk_to_drain_is_chosen_when_a_new_leader_knows_it", "drained_disk", 356_218_607, Unknown),
+    ("a_restored_file_is_read_when_the_servers_have_reported", "restored", 2005, Unknown),
+    ("the_chosen_one_of_five_masters_leads_after_a_handover", "mover_chaos", 700_185, Mark("raft: the chosen master stands again")),
+    ("two_handovers_among_five_masters_keep_no_client_waiting", "mover_chaos", 700_867, Mark("raft: the chosen master stands again")),
+    ("restored_files_with_lost_bytes_leave_the_trash", "restored", 54_027, Unknown),
+    ("a_master_joins_that_got_a_number_before_its_key", "old_keys", 2, Unknown),
+    ("a_slow_link_of_the_mount_gets_no_parity_shards", "slow_mount_links", 711_034_121, Unknown),
+    ("a_writer_does_not_wait_for_the_dial_of_a_stopped_server", "slow_server", 166, Mark("writer left a slow server")),
+    ("a_reader_gets_no_bytes_of_an_own_cut_after_another_mounts_cut", "appended_parts", 7_000_267, Mark("kernel's size uncovers an own cut")),
+    ("a_reader_gets_no_bytes_of_an_own_cut_in_a_second_case", "appended_parts", 7_000_469, Mark("kernel's size uncovers an own cut")),
+    ("a_reader_gets_no_bytes_of_an_own_cut_in_a_third_case", "appended_parts", 7_000_884, Mark("kernel's size uncovers an own cut")),
+    ("a_mount_without_shares_asks_for_the_file_that_fills_the_quota", "quotas", 9015, Unknown),
+    ("an_inode_that_was_created_early_reaches_the_other_mount_later", "acls", 551_032_917, Unknown),
+    ("a_late_request_for_a_new_key_locks_no_chunkserver_out", "everything", 42, Mark("new key asked for again")),
+    ("a_read_waits_for_the_report_of_a_moved_disk", "everything", 1086, Mark("read waits for a chunk that its servers deny")),
+    ("a_failed_write_during_a_refresh_cuts_no_record_off", "descriptors", 869_544_784, Mark("truncation meets a raise")),
+];
