@@ -3,6 +3,7 @@
 use super::*;
 use crate::pb::proposal::Kind;
 use crate::seam::real::RealDisk;
+use crate::seam::testing::eventually;
 use crate::wire::{Handler, Identity, Role, Server};
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -156,8 +157,7 @@ fn register(place: &Place) -> pb::Proposal {
 
 /// Waits until `holds`, which `what` describes.
 async fn wait_until_leading(running: &Running) {
-    seam::testing::eventually("the node leads and is ready", || running.node.is_leader_ready())
-        .await;
+    eventually("the node leads and is ready", || running.node.is_leader_ready()).await;
 }
 
 /// Starts the first master of a new cluster.
@@ -272,15 +272,13 @@ async fn masters_join_fail_over_and_leave() {
     for place in &mut places {
         others.push(join_group(&first, place).await);
     }
-    seam::testing::eventually("there are three voters", || {
+    eventually("there are three voters", || {
         first.node.members().iter().filter(|member| member.voter).count() == 3
     })
     .await;
     let (_, index, _) = first.node.propose(session(1000)).await.expect("proposed");
-    seam::testing::eventually("all have applied the entry", || {
-        others.iter().all(|o| o.node.applied() >= index)
-    })
-    .await;
+    eventually("all have applied the entry", || others.iter().all(|o| o.node.applied() >= index))
+        .await;
     let hashes = |nodes: &[Running]| -> Vec<u64> {
         nodes.iter().map(|o| o.node.with_namespace(|namespace| namespace.db().hash())).collect()
     };
@@ -289,10 +287,7 @@ async fn masters_join_fail_over_and_leave() {
 
     // The leader stops; one of the others takes over.
     first.stop().await;
-    seam::testing::eventually("there is a new leader", || {
-        others.iter().any(|o| o.node.is_leader_ready())
-    })
-    .await;
+    eventually("there is a new leader", || others.iter().any(|o| o.node.is_leader_ready())).await;
     let leader = others.iter().find(|o| o.node.is_leader_ready()).expect("a leader");
     leader.node.propose(session(2000)).await.expect("proposed");
     let follower = others.iter().find(|o| !o.node.is_leader()).expect("a follower");
@@ -304,13 +299,12 @@ async fn masters_join_fail_over_and_leave() {
     let disk = other.disk();
     let refused = other.start_on(disk.clone(), false).await.err().expect("refused");
     assert!(matches!(refused, StartError::Identity(_)), "{refused}");
-    seam::testing::eventually("openraft has ended", || Arc::strong_count(&disk) == 1).await;
+    eventually("openraft has ended", || Arc::strong_count(&disk) == 1).await;
 
     // The first master returns, catches up, and is removed.
     let first = first_home.start(true).await.expect("starts again");
     let (_, index, _) = leader.node.propose(session(2002)).await.expect("proposed");
-    seam::testing::eventually("the first master has caught up", || first.node.applied() >= index)
-        .await;
+    eventually("the first master has caught up", || first.node.applied() >= index).await;
     leader.node.remove_master(NodeId(1)).await.expect("removed");
     assert_eq!(leader.node.members().len(), 2);
     leader.node.propose(session(2003)).await.expect("proposed");
@@ -398,18 +392,17 @@ async fn a_complete_snapshot_is_installed_even_if_its_handler_is_dropped() {
     let before_last_piece = block(&core.shared.work);
     tokio::task::yield_now().await;
     let handler = send("one", true);
-    seam::testing::eventually("the last piece waits", || core.receiving.try_lock().is_err()).await;
+    eventually("the last piece waits", || core.receiving.try_lock().is_err()).await;
     let before_installation = block(&core.shared.work);
     before_last_piece.ended.store(true, Ordering::Relaxed);
     let is_blocked = || before_installation.running.load(Ordering::Relaxed) == work::JOBS_MAX;
-    seam::testing::eventually("the installation waits", is_blocked).await;
+    eventually("the installation waits", is_blocked).await;
     tokio::time::sleep(Duration::from_millis(10)).await;
 
     handler.abort();
     assert!(handler.await.is_err(), "the handler is dropped before the installation ends");
     let another = send("another", false);
-    seam::testing::eventually("the other snapshot waits", || core.receiving.try_lock().is_err())
-        .await;
+    eventually("the other snapshot waits", || core.receiving.try_lock().is_err()).await;
     before_installation.ended.store(true, Ordering::Relaxed);
     another.await.expect("the handler ends").expect("the rows are accepted");
     assert_eq!(second.node.applied(), first.node.applied());

@@ -24,9 +24,14 @@ pub fn noise(seed: u64, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// Waits up to 30 s until the condition holds.
-pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let until = super::now() + std::time::Duration::from_secs(30);
+/// Waits up to 10 s until the condition holds.
+pub async fn eventually(what: &str, holds: impl FnMut() -> bool) {
+    within(10, what, holds).await;
+}
+
+/// Waits up to so many seconds until the condition holds.
+pub async fn within(seconds: u64, what: &str, mut holds: impl FnMut() -> bool) {
+    let until = super::now() + std::time::Duration::from_secs(seconds);
     while !holds() {
         assert!(super::now() < until, "this did not happen in time: {what}");
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;

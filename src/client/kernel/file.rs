@@ -611,5 +611,7 @@ mod tests {
         assert!(file.keeps_size(100, &grown, true), "a refresh may come before the notice");
         file.forget_former_sizes();
         assert!(!file.keeps_size(100, &grown, true));
+        file.notices = 1;
+        assert!(!file.keeps_size(100, &grown, false));
     }
 }

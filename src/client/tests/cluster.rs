@@ -8,6 +8,7 @@ use crate::master::{self, Master, MasterConfig};
 use crate::seam::Disk;
 use crate::seam::real::{RealDisk, WatchedDisk};
 use crate::seam::rng::random_uuid;
+use crate::seam::testing::within;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -134,7 +135,7 @@ impl Cluster {
     /// Waits until the first master has committed the cluster's settings and all masters are voters.
     fn wait_for_masters(&self, count: usize) {
         let raft = self.masters[0].as_ref().unwrap().node.raft();
-        self.block_on(crate::seam::testing::eventually("all masters are voters", || {
+        self.block_on(within(30, "all masters are voters", || {
             let founded = crate::namespace::cluster(&raft.view()).is_ok_and(|c| c.is_some());
             founded && raft.members().iter().filter(|member| member.voter).count() == count
         }));
@@ -144,10 +145,7 @@ impl Cluster {
     fn wait_for_servers(&self, count: usize) {
         let known = || self.servers.iter().flatten().filter(|s| s.node.server_id().is_some());
         self.block_on(async {
-            crate::seam::testing::eventually("the chunkservers register", || {
-                known().count() >= count
-            })
-            .await;
+            within(30, "the chunkservers register", || known().count() >= count).await;
             // The servers' first heartbeats tell the leader how much free space they have.
             tokio::time::sleep(self.limits.server_heartbeat * 2).await;
         });
