@@ -18,7 +18,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// Path of a MooseNG program: the one that cargo has built, or the one in `MOOSENG_TEST_BINARIES=DIR`, to test other
@@ -167,17 +167,24 @@ impl Drop for TempDir {
 /// The first of `count` free ports in a row, below the range from which the kernel takes ports for outgoing
 /// connections.
 pub fn free_ports(count: u16) -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Test processes that run at the same time mostly search in different places.
-    let begin = 10_000 + (std::process::id() % 180) as u16 * 100;
+    // A port is free until its daemon has started, so all test processes of a user take theirs from one counter.
+    let name = format!("mooseng-test-ports-{}", rustix::process::geteuid().as_raw());
+    let counter =
+        File::options().create(true).append(true).open(std::env::temp_dir().join(name)).unwrap();
+    counter.lock().unwrap();
     for _ in 0..200 {
-        let first = begin + NEXT.fetch_add(count, Relaxed) % 2000;
+        // The file has no bytes: its length is the counter.
+        let taken = counter.metadata().unwrap().len() % 20_000;
+        counter.set_len(taken + u64::from(count)).unwrap();
+        let first = 10_000 + taken as u16;
         let free = |port| std::net::TcpListener::bind(("127.0.0.1", port)).is_ok();
         if (first..first + count).all(free) {
+            // A forked child may still have the descriptor.
+            counter.unlock().unwrap();
             return first;
         }
     }
-    panic!("no free ports near {begin}");
+    panic!("no {count} ports in a row are free");
 }
 
 /// A running program, which is killed when this is dropped.
