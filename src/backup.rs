@@ -8,11 +8,16 @@ use crate::tables::{Db, TableError, row_hash, rows_of};
 use prost::Message;
 use std::io;
 use std::sync::Arc;
+use time::UtcDateTime;
 
 /// Bytes of rows in a piece. Only its last row may exceed this.
 pub const PIECE_BYTES: usize = 1 << 20;
 /// Longest record, bytes.
 const RECORD_BYTES_MAX: usize = 4 * PIECE_BYTES;
+
+/// How the names of backups in a directory end, and those of unfinished ones.
+const SUFFIX: &str = ".backup";
+const PART: &str = ".part";
 
 /// Why a backup cannot be written or used. The text follows the file's name, and has the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -23,6 +28,9 @@ pub enum BackupError {
     /// The file is something else.
     #[error("this is no backup of MooseNG: name a file that `mooseng backup` has written")]
     Foreign,
+    /// Another file has the name that the backup should get.
+    #[error("this file is no backup of this cluster, and is not replaced: choose another name")]
+    Taken,
     /// The file ends before its last piece.
     #[error("the backup is cut short: copy it again, or use another one")]
     Short,
@@ -52,8 +60,61 @@ fn hash_of(piece: &BackupPiece) -> Result<u64, BackupError> {
     })
 }
 
+impl BackupHead {
+    /// When the backup was made.
+    pub fn time(&self) -> UtcDateTime {
+        UtcDateTime::from_unix_timestamp_nanos(self.time_ns.into())
+            .unwrap_or(UtcDateTime::UNIX_EPOCH)
+    }
+
+    /// The cluster's id as text.
+    pub fn cluster_text(&self) -> String {
+        Uuid::from_bytes(&self.cluster).map(|cluster| cluster.to_string()).unwrap_or_default()
+    }
+
+    /// The backup's name in a directory of backups. The names of a cluster sort by their times.
+    pub fn file_name(&self) -> String {
+        let (date, (hour, minute, second)) = (self.time().date(), self.time().as_hms());
+        format!("{}{date}T{hour:02}{minute:02}{second:02}Z{SUFFIX}", self.prefix())
+    }
+
+    fn prefix(&self) -> String {
+        format!("mooseng-{:.8}-", self.cluster_text())
+    }
+
+    /// Removes all but `last` of the cluster's backups up to this one, and what killed commands have left of theirs. Blocks.
+    pub fn prune(&self, disk: &dyn Disk, last: usize) -> Result<(), BackupError> {
+        let (mut older, prefix, own) = (disk.list("")?, self.prefix(), self.file_name());
+        // Files with later names are from a time when the clock was ahead, or another command is writing them.
+        older.retain(|name| name.starts_with(&prefix) && *name < own);
+        let whole = older.iter().filter(|name| name.ends_with(SUFFIX)).rev().skip(last - 1);
+        let parts = older.iter().filter(|name| name.ends_with(PART));
+        Ok(whole.chain(parts).try_for_each(|name| disk.remove(name))?)
+    }
+}
+
+/// Writes the file `name` from a backup's first piece on, and gets the other pieces by `ask`. Only a backup of the same cluster is
+/// replaced. Returns the file's length, bytes. The outer error is that of `ask`. Blocks while it writes.
+pub async fn write<E, F: Future<Output = Result<BackupPiece, E>>>(
+    (disk, name): (Arc<dyn Disk>, &str),
+    mut piece: BackupPiece,
+    ask: impl Fn(pb::BackupRequest) -> F,
+) -> Result<Result<u64, BackupError>, E> {
+    let mut writer = match Writer::create(disk, name, &piece) {
+        Ok(writer) => writer,
+        Err(error) => return Ok(Err(error)),
+    };
+    loop {
+        let written = writer.add(&piece);
+        if written.is_err() || piece.last_key.is_empty() {
+            return Ok(written.and_then(|()| writer.finish(name)));
+        }
+        piece = ask(pb::BackupRequest { backup: piece.backup, after: piece.last_key }).await?;
+    }
+}
+
 /// Writes a backup beside its place. Until [`Writer::finish`] an older file of this name stays as it is.
-pub struct Writer {
+struct Writer {
     disk: Arc<dyn Disk>,
     temporary: String,
     file: Arc<dyn DiskFile>,
@@ -64,14 +125,21 @@ pub struct Writer {
 
 impl Writer {
     /// Begins the file `name`, which only its owner may read.
-    pub fn create(disk: Arc<dyn Disk>, name: &str) -> Result<Writer, BackupError> {
-        let temporary = format!("{name}.{:x}.part", seam::rng::random_u64());
+    fn create(disk: Arc<dyn Disk>, name: &str, first: &BackupPiece) -> Result<Writer, BackupError> {
+        let is_own =
+            |old: Backup| first.head.as_ref().is_some_and(|it| it.cluster == old.head.cluster);
+        if disk.exists(name)?
+            && !disk.open(name, OpenMode::Read).is_ok_and(|old| Backup::open(old).is_ok_and(is_own))
+        {
+            return Err(BackupError::Taken);
+        }
+        let temporary = format!("{name}.{:x}{PART}", seam::rng::random_u64());
         let file = disk.open(&temporary, OpenMode::CreateNew)?;
         Ok(Writer { disk, temporary, file, length: 0, lacks: 0 })
     }
 
     /// Appends the next piece. Blocks.
-    pub fn add(&mut self, piece: &BackupPiece) -> Result<(), BackupError> {
+    fn add(&mut self, piece: &BackupPiece) -> Result<(), BackupError> {
         self.lacks = piece.head.as_ref().map_or(self.lacks, |head| head.state_hash);
         self.lacks = self.lacks.wrapping_sub(hash_of(piece)?);
         let mut record = Vec::new();
@@ -84,7 +152,7 @@ impl Writer {
     }
 
     /// Verifies the state hash, and gives the file its name, durably. Returns its length, bytes.
-    pub fn finish(self, name: &str) -> Result<u64, BackupError> {
+    fn finish(self, name: &str) -> Result<u64, BackupError> {
         if self.lacks != 0 {
             return Err(damaged("the master's rows do not match its state hash"));
         }

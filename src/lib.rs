@@ -59,3 +59,5 @@ pub mod client;
 pub mod master;
 #[cfg(not(all(test, feature = "sim")))]
 pub mod mover;
+#[cfg(not(all(test, feature = "sim")))]
+pub mod trees;

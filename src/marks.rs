@@ -1,4 +1,4 @@
-//! Macros that tie the code to its simulations. Without the feature `sim` all but `invariant!` compile to nothing,
+//! Macros that tie the code to its simulations. Without the feature `sim` only `invariant!` has an effect,
 //! except in this crate's own unit tests.
 //!
 //! - `mark!("torn tail cut")` counts how often a rare branch was reached, `maybe!(condition, "name")` how often a
@@ -7,6 +7,8 @@
 //!   false; the simulator's tables of planted bugs (`sim/src/scenarios/*/mutants.rs`) say what that breaks.
 //! - `fault!("queue full")` is sometimes true in simulations with fault points. The code then behaves as if a rare but
 //!   legal event had happened, such as a full queue.
+//! - `shrunk!(PAGE)` is the constant `PAGE`. In some simulations it is 3 for the whole run, and `shrunk!(PIECE_BYTES, 4096)` is
+//!   4096, so that small workloads cross the size.
 //! - `invariant!(condition, "why")` panics in all builds if the condition does not hold. Simulations can switch it off.
 
 #[cfg(any(feature = "sim", test))]
@@ -171,5 +173,21 @@ macro_rules! fault {
         {
             false
         }
+    }};
+}
+
+/// The constant `$size`, at which the code changes its way; `$small` or 3 for the whole of some simulations.
+#[macro_export]
+macro_rules! shrunk {
+    ($size:ident) => {
+        $crate::shrunk!($size, 3)
+    };
+    ($size:ident, $small:expr) => {{
+        #[cfg(feature = "sim")]
+        let is_small =
+            $crate::marks::fault(concat!("size: ", module_path!(), "::", stringify!($size)));
+        #[cfg(not(feature = "sim"))]
+        let is_small = false;
+        if is_small { $small } else { $size }
     }};
 }

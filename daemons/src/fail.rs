@@ -33,6 +33,12 @@ impl Fail {
     }
 }
 
+impl From<mooseng::trees::Fail> for Fail {
+    fn from(fail: mooseng::trees::Fail) -> Fail {
+        if fail.is_usage { Fail::usage(fail.line) } else { Fail::new(fail.line) }
+    }
+}
+
 fn one_line(text: &str) -> String {
     text.split(['\n', '\r'])
         .map(str::trim)

@@ -114,13 +114,6 @@ fn is_plain(words: &[&str], nth: usize) -> bool {
     }
 }
 
-/// A time in nanoseconds since 1970 as [`moment_ns`] reads it, to the second.
-pub(crate) fn date(ns: i64) -> String {
-    let at = time::UtcDateTime::from_unix_timestamp_nanos(ns.into())
-        .unwrap_or(time::UtcDateTime::UNIX_EPOCH);
-    format!("{} {:02}:{:02}:{:02} UTC", at.date(), at.hour(), at.minute(), at.second())
-}
-
 /// A number of things such as `5000` or `1.5M`. Its units are powers of 1000.
 pub(crate) fn count(text: &str) -> Option<u64> {
     let (number, unit) = split(text)?;
@@ -222,7 +215,7 @@ mod tests {
         let mut draw = SplitMix(1);
         for _ in 0..2000 {
             let ns = draw.below(1_700_000_000) * 1_000_000_000;
-            let mut text = date(ns.cast_signed());
+            let mut text = mooseng::trees::date(ns.cast_signed());
             assert_eq!(moment_ns(&text), Some(ns), "{text}");
             text.insert(
                 draw.below(text.len() as u64 + 1) as usize,

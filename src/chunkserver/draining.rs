@@ -33,8 +33,8 @@ impl Shared {
     pub(super) fn leaving(&self) -> Vec<ReplicaId> {
         let mut all = Vec::new();
         for (disk, after) in self.draining.lock().iter_mut() {
-            let page = self.writers[*disk].store().list(*after, PAGE);
-            *after = page.last().filter(|_| page.len() == PAGE).map(|last| last.id);
+            let page = self.writers[*disk].store().list(*after, crate::shrunk!(PAGE));
+            *after = page.last().filter(|_| page.len() == crate::shrunk!(PAGE)).map(|last| last.id);
             all.extend(page.iter().map(|status| status.id));
         }
         all

@@ -204,7 +204,7 @@ async fn read_blocks(
     offset: u64,
     len: u64,
 ) -> Result<Blocks, StoreError> {
-    if len <= INLINE_READ_BYTES {
+    if len <= crate::shrunk!(INLINE_READ_BYTES, 8 << 10) {
         let found = writer.store().read_resident(id, offset, len)?;
         seam::settle().await;
         if let Some(blocks) = found {

@@ -26,7 +26,7 @@ pub(super) async fn run(shared: Arc<Shared>, disk: usize) {
         let (begun, mut checked) = (seam::now(), 0);
         let mut after: Option<ReplicaId> = None;
         loop {
-            let page = store.list(after, PAGE);
+            let page = store.list(after, crate::shrunk!(PAGE));
             let Some(last) = page.last() else { break };
             after = Some(last.id);
             // Open replicas are read too: a client may keep a chunk open for weeks.

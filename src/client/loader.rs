@@ -101,7 +101,7 @@ impl Loader {
         from: u64,
         age: Duration,
     ) -> Result<pb::Attr, Errno> {
-        self.load(inode, (from, 0), EXTENTS_ASKED, age).await
+        self.load(inode, (from, 0), crate::shrunk!(EXTENTS_ASKED), age).await
     }
 
     /// [`Loader::load_extents`] for a read that lacks the extent at `from`. Asks for none that are cached. With `is_short`
@@ -116,7 +116,8 @@ impl Loader {
             let mut state = inode.lock();
             (state.file().extents.next_known(from), state.file().extents.has_evicted())
         };
-        let limit = if is_short && is_full { EXTENTS_ASKED_FEW } else { EXTENTS_ASKED };
+        let limit =
+            if is_short && is_full { EXTENTS_ASKED_FEW } else { crate::shrunk!(EXTENTS_ASKED) };
         self.load(inode, (from, to.filter(|_| is_short).unwrap_or(0)), limit, age).await
     }
 
@@ -126,7 +127,8 @@ impl Loader {
         inode: InodeId,
         (from, to): (u64, u64),
     ) -> Result<(Vec<pb::Extent>, bool), Errno> {
-        let query = pb::ExtentsQuery { inode: inode.get(), from, to, limit: EXTENTS_ASKED };
+        let query =
+            pb::ExtentsQuery { inode: inode.get(), from, to, limit: crate::shrunk!(EXTENTS_ASKED) };
         let answer = self.ask(Query::Extents(query)).await?;
         let Some(Found::Extents(found)) = answer.result.result else { return Err(Errno::EIO) };
         self.fetcher.learn(&found.chunks);

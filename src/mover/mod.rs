@@ -77,6 +77,9 @@ struct Mover<'a> {
     backlog: Backlog,
     /// Chunks that may move when they have stopped changing: their version, and since when they have it.
     watched: BTreeMap<ChunkId, Seen<plan::Version>>,
+    /// The first chunk that the last search had no room to note. The next one notes from there on, because the bytes of the
+    /// earlier chunks may be unable to move.
+    first: Option<ChunkId>,
     /// The count of requests for conversion that are carried out.
     converted: u64,
     /// The count at the last search, and since when no search has found bytes of these requests.
@@ -92,8 +95,9 @@ async fn follow_terms(link: MoverLink) {
     loop {
         tokio::time::sleep(link.limits().server_heartbeat).await;
         let Some(term) = link.term() else { continue };
-        let (backlog, watched, converted, asked) = Default::default();
-        let mover = Mover { link: &link, term, client: None, backlog, watched, converted, asked };
+        let (backlog, watched, first, converted, asked) = Default::default();
+        let mover =
+            Mover { link: &link, term, client: None, backlog, watched, first, converted, asked };
         if let Err(error) = mover.lead().await {
             return link.broken(&error);
         }
@@ -105,9 +109,8 @@ impl Mover<'_> {
         let rest = self.link.limits().compact_after / 6;
         let mut backoff = Backoff::new(rest, FAILED_PAUSE_MAX);
         while self.link.term() == Some(self.term) {
-            let began = seam::now();
-            let work = self.search().await?;
-            let mut pause = rest.max(seam::now().since(began) * PAUSE_FACTOR);
+            let (work, busy) = self.search().await?;
+            let mut pause = rest.max(busy * PAUSE_FACTOR);
             match self.carry_out(work).await {
                 Ok(()) => backoff = Backoff::new(rest, FAILED_PAUSE_MAX),
                 Err(Stop::Tables(error)) => return Err(error),
@@ -146,20 +149,24 @@ impl Mover<'_> {
         })
     }
 
-    /// Reads all chunks. Seals the open ones whose bytes should move, and returns the others.
-    async fn search(&mut self) -> Result<Work, TableError> {
+    /// Reads all chunks. Seals the open ones whose bytes should move, and returns the others. Also returns how long the reading
+    /// took, without the waits for seals.
+    async fn search(&mut self) -> Result<(Work, Duration), TableError> {
         let asked = self.link.view().get::<Counters>(&0)?.unwrap_or_default().conversions;
         self.asked = if asked == self.asked.value { self.asked } else { Seen::now(asked) };
         let (mut work, mut watched, mut sums) =
             (Work::new(), BTreeMap::new(), BTreeMap::<Group, u64>::new());
         let (mut next, mut noted, began) = (Some(ChunkId(0)), 0, seam::now());
+        let (first, mut busy) = (self.first.take().unwrap_or(ChunkId(0)), Duration::ZERO);
         while let Some(from) = next.take() {
-            let (view, mut to_seal) = (self.link.view(), Vec::new());
-            for row in view.range::<Chunks>(&from, None).take(CHUNKS_AT_ONCE) {
+            let (view, mut to_seal, page_began) = (self.link.view(), Vec::new(), seam::now());
+            for row in view.range::<Chunks>(&from, None).take(crate::shrunk!(CHUNKS_AT_ONCE)) {
                 let (id, chunk) = row?;
                 next = Some(ChunkId(id.get() + 1));
                 let found = self.examine(&view, &chunk)?;
-                if let Some(version) = found.version.filter(|_| watched.len() < CHUNKS_MAX) {
+                if let Some(version) =
+                    found.version.filter(|_| watched.len() < crate::shrunk!(CHUNKS_MAX))
+                {
                     let known = self.watched.get(&id).filter(|known| known.value == version);
                     watched.insert(id, known.copied().unwrap_or(Seen::now(version)));
                 }
@@ -168,13 +175,19 @@ impl Mover<'_> {
                 for (group, runs) in found.runs {
                     let bytes = plan::packed(&runs);
                     *sums.entry(group.clone()).or_default() += bytes;
-                    if chunk.state() == pb::ChunkState::Sealed && noted < CHUNKS_MAX {
+                    if chunk.state() != pb::ChunkState::Sealed || id < first {
+                        continue;
+                    }
+                    if noted < crate::shrunk!(CHUNKS_MAX) {
                         work.entry(group).or_default().push((id, bytes));
                         noted += 1;
+                    } else if crate::guard!(MOVER_STARVES_LATER_CHUNKS, self.first.is_none()) {
+                        self.first = Some(id);
                     }
                 }
             }
             drop(view);
+            busy += seam::now().since(page_began);
             for id in to_seal {
                 // The next search tries again.
                 let _ = self.link.seal(id).await;
@@ -189,7 +202,7 @@ impl Mover<'_> {
         work.retain(|group, _| sums.contains_key(group));
         (self.watched, self.backlog.bytes) = (watched, sums.values().sum());
         self.link.report(self.backlog);
-        Ok(work)
+        Ok((work, busy))
     }
 
     /// Makes a job of about each chunk's worth of bytes.
@@ -202,7 +215,7 @@ impl Mover<'_> {
                 bytes += found;
                 // An eighth of a chunk is not worth another chunk's bytes.
                 let is_full = bytes >= self.link.limits().chunk_bytes as u64 / 8 * 7;
-                if !is_full && runs.len() < RUNS_IN_JOB && nth < chunks.len() {
+                if !is_full && runs.len() < crate::shrunk!(RUNS_IN_JOB) && nth < chunks.len() {
                     continue;
                 }
                 if let Some(obstacle) = self.link.obstacle(group.to.layout)? {
@@ -260,7 +273,7 @@ impl Mover<'_> {
                 tokio::time::sleep(self.link.limits().retry_pause).await;
             }
         }
-        for some in runs.chunks(RUNS_IN_COMMAND) {
+        for some in runs.chunks(crate::shrunk!(RUNS_IN_COMMAND)) {
             let command = pb::MoveCmd {
                 donor: donor.id.get(),
                 runs: some.to_vec(),

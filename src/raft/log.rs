@@ -271,7 +271,7 @@ impl RaftLogReader<Types> for Log {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, StorageError<u64>> {
-        let entries = self.state().read(start, end, REPLICATE_BYTES_MAX);
+        let entries = self.state().read(start, end, crate::shrunk!(REPLICATE_BYTES_MAX, 1024));
         seam::settle().await;
         entries.map_err(read_error)
     }

@@ -6,6 +6,7 @@
 pub mod clock;
 pub mod disk;
 pub mod memory;
+pub mod paths;
 pub mod pulse;
 pub mod rng;
 pub mod work;

@@ -57,7 +57,7 @@ impl Span {
 /// already says so.
 fn read_span(file: &dyn DiskFile, id: ReplicaId, span: &Span) -> io::Result<(Vec<u8>, Bytes)> {
     let start = id.data_start() + span.from;
-    let data = if span.sealed && span.bytes() >= MAP_BYTES {
+    let data = if span.sealed && span.bytes() >= crate::shrunk!(MAP_BYTES, 8 << 10) {
         file.map(start, span.bytes())?
     } else {
         let mut data = vec![0; span.bytes()];

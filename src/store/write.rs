@@ -159,7 +159,7 @@ impl Store {
     fn write_blocks(&self, file: &dyn DiskFile, append: &Append) -> io::Result<()> {
         let start = append.id.data_start() + append.offset;
         let padding = append.padded() as usize - append.data.len();
-        if padding == 0 && append.data.len() >= DIRECT_BYTES {
+        if padding == 0 && append.data.len() >= crate::shrunk!(DIRECT_BYTES, 8 << 10) {
             file.write_direct_at(start, &append.data)?;
         } else if padding == 0 {
             file.write_at(start, &append.data)?;
@@ -168,7 +168,7 @@ impl Store {
             file.write_vectored_at(start, &[&append.data, &ZEROS[..padding]])?;
         }
         file.write_at(append.id.crc_at(append.offset), &format::encode_crcs(&append.crcs))?;
-        if append.data.len() >= WRITEBACK_BYTES {
+        if append.data.len() >= crate::shrunk!(WRITEBACK_BYTES, 8 << 10) {
             file.writeback_hint(start, append.padded());
         }
         Ok(())

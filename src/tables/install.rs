@@ -72,7 +72,7 @@ impl Install {
         self.meta.state_hash = self.meta.state_hash.wrapping_add(row_hash(key, row));
         self.level_bytes += key.len() + row.len();
         self.level.insert(KeyBytes::new(key), Slot::Fresh(row.into()));
-        if self.level_bytes >= BATCH_BYTES { self.spill() } else { Ok(()) }
+        if self.level_bytes >= crate::shrunk!(BATCH_BYTES, 4096) { self.spill() } else { Ok(()) }
     }
 
     /// Adds the rows of a [piece](super::View::piece).

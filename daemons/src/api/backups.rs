@@ -2,7 +2,6 @@
 
 use super::Masters;
 use crate::fail::Fail;
-use mooseng::backup::{BackupError, Writer};
 use mooseng::pb::{self, upkeep_cmd::Kind};
 use serde::Serialize;
 
@@ -43,23 +42,11 @@ impl Masters {
         Ok((first.head.clone().ok_or_else(|| Fail::new("the backup has no head"))?, first))
     }
 
-    /// Writes a backup from its first piece on. The outer error is the masters', the inner one the file's.
-    pub(crate) async fn write_backup(
+    /// The piece of a backup that follows the one in the request.
+    pub(crate) async fn backup_piece(
         &self,
-        mut piece: pb::BackupPiece,
-        writer: &mut Writer,
-    ) -> Result<Result<(), BackupError>, Fail> {
-        loop {
-            let written = writer.add(&piece);
-            if written.is_err() || piece.last_key.is_empty() {
-                return Ok(written);
-            }
-            let request = pb::BackupRequest { backup: piece.backup, after: piece.last_key };
-            piece = self.backup_piece(request).await?;
-        }
-    }
-
-    async fn backup_piece(&self, request: pb::BackupRequest) -> Result<pb::BackupPiece, Fail> {
+        request: pb::BackupRequest,
+    ) -> Result<pb::BackupPiece, Fail> {
         self.call(request, |mut to, request| async move { to.backup(request).await }).await
     }
 

@@ -17,7 +17,6 @@ pub(crate) mod regions;
 pub(crate) mod snapshots;
 pub(crate) mod status;
 mod target;
-pub(crate) mod trees;
 pub(crate) mod usage;
 pub(crate) mod warm;
 

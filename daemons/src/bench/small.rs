@@ -92,7 +92,7 @@ fn steps(
     let mut measure = |name, step: &(dyn Fn(&Path, usize) -> io::Result<()> + Sync)| {
         let seconds = timed(threads, |thread| tree.for_each(thread, step))?;
         results.add(metric(name, "1/s"), (tree.each * threads) as f64 / seconds);
-        Ok(())
+        Ok::<_, Fail>(())
     };
     measure(names.create, &|dir, n| File::create(dir.join(format!("f{n}")))?.write_all(&data))?;
     // The caches stay: the mount knows the files that it created, but may have to ask whether they have changed.

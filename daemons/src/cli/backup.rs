@@ -5,8 +5,7 @@ use crate::api::Masters;
 use crate::fail::Fail;
 use crate::units;
 use clap::{Args, Subcommand};
-use mooseng::backup::{Backup, BackupError, Writer};
-use mooseng::ids::Uuid;
+use mooseng::backup::{self, Backup, BackupError};
 use mooseng::master::admin::span;
 use mooseng::pb::{self, upkeep_cmd::Kind};
 use mooseng::seam::real::RealDisk;
@@ -14,7 +13,6 @@ use mooseng::seam::{Disk, OpenMode};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use time::UtcDateTime;
 
 #[derive(Args)]
 #[command(subcommand_negates_reqs = true)]
@@ -98,7 +96,9 @@ async fn back_up(common: &Common, path: &Path, last: Option<u32>) -> Result<(), 
     let (file, head, bytes) = fetch(&masters, path).await?;
     let keep_ms = masters.set_upkeep(Kind::BackupNs(head.time_ns)).await?;
     if let Some(last) = last {
-        prune(&file, &prefix(&head), last as usize).map_err(|error| failed(path, error))?;
+        place(&file)
+            .and_then(|(disk, _)| head.prune(&*disk, last as usize))
+            .map_err(|error| failed(path, error))?;
     }
     let mut text = format!("{}: {}, {}", file.display(), describe(&head), out::size(bytes));
     if keep_ms == 0 {
@@ -117,37 +117,12 @@ pub(super) async fn fetch(
     let (head, first) = masters.begin_backup().await?;
     let mut file = path.to_owned();
     if path.is_dir() {
-        let (date, (hour, minute, second)) = (time_of(&head).date(), time_of(&head).as_hms());
-        file.push(format!("{}{date}T{hour:02}{minute:02}{second:02}Z{SUFFIX}", prefix(&head)));
+        file.push(head.file_name());
     }
-    if file.exists() && !open(&file).is_ok_and(|old| old.head.cluster == head.cluster) {
-        let text =
-            "this file is no backup of this cluster, and is not replaced: choose another name";
-        return Err(Fail::new(format!("{}: {text}", file.display())));
-    }
-    let (disk, name) = place(&file).map_err(|error| failed(&file, error))?;
-    let mut writer = Writer::create(disk, name).map_err(|error| failed(&file, error))?;
-    let written = masters.write_backup(first, &mut writer).await?;
-    let bytes = written.and_then(|()| writer.finish(name)).map_err(|error| failed(&file, error))?;
+    let place = place(&file).map_err(|error| failed(&file, error))?;
+    let written = backup::write(place, first, |request| masters.backup_piece(request)).await?;
+    let bytes = written.map_err(|error| failed(&file, error))?;
     Ok((file, head, bytes))
-}
-
-const SUFFIX: &str = ".backup";
-
-/// How the names of a cluster's backups in a directory begin.
-fn prefix(head: &pb::BackupHead) -> String {
-    format!("mooseng-{:.8}-", cluster_of(head))
-}
-
-/// Removes all but `last` of the backups beside `newest`, and what killed commands have left of theirs.
-fn prune(newest: &Path, prefix: &str, last: usize) -> Result<(), BackupError> {
-    let (disk, own) = place(newest)?;
-    let mut older = disk.list("")?;
-    // Files with later names are from a time when the clock was ahead, or another command is writing them.
-    older.retain(|name| name.starts_with(prefix) && name.as_str() < own);
-    let whole = older.iter().filter(|name| name.ends_with(SUFFIX)).rev().skip(last - 1);
-    let parts = older.iter().filter(|name| name.ends_with(".part"));
-    Ok(whole.chain(parts).try_for_each(|name| disk.remove(name))?)
 }
 
 /// The directory of a file, and its name there.
@@ -173,18 +148,10 @@ pub(super) fn failed(file: &Path, error: BackupError) -> Fail {
     Fail::new(format!("{}: {error}", file.display()))
 }
 
-fn time_of(head: &pb::BackupHead) -> UtcDateTime {
-    UtcDateTime::from_unix_timestamp_nanos(head.time_ns.into()).unwrap_or(UtcDateTime::UNIX_EPOCH)
-}
-
-fn cluster_of(head: &pb::BackupHead) -> String {
-    Uuid::from_bytes(&head.cluster).map(|cluster| cluster.to_string()).unwrap_or_default()
-}
-
 /// What a backup holds, for people.
 pub(super) fn describe(head: &pb::BackupHead) -> String {
-    let (date, (hour, minute, second)) = (time_of(head).date(), time_of(head).as_hms());
-    let (cluster, inodes) = (cluster_of(head), head.inodes);
+    let (date, (hour, minute, second)) = (head.time().date(), head.time().as_hms());
+    let (cluster, inodes) = (head.cluster_text(), head.inodes);
     format!("cluster {cluster} at {date} {hour:02}:{minute:02}:{second:02} UTC, {inodes} inodes")
 }
 
@@ -192,7 +159,7 @@ pub(super) fn describe(head: &pb::BackupHead) -> String {
 pub(super) fn about(head: &pb::BackupHead) -> serde_json::Value {
     let pb::BackupHead { index, epoch, inodes, bytes, time_ns, .. } = head;
     json!({
-        "cluster": cluster_of(head), "time": time_ns / 1_000_000_000, "index": index, "epoch": epoch,
+        "cluster": head.cluster_text(), "time": time_ns / 1_000_000_000, "index": index, "epoch": epoch,
         "inodes": inodes, "file_bytes": bytes,
     })
 }

@@ -2,10 +2,10 @@
 
 use super::Common;
 use super::out::{self, say};
-use crate::api::trees::snapshots::{self, Change};
-use crate::api::trees::{Note, Report, What, clone, trash};
 use crate::fail::Fail;
-use crate::units::{date, moment_ns};
+use crate::units::moment_ns;
+use mooseng::trees::snapshots::{self, Change, Wanted};
+use mooseng::trees::{Note, Report, What, clone, date, trash};
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 use std::os::unix::ffi::OsStrExt;
@@ -16,6 +16,10 @@ const NOTES_SHOWN: usize = 5;
 
 fn shown(path: &Path) -> String {
     out::path(path.as_os_str().as_bytes())
+}
+
+fn wanted(word: &str) -> Wanted<'_> {
+    Wanted { word, time_ns: moment_ns(word) }
 }
 
 fn text(what: &What) -> String {
@@ -107,7 +111,7 @@ pub(super) fn clone(common: &Common, source: &Path, target: &Path) -> Result<(),
     } else {
         print(target, &report, false, "cloned")
     }
-    report.failure.map_or(Ok(()), Err)
+    Ok(report.failure.map_or(Ok(()), Err)?)
 }
 
 #[derive(clap::Args)]
@@ -136,11 +140,11 @@ impl UndoArgs {
     /// Undoes one path. Returns it as the user should see it, and the end of its last line.
     fn undo(&self, path: &Path, since_ns: Option<u64>) -> Result<(PathBuf, Report, String), Fail> {
         let Some(word) = &self.to else {
-            let (path, report) =
-                trash::undo(path, trash::Asked { since_ns, all: self.all, is_dry: self.dry_run })?;
+            let (now_ns, all, is_dry) = (mooseng::seam::wall_ns(), self.all, self.dry_run);
+            let (path, report) = trash::undo(path, trash::Asked { since_ns, now_ns, all, is_dry })?;
             return Ok((path, report, "back".to_owned()));
         };
-        let name = snapshots::snapshot_at(path, word)?;
+        let name = snapshots::snapshot_at(path, wanted(word))?;
         let how = if name == *word {
             "back".to_owned()
         } else {
@@ -165,7 +169,7 @@ pub(super) fn undo(common: &Common, args: &UndoArgs) -> Result<(), Fail> {
                 if !common.json {
                     print(&path, &report, args.dry_run, &how);
                 }
-                failures.extend(report.failure.take());
+                failures.extend(report.failure.take().map(Fail::from));
                 reports.push(Undone { path: path.to_string_lossy().into_owned(), report });
             }
             Err(fail) => failures.push(fail),
@@ -199,7 +203,7 @@ fn in_order(paths: &[PathBuf]) -> Vec<&PathBuf> {
 
 pub(super) fn diff(common: &Common, path: &Path, from: &str, to: Option<&str>) -> Result<(), Fail> {
     let mut all = Vec::new();
-    let failures = snapshots::diff(path, from, to, |change, path| {
+    let failures = snapshots::diff(path, wanted(from), to.map(wanted), |change, path| {
         let sign = match change {
             _ if common.json => {
                 return all
@@ -214,5 +218,5 @@ pub(super) fn diff(common: &Common, path: &Path, from: &str, to: Option<&str>) -
     if common.json {
         out::json(&all);
     }
-    end(failures)
+    end(failures.into_iter().map(Fail::from).collect())
 }

@@ -4,11 +4,12 @@
 
 use super::{machine, split, with_first};
 use crate::mem_disk::MemDisk;
-use mooseng::backup::{Backup, Writer};
+use mooseng::backup::{self, Backup};
 use mooseng::pb;
-use mooseng::seam::{Disk, OpenMode};
+use mooseng::seam::{Disk, OpenMode, poll_once};
 use mooseng::tables::{Db, row_hash, rows_of};
 use std::sync::Arc;
+use std::task::Poll;
 
 const NAME: &str = "backup";
 
@@ -18,9 +19,13 @@ fn file_of(rows: &[u8]) -> Option<Vec<u8>> {
     let (state_hash, disk) = (hashes.fold(0, u64::wrapping_add), Arc::new(MemDisk::default()));
     let head =
         Some(pb::BackupHead { cluster: vec![7; 16].into(), state_hash, ..Default::default() });
-    let mut writer = Writer::create(disk.clone(), NAME).expect("a disk in memory");
-    writer.add(&pb::BackupPiece { head, rows: rows.to_vec().into(), ..Default::default() }).ok()?;
-    writer.finish(NAME).expect("the rows match their hash");
+    let piece = pb::BackupPiece { head, rows: rows.to_vec().into(), ..Default::default() };
+    let write = backup::write((disk.clone(), NAME), piece, |_| std::future::ready(Err(())));
+    let Some(Poll::Ready(Ok(written))) = poll_once(std::pin::pin!(write)) else {
+        panic!("one piece is written at once")
+    };
+    assert!(written.is_ok() || rows_of(rows).any(|row| row.is_err()), "the rows match their hash");
+    written.ok()?;
     disk.files().pop().map(|(_, bytes)| bytes)
 }
 

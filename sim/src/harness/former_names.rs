@@ -10,6 +10,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("burnt_down", "remove_lost_server"),
     ("busy_leader", "server_dies_during_purge"),
     ("catching_up", "snapshot_catch_up"),
+    ("cloned", "everything"),
     ("clones", "cloned_machines"),
     ("cold_start", "slow_server_start"),
     ("cut_and_close", "truncate_during_sync"),

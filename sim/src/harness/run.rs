@@ -77,6 +77,7 @@ pub fn run_here(scenario: &Scenario, job: &Job) -> Report {
     if let Some(plan) = &job.plan {
         plan::give(plan.clone());
     }
+    crate::kernel::prepare_commands();
     let seed = job.seed;
     let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     runtime.set_time_limit(scenario.limit);

@@ -8,6 +8,7 @@ use mooseng::client::{Handle, SetAttr};
 use mooseng::errno::Errno;
 use mooseng::ids::InodeId;
 use mooseng::pb::{Attr, FileKind};
+use mooseng::posix::acl::is_acl;
 
 impl Kernel {
     pub(super) async fn stat(
@@ -116,19 +117,20 @@ impl Kernel {
         answer.map(drop)
     }
 
-    /// Sets an extended attribute to a value.
+    /// Sets an extended attribute, or without a value removes it.
     pub(super) async fn set_xattr(
         &self,
         path: &str,
         name: &str,
-        value: &[u8],
+        value: Option<&[u8]>,
         attempt: Try,
     ) -> Result<(), Errno> {
         let inode = self.resolve(path, LastLink::Followed, attempt).await?;
         let _inode = inode.lock.write().await;
         inode.state().no_capabilities = false;
         self.ask_set_xattr(attempt.thread, inode.ino, name.as_bytes(), value).await?;
-        inode.outdate(Group::Times);
+        // An ACL changes the mode.
+        inode.outdate(if is_acl(name.as_bytes()) { Group::Rights } else { Group::Times });
         Ok(())
     }
 

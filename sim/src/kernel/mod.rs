@@ -6,6 +6,7 @@
 //! | file | what it models |
 //! |---|---|
 //! | `process` | a program's system calls and descriptors |
+//! | `commands` | the same for the product's own commands, such as `undo` |
 //! | `walk` | how a path leads to an inode, and the one repetition of a call after ESTALE |
 //! | `names`, `opening`, `attributes`, `content`, `listing` | what each call does with the cache and the client |
 //! | `direct`, `mappings`, `ranges` | the same for calls that bypass the pages, for mappings, and for copies, holes and seeks |
@@ -16,11 +17,11 @@
 //! The scenario `conformance` compares the model with the real kernel.
 //!
 //! Not modelled: private mappings, locks on directories, permissions of users other than root, `..` and trailing slashes
-//! in paths, lists of extended attributes, and the lock that rmdir(2) takes of the removed
-//! directory.
+//! in paths, and the lock that rmdir(2) takes of the removed directory.
 
 mod attributes;
 mod cache;
+mod commands;
 mod content;
 mod direct;
 mod inode;
@@ -34,6 +35,7 @@ mod ranges;
 mod requests;
 mod walk;
 
+pub use commands::prepare_commands;
 pub use direct::Fault;
 pub use listing::DirEntry;
 pub use locks::{FileLock, LockCall};

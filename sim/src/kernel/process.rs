@@ -21,7 +21,7 @@ pub struct Process {
     pub(super) kernel: Arc<Kernel>,
     pub(super) thread: u32,
     /// The working directory: at first the root of the mount.
-    cwd: Arc<Inode>,
+    pub(super) cwd: Arc<Inode>,
     open: BTreeMap<Fd, Arc<OpenFile>>,
     /// Number of the next descriptor.
     next: u32,
@@ -186,6 +186,20 @@ impl Process {
         self.open(path, O_RDONLY | O_DIRECTORY).await
     }
 
+    /// All entries of a directory, except `.` and `..`.
+    pub async fn list(&mut self, path: &str) -> Result<Vec<DirEntry>, Errno> {
+        let (fd, mut all) = (self.opendir(path).await?, Vec::new());
+        let read = loop {
+            match self.readdir(fd, 100).await {
+                Ok(page) if !page.is_empty() => all.extend(page),
+                end => break end,
+            }
+        };
+        self.closedir(fd).await.and(read)?;
+        all.retain(|entry: &DirEntry| entry.name != "." && entry.name != "..");
+        Ok(all)
+    }
+
     pub async fn chdir(&mut self, path: &str) -> Result<(), Errno> {
         let kernel = &self.kernel;
         let found = kernel.call(self.begin(), async |attempt: Try| {
@@ -277,6 +291,25 @@ impl Process {
     }
 
     pub async fn setxattr(&self, path: &str, name: &str, value: &[u8]) -> Result<(), Errno> {
+        self.change_xattr(path, name, Some(value)).await
+    }
+
+    pub async fn listxattr(&self, path: &str) -> Result<Vec<Bytes>, Errno> {
+        let kernel = &self.kernel;
+        let names = kernel.call(self.begin(), async |attempt: Try| {
+            let inode = kernel.resolve(path, LastLink::Followed, attempt).await?;
+            kernel.ask_xattr_names(attempt.thread, inode.ino).await
+        });
+        names.await
+    }
+
+    /// Sets an extended attribute, or without a value removes it.
+    pub(super) async fn change_xattr(
+        &self,
+        path: &str,
+        name: &str,
+        value: Option<&[u8]>,
+    ) -> Result<(), Errno> {
         let kernel = &self.kernel;
         let set = kernel
             .call(self.begin(), async |attempt| kernel.set_xattr(path, name, value, attempt).await);
@@ -288,7 +321,7 @@ impl Process {
         kernel.call(self.begin(), async |attempt| kernel.xattr(path, name, attempt).await).await
     }
 
-    async fn change(&self, path: &str, set: SetAttr) -> Result<(), Errno> {
+    pub(super) async fn change(&self, path: &str, set: SetAttr) -> Result<(), Errno> {
         let kernel = &self.kernel;
         kernel.call(self.begin(), async |attempt| kernel.change(path, set, attempt).await).await
     }

@@ -7,6 +7,7 @@
 use super::locks::process_owner;
 use super::{Kernel, O_CREAT, O_EXCL, O_TRUNC};
 use bytes::Bytes;
+use mooseng::client::kernel::xattrs::{self, Get};
 use mooseng::client::kernel::{Cacheable, Call, Caller, Opened, OpenedDir, Request};
 use mooseng::client::kernel::{ReadRequest, Route, WriteRequest};
 use mooseng::client::{Handle, ListedEntry, NewFile, NewNode, SetAttr};
@@ -146,6 +147,14 @@ impl Kernel {
         name: &[u8],
     ) -> Result<Bytes, Errno> {
         let call = self.begin(thread, Request::Getxattr, ino);
+        match xattrs::to_get(name)? {
+            Get::Mount => return self.frontend.settle(call, Ok(Bytes::new())),
+            Get::Sync => {
+                let synced = self.waited(self.client.sync_all()).await;
+                return synced.map(|()| Bytes::new()).map_err(|lost| lost.errno);
+            }
+            _ => {}
+        }
         if let Some(found) = self.client.getxattr_cached(ino, name) {
             self.inline();
             return self.frontend.settle(call, found);
@@ -158,10 +167,22 @@ impl Kernel {
         thread: u32,
         ino: InodeId,
         name: &[u8],
-        value: &[u8],
+        value: Option<&[u8]>,
     ) -> Result<(), Errno> {
+        let Some(value) = value else {
+            let call = self.begin(thread, Request::Removexattr, ino);
+            return self.settled(call, self.client.removexattr(ino, name)).await;
+        };
         let call = self.begin(thread, Request::Setxattr, ino);
         self.settled(call, self.client.setxattr(ino, name, value, 0)).await
+    }
+
+    pub(super) async fn ask_xattr_names(
+        &self,
+        thread: u32,
+        ino: InodeId,
+    ) -> Result<Vec<Bytes>, Errno> {
+        self.settled(self.begin(thread, Request::Listxattr, ino), self.client.listxattr(ino)).await
     }
 
     pub(super) async fn ask_target(&self, thread: u32, ino: InodeId) -> Result<Bytes, Errno> {

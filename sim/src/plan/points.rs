@@ -2,12 +2,16 @@
 //! points on, each point is active with a chance of one in four. An active point fires, that is, its event happens, on
 //! average once in N times that the library passes it. Only the seed and the point's name decide whether a point is
 //! active and what its N is, so that a new point in the library does not change the others.
+//!
+//! A size (`shrunk!`) is a point too. It is small for the whole run or not at all, and only if the scenario asks for that.
 
 use super::{FaultClass, State, lock};
 use crate::rng::{Ratio, Rng};
 use crate::{stats, trace};
 use std::collections::BTreeMap;
 
+/// The beginning of the names of sizes.
+const SIZE: &str = "size: ";
 /// The values of N.
 const ONE_IN: [u32; 7] = [2, 3, 5, 10, 20, 50, 100];
 /// These points are active only in scenarios that choose them, because the oracles of the others allow no such error or
@@ -23,6 +27,8 @@ const ONLY_CHOSEN: [&str; 4] = [
 #[derive(Default)]
 pub(super) struct Points {
     on: bool,
+    /// Whether each size is small, in a scenario that shrinks sizes.
+    sizes: Option<BTreeMap<&'static str, bool>>,
     seed: u64,
     /// Points that the scenario itself made active, with their rates.
     chosen: BTreeMap<&'static str, Ratio>,
@@ -59,8 +65,16 @@ pub fn choose_point(name: &'static str, fires: Ratio) {
     points.met.entry(name).and_modify(|point| point.fires = fires);
 }
 
+/// Makes a third of the library's sizes small. Call after the world has begun, and before its machines start.
+pub fn shrink_sizes() {
+    lock().state().points.sizes = Some(BTreeMap::new());
+}
+
 /// Whether the point of this name fires now.
 fn fires(name: &'static str) -> bool {
+    if name.starts_with(SIZE) {
+        return lock().state().is_small(name);
+    }
     let (first, fires) = lock().state().passes(name);
     if let Some(ratio) = first {
         let text = format!("the fault point \"{name}\" fires once in {} times", ratio.out_of);
@@ -75,6 +89,18 @@ fn fires(name: &'static str) -> bool {
 }
 
 impl State {
+    fn is_small(&mut self, name: &'static str) -> bool {
+        let Some(sizes) = &mut self.points.sizes else { return false };
+        *sizes.entry(name).or_insert_with(|| {
+            let is_drawn = Rng::new(self.points.seed).fork(name).chance(1, 3);
+            let is_small =
+                self.given.as_ref().map_or(is_drawn, |given| given.points.contains_key(name));
+            self.recorded.points.extend(is_small.then(|| (name.to_owned(), Ratio::ALWAYS)));
+            stats::add(name, is_small.into());
+            is_small
+        })
+    }
+
     /// The library passes the point of this name. Returns the point's rate if it is active and this is the first time,
     /// and whether it fires now.
     fn passes(&mut self, name: &'static str) -> (Option<Ratio>, bool) {

@@ -308,7 +308,9 @@ impl Dir {
             }
             Some(Some(_)) => self.order.read_to(),
             // If all names are cached, a page adds nothing, because any answer about the directory renews all entries.
-            _ if self.complete || self.entries.len() >= COMPLETE_NAMES_MAX => return None,
+            _ if self.complete || self.entries.len() >= crate::shrunk!(COMPLETE_NAMES_MAX) => {
+                return None;
+            }
             _ => self.order.read_to(),
         };
         self.misses.missed(now, ttl, names).then_some(from)

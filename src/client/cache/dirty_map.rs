@@ -81,8 +81,11 @@ impl PieceMap {
             self.bytes += data.len();
             return;
         }
-        self.tail_len =
-            if continues { (self.tail_len * 2).min(TAIL_BYTES_MAX) } else { data.len() };
+        self.tail_len = if continues {
+            (self.tail_len * 2).min(crate::shrunk!(TAIL_BYTES_MAX, 32 << 10))
+        } else {
+            data.len()
+        };
         self.close_tail();
         self.carve(off, data.len() as u64);
         let mut buf = BytesMut::with_capacity(self.tail_len.max(data.len()));

@@ -128,7 +128,7 @@ struct LeaseBackoff {
 
 impl LeaseBackoff {
     fn of(&mut self, dir: InodeId, now: Mono) -> &mut DirHistory {
-        if self.dirs.len() > self.pruned_above.max(BACKOFF_PRUNED_ABOVE) {
+        if self.dirs.len() > self.pruned_above.max(crate::shrunk!(BACKOFF_PRUNED_ABOVE)) {
             self.dirs.retain(|_, history| {
                 now.since(history.changed) < CHANGES_WITHIN
                     || now.since(history.not_before) < YIELDED_MAX

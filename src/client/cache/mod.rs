@@ -92,7 +92,7 @@ impl Cache {
 
     /// Most entries on one page of a directory. The cache must have room for the inodes of a whole page.
     pub fn page_entries(&self) -> usize {
-        PAGE_ENTRIES.min(self.limits.inodes_cached_max / 2).max(1)
+        crate::shrunk!(PAGE_ENTRIES).min(self.limits.inodes_cached_max / 2).max(1)
     }
 
     /// Records attributes from the masters. Those of a directory renew its cached names if it has

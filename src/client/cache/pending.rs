@@ -267,7 +267,7 @@ impl Losses {
     fn add(&self, inode: InodeId) {
         let mut lost = self.0.lock();
         lost.insert(inode);
-        if lost.len() > LOSSES_MAX {
+        if lost.len() > crate::shrunk!(LOSSES_MAX) {
             lost.pop_first();
         }
     }

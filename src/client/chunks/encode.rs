@@ -145,7 +145,12 @@ impl Packer {
     /// behind the boundary as at `file_off` in its file. A run below a block is not split.
     pub fn pack(&mut self, run: &mut Rope, file_off: u64) -> Option<(u64, u64)> {
         let aligned = if run.len() >= BLOCK { block_up(self.rope.len()) } else { self.rope.len() };
-        let begin = aligned + if run.len() >= SHIFTED_FROM { file_off % BLOCK } else { 0 };
+        let begin = aligned
+            + if run.len() >= crate::shrunk!(SHIFTED_FROM, 16 << 10) {
+                file_off % BLOCK
+            } else {
+                0
+            };
         let room = self.limit.saturating_sub(begin);
         if room == 0 || run.is_empty() || (run.len() < BLOCK && run.len() > room) {
             return None;

@@ -48,7 +48,7 @@ impl FoundDirs {
             FoundDir { parent, name: Bytes::copy_from_slice(name), rights: rights(attr), until };
         let mut state = self.0.lock();
         state.dirs.insert(InodeId(attr.inode), dir);
-        if state.dirs.len() > state.pruned_above.max(PRUNED_ABOVE_MIN) {
+        if state.dirs.len() > state.pruned_above.max(crate::shrunk!(PRUNED_ABOVE_MIN)) {
             let now = seam::now();
             state.dirs.retain(|_, dir| now < dir.until);
             state.pruned_above = state.dirs.len() * 2;

@@ -67,7 +67,7 @@ impl Drop for Removal<'_> {
         }
         if state.opening > 0 {
             state.ended.insert(self.inode);
-            state.too_many |= state.ended.len() > ENDED_MAX;
+            state.too_many |= state.ended.len() > crate::shrunk!(ENDED_MAX);
             if state.too_many {
                 state.ended.clear();
             }

@@ -190,7 +190,7 @@ impl Callers {
     /// A request of the caller gets ESTALE, so the kernel will repeat its system call.
     fn expect_repeat(&self, caller: u32, kind: Kind) {
         let mut all = self.retries();
-        if all.len() >= ENTRIES_BEFORE_CLEANUP {
+        if all.len() >= crate::shrunk!(ENTRIES_BEFORE_CLEANUP) {
             all.retain(|_, retry| now().since(retry.since) < SECOND_ATTEMPT_MAX);
         }
         all.insert(caller, Retry { kind, since: now(), absent: None });

@@ -209,7 +209,8 @@ impl Files {
 
     async fn check_all(self: Arc<Self>) {
         let open = futures_util::stream::iter(self.client.handles.inodes());
-        open.for_each_concurrent(CHECKED_AT_ONCE, |inode| self.check(inode.id)).await;
+        open.for_each_concurrent(crate::shrunk!(CHECKED_AT_ONCE), |inode| self.check(inode.id))
+            .await;
     }
 
     /// Whether the client knows the file's version for the time `ahead`, or gets it `within` a time. The answer also

@@ -112,7 +112,8 @@ impl Frontend {
         if self.listings.is_overtaken(call) {
             return None;
         }
-        let entries = self.client.list_cached(dir, offset, ENTRIES, call.lists_attrs())?;
+        let entries =
+            self.client.list_cached(dir, offset, crate::shrunk!(ENTRIES), call.lists_attrs())?;
         let is_too_early =
             |entry: &ListedEntry| entry.attr.is_some_and(|attr| self.files.is_too_early(&attr));
         (!entries.iter().any(is_too_early)).then_some(entries)
@@ -127,7 +128,8 @@ impl Frontend {
     ) -> Result<Vec<ListedEntry>, Errno> {
         let _locked = self.revoker.lock(call.ino, false);
         self.listings.drop_overtaken(call).await;
-        let listed = self.client.list(dir, offset, ENTRIES, call.lists_attrs()).await;
+        let listed =
+            self.client.list(dir, offset, crate::shrunk!(ENTRIES), call.lists_attrs()).await;
         let mut entries = listed.map_err(|error| self.failed(call, error))?;
         for entry in &mut entries {
             self.files.make_way(entry.attr.as_mut()).await;

@@ -65,11 +65,11 @@ struct Recent {
 impl Promises {
     /// Whether there is room for promises that last long.
     fn has_room(&mut self, most: usize, now: Mono) -> bool {
-        if self.recent.len() >= RECENT_MAX.min(most / 4) {
+        if self.recent.len() >= crate::shrunk!(RECENT_MAX).min(most / 4) {
             self.enter_recent();
         }
         if self.attrs.len().max(self.names.len())
-            > self.pruned_above.max(PRUNED_ABOVE.min(most / 2))
+            > self.pruned_above.max(crate::shrunk!(PRUNED_ABOVE).min(most / 2))
         {
             self.attrs.retain(|_, promise| now < promise.until);
             self.names.retain(|_, promise| now < promise.until);

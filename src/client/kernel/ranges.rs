@@ -56,9 +56,11 @@ impl Frontend {
         let source = self.client.handles.get(from.0)?.inode.clone();
         let size = source.lock().size();
         // The kernel splits the copy of a large file, so its last part may be small.
-        let ends_large_file = size >= CLONED_BYTES_MIN && from.1.saturating_add(len) >= size;
+        let ends_large_file =
+            size >= crate::shrunk!(CLONED_BYTES_MIN, 4096) && from.1.saturating_add(len) >= size;
         // Files that come back from a snapshot must take no space, however small they are.
-        if len < CLONED_BYTES_MIN && !ends_large_file && !source.id.is_past() {
+        if len < crate::shrunk!(CLONED_BYTES_MIN, 4096) && !ends_large_file && !source.id.is_past()
+        {
             return self.settle(call, Err(Errno::EXDEV));
         }
         let changed = Some(call.ino).filter(|_| clears_setid && self.has_setid(call));

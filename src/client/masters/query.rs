@@ -211,7 +211,7 @@ impl Queries {
                 let mut state = self.state(to);
                 // Drop the queries of callers that have given up.
                 state.waiting.retain(|waiting| !waiting.done.is_closed());
-                let mut count = state.waiting.len().min(QUERIES_MAX);
+                let mut count = state.waiting.len().min(crate::shrunk!(QUERIES_MAX));
                 // The answer to the client's Watch waits behind a long reply.
                 while !self.masters.carries(Direction::In, count * RESULT_BYTES) {
                     count /= 2;

@@ -26,7 +26,7 @@ pub(in crate::client) async fn run(client: Weak<Client>) {
         cache.timed.followers.any_unshared().await;
         tokio::time::sleep(GATHERED_FOR).await;
         let Some(client) = client.upgrade() else { return };
-        for some in cache.timed.followers.take_unshared().chunks(ASKED_AT_ONCE) {
+        for some in cache.timed.followers.take_unshared().chunks(crate::shrunk!(ASKED_AT_ONCE)) {
             let wanted = some.iter().filter(|ino| client.wants_share(**ino));
             join_all(wanted.map(|ino| client.loader.getattr_fresh(*ino))).await;
         }

@@ -100,11 +100,11 @@ impl Client {
         let append = (self.limits.append_bytes_max as u64 / stripe).max(1) * stripe;
         let mut pieces = Vec::new();
         for (nth, run) in runs.iter().enumerate() {
-            let skips = (0..run.len).step_by(READ_BYTES as usize);
+            let skips = (0..run.len).step_by(crate::shrunk!(READ_BYTES, 16 << 10) as usize);
             pieces.extend(skips.map(|skip| (nth, *run, skip)));
         }
         let read = |(nth, run, skip): (usize, pb::MovedRun, u64)| async move {
-            let len = READ_BYTES.min(run.len - skip);
+            let len = crate::shrunk!(READ_BYTES, 16 << 10).min(run.len - skip);
             (
                 nth,
                 run.donor_off + skip,

@@ -86,14 +86,19 @@ impl Client {
         len: u64,
     ) -> Result<Vec<Bytes>, Errno> {
         let (mut age, mut stale) = (self.limits.follower_age(), None);
-        for attempt in 0..ATTEMPTS_MAX {
+        let (mut attempts, mut asked) = (0, None);
+        while attempts < ATTEMPTS_MAX {
             let parts = plan(&mut inode.lock(), off, len);
             let unknown = parts.iter().find_map(|part| match part {
                 Part::Unknown(at) => Some(*at),
                 _ => None,
             });
+            let is_short = attempts == 0 && len <= SHORT_BYTES;
+            // The range may have any number of extents, so their next page is no new attempt.
+            let is_next_page =
+                crate::guard!(PAGE_OF_EXTENTS_IS_ATTEMPT, asked.is_some() && unknown > asked);
+            (attempts, asked) = (attempts + u32::from(!is_next_page), unknown);
             if let Some(at) = unknown {
-                let is_short = attempt == 0 && len <= SHORT_BYTES;
                 self.loader.load_gap(inode, (at, is_short), age).await?;
                 continue;
             }

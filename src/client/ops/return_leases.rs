@@ -177,7 +177,7 @@ impl Client {
     fn queue_release(&self, inodes: &[u64]) {
         self.session.hand_over(inodes);
         let session = self.session.writing();
-        for inodes in inodes.chunks(INODES_MAX) {
+        for inodes in inodes.chunks(crate::shrunk!(INODES_MAX)) {
             let release = Op::Release(pb::ReleaseOp { inodes: inodes.to_vec() });
             self.session.submit_lazy(Operation::of(session, release));
         }

@@ -309,7 +309,7 @@ impl WriteBack {
         placed.sort_by_key(|part| part.off);
         let mut batches = Vec::new();
         while !placed.is_empty() {
-            let rest = placed.split_off(placed.len().min(COMMIT_EXTENTS_MAX));
+            let rest = placed.split_off(placed.len().min(crate::shrunk!(COMMIT_EXTENTS_MAX, 32)));
             batches.push(std::mem::replace(&mut placed, rest));
         }
         let (last, is_all) = (batches.len() as i64 - 1, batches.len() == 1);

@@ -60,7 +60,7 @@ pub(super) struct Untidy {
 impl Untidy {
     /// Whether one more file may have logged pieces.
     pub fn has_room(&self) -> bool {
-        self.files.len() < FILES_MAX * 2
+        self.files.len() < crate::shrunk!(FILES_MAX) * 2
     }
 
     /// The work for a file that was just written.
@@ -81,7 +81,8 @@ impl Untidy {
 
     /// [`Untidy::of`] for a file with short runs; `None` if too many have some.
     pub fn of_scattered(&mut self, inode: &Arc<Inode>, now: Mono) -> Option<&mut Work> {
-        let has_room = self.files.len() < FILES_MAX || self.files.contains_key(&inode.id);
+        let has_room =
+            self.files.len() < crate::shrunk!(FILES_MAX) || self.files.contains_key(&inode.id);
         has_room.then(|| self.of(inode, now))
     }
 }

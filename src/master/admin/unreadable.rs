@@ -140,7 +140,7 @@ async fn holes_on(
 ) -> (Holes, bool) {
     let mut holes = Holes::new();
     let Some(address) = replicas::address(shared, server) else { return (holes, true) };
-    for some in replicas.chunks(REPLICAS_AT_ONCE) {
+    for some in replicas.chunks(crate::shrunk!(REPLICAS_AT_ONCE)) {
         let request = pb::StatRequest { replicas: some.to_vec(), verify: false, holes: true };
         let call = shared.pool.call::<calls::Stat>(
             &address,

@@ -38,7 +38,7 @@ impl BadReplicas {
 
     /// Whether further bad replicas may have been left out.
     pub(crate) fn is_full(&self) -> bool {
-        self.by_chunk.len() >= BAD_MAX
+        self.by_chunk.len() >= crate::shrunk!(BAD_MAX)
     }
 
     /// Forgets the bad replicas of a chunk that no longer exists.
@@ -50,7 +50,9 @@ impl BadReplicas {
 /// Remembers that a replica is bad: corrupt, too short or missing. The background rounds then rebuild it.
 pub(crate) fn found_bad(shared: &Shared, replica: &pb::ReplicaId) {
     let mut leader = shared.leader_state();
-    if leader.bad.by_chunk.len() < BAD_MAX || leader.bad.by_chunk.contains_key(&replica.chunk) {
+    if leader.bad.by_chunk.len() < crate::shrunk!(BAD_MAX)
+        || leader.bad.by_chunk.contains_key(&replica.chunk)
+    {
         tracing::warn!(
             chunk = replica.chunk,
             generation = replica.r#gen,

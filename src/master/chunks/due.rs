@@ -19,7 +19,7 @@ pub(crate) struct Due {
 
 impl Due {
     pub(crate) fn add(&mut self, chunk: u64) {
-        if self.chunks.len() < DUE_MAX {
+        if self.chunks.len() < crate::shrunk!(DUE_MAX) {
             self.chunks.insert(chunk);
         } else {
             self.is_all = false;
@@ -34,7 +34,7 @@ impl Due {
 
     /// The chunks for one round.
     pub(crate) fn some(&mut self) -> Vec<u64> {
-        self.next.next_ids(DUE_IN_ROUND, |ids| self.chunks.range(ids))
+        self.next.next_ids(crate::shrunk!(DUE_IN_ROUND), |ids| self.chunks.range(ids))
     }
 
     /// Whether chunks are due or may be unsettled. The caller must then audit, because from now on all other

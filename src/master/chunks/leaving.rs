@@ -17,7 +17,7 @@ impl Leaving {
     pub(crate) fn take(&mut self, server: ServerId, named: &[pb::ReplicaId], drains: bool) {
         self.0.remove(&server);
         if drains {
-            let named = named.iter().take(NAMED_MAX).map(|id| (id.chunk, id.key()));
+            let named = named.iter().take(crate::shrunk!(NAMED_MAX)).map(|id| (id.chunk, id.key()));
             self.0.insert(server, named.collect());
         }
     }

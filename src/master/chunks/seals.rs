@@ -124,7 +124,7 @@ pub(crate) fn send_seal(shared: &Arc<Shared>, chunk: &pb::Chunk) {
 fn send_seal_later(shared: &Shared, chunk: u64) {
     let mut leader = shared.leader_state();
     // A seal beyond the bound is sent when the full report of a server shows that it is missing there.
-    if leader.unsent_seals.chunks.len() < UNSENT_MAX {
+    if leader.unsent_seals.chunks.len() < crate::shrunk!(UNSENT_MAX) {
         crate::mark!("seal to be told again");
         leader.unsent_seals.chunks.insert(chunk);
     }

@@ -64,7 +64,7 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
         }
     }
     for (from, found) in elsewhere {
-        for some in found.chunks(REPLICAS_MAX) {
+        for some in found.chunks(crate::shrunk!(REPLICAS_MAX)) {
             let moved = lost_by(shared, ServerId(from), some).await;
             commit(shared, (from, page.server), moved.iter().map(|one| one.id).collect()).await?;
             for one in moved {
@@ -77,12 +77,12 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
         }
     }
     for (from, found) in heirs {
-        for some in found.chunks(REPLICAS_MAX) {
+        for some in found.chunks(crate::shrunk!(REPLICAS_MAX)) {
             inherit(shared, page.server, lost_by(shared, ServerId(from), some).await).await?;
         }
     }
     // The command skips the replicas that have just become part of their chunks.
-    for some in strays.chunks(REPLICAS_MAX).filter(|_| !is_restoring(shared)) {
+    for some in strays.chunks(crate::shrunk!(REPLICAS_MAX)).filter(|_| !is_restoring(shared)) {
         commit(shared, (0, page.server), some.to_vec()).await?;
     }
     Ok(())

@@ -174,7 +174,7 @@ fn compare(
     let (mut rows, mut unnamed, mut next, mut lacking) = (0, 0, None, Vec::new());
     for row in view.range::<ServerChunks>(&from, Some(&end)) {
         let ((_, id), _) = row?;
-        if rows == most || unnamed == ASKED_MAX {
+        if rows == most || unnamed == crate::shrunk!(ASKED_MAX) {
             (rows, next) = (most, Some(id));
             break;
         }

@@ -148,7 +148,7 @@ impl Region {
         if !is_uneven || !is_calm(shared, servers) {
             return Ok(());
         }
-        for _ in 0..SCAN_CHUNKS {
+        for _ in 0..crate::shrunk!(SCAN_CHUNKS) {
             let Some(&giver) = above.first() else { break };
             if !shared.leader_state().pace.is_open(limit) {
                 break;

@@ -72,7 +72,7 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
         let command = pb::EndSessionCmd { session: session.get(), expired: true };
         proposals.push(pb::proposal::Kind::EndSession(command));
     }
-    for row in view.range::<Deletable>(&ChunkId(0), None).take(ROWS_MAX) {
+    for row in view.range::<Deletable>(&ChunkId(0), None).take(crate::shrunk!(ROWS_MAX)) {
         let (chunk, _) = row.map_err(fatal)?;
         proposals.push(pb::proposal::Kind::DeleteChunk(pb::DeleteChunkCmd { chunk: chunk.get() }));
     }
@@ -81,7 +81,8 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
         let command = pb::RemoveServerCmd { server: row.id };
         proposals.push(pb::proposal::Kind::RemoveServer(command));
     }
-    let at_once = PROPOSALS_AT_ONCE.min(shared.limits.proposals_waiting_max / 4).max(1);
+    let at_once =
+        crate::shrunk!(PROPOSALS_AT_ONCE).min(shared.limits.proposals_waiting_max / 4).max(1);
     for group in proposals.chunks(at_once) {
         let proposed =
             group.iter().map(|kind| async { shared.propose(kind.clone()).await.map_err(refusal) });
@@ -137,7 +138,7 @@ fn inodes_to_purge(shared: &Shared) -> Result<Vec<InodeId>, TableError> {
     let mut found = Vec::new();
     for (looked, row) in view.range::<Orphans>(&from, None).enumerate() {
         let (inode, _) = row?;
-        if looked == ORPHANS_READ_MAX || found.len() == PURGES_MAX {
+        if looked == crate::shrunk!(ORPHANS_READ_MAX) || found.len() == crate::shrunk!(PURGES_MAX) {
             lingering.next.set(inode);
             break;
         }
@@ -151,7 +152,7 @@ fn inodes_to_purge(shared: &Shared) -> Result<Vec<InodeId>, TableError> {
         }
     }
     let time = lingering_time(shared);
-    while found.len() < PURGES_MAX
+    while found.len() < crate::shrunk!(PURGES_MAX)
         && let Some(inode) = lingering.take_expired(time)
     {
         found.push(inode);
@@ -187,7 +188,7 @@ fn ended_with_pins(shared: &Shared) -> Result<Vec<SessionId>, TableError> {
     let view = shared.raft.view();
     let mut next = shared.leader_state().garbage.pinning.take();
     let mut found = Vec::new();
-    for _ in 0..ROWS_MAX {
+    for _ in 0..crate::shrunk!(ROWS_MAX) {
         let pin = view.range::<SessionPins>(&(next, InodeId(0)), None).next().transpose()?;
         let lock = view.range::<SessionLocks>(&(next, InodeId(0)), None).next().transpose()?;
         let sessions = [pin, lock].into_iter().flatten().map(|((session, _), _)| session);
@@ -207,8 +208,8 @@ fn doomed(shared: &Shared, delay: &mut Delay) -> Result<Vec<pb::Chunk>, TableErr
     let view = shared.raft.view();
     let from = shared.leader_state().garbage.doomed.take();
     let mut found = Vec::new();
-    for row in view.range::<Doomed>(&from, None).take(DELAYED_READ_MAX) {
-        if found.len() == ROWS_MAX {
+    for row in view.range::<Doomed>(&from, None).take(crate::shrunk!(DELAYED_READ_MAX)) {
+        if found.len() == crate::shrunk!(ROWS_MAX) {
             break;
         }
         let ((server, id, generation), row) = row?;
@@ -235,8 +236,8 @@ fn deleting(shared: &Shared, delay: &mut Delay) -> Result<Vec<pb::Chunk>, TableE
     let from = shared.leader_state().garbage.deleting.take();
     let mut next = ChunkId(0);
     let mut chunks = Vec::new();
-    for row in view.range::<Deleting>(&from, None).take(DELAYED_READ_MAX) {
-        if chunks.len() == ROWS_MAX {
+    for row in view.range::<Deleting>(&from, None).take(crate::shrunk!(DELAYED_READ_MAX)) {
+        if chunks.len() == crate::shrunk!(ROWS_MAX) {
             break;
         }
         let (id, since) = row?;

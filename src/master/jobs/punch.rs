@@ -77,7 +77,7 @@ fn with_garbage(shared: &Shared, delay: &Delay) -> Result<Vec<(pb::Chunk, u64)>,
     let mut found = Vec::new();
     for (seen, row) in view.range::<Garbage>(&from, None).enumerate() {
         let (id, row) = row?;
-        if seen == SCAN_CHUNKS || found.len() == MAP_CHUNKS {
+        if seen == crate::shrunk!(SCAN_CHUNKS) || found.len() == crate::shrunk!(MAP_CHUNKS, 1) {
             shared.leader_state().punch.garbage.set(id);
             break;
         }
@@ -120,7 +120,7 @@ fn with_unfreed_holes(
     let mut found = Vec::new();
     for (seen, row) in view.range::<Punching>(&from, None).enumerate() {
         let (id, since) = row?;
-        if seen == SCAN_CHUNKS || found.len() == FREE_CHUNKS {
+        if seen == crate::shrunk!(SCAN_CHUNKS) || found.len() == crate::shrunk!(FREE_CHUNKS, 1) {
             shared.leader_state().punch.punching.set(id);
             break;
         }

@@ -61,7 +61,7 @@ impl RepairState {
     fn incomplete_for(&mut self, chunk: u64) -> Duration {
         let now = clock();
         let since = *self.incomplete.entry(chunk).or_insert(now);
-        if self.incomplete.len() > INCOMPLETE_MAX {
+        if self.incomplete.len() > crate::shrunk!(INCOMPLETE_MAX) {
             self.incomplete.pop_first();
         }
         now.since(since)
@@ -130,7 +130,7 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     }
     drop_unneeded(shared, &views, &policies).await?;
     // Seals come after the repairs, because a chunk can be claimed by one task only.
-    let unsent = shared.leader_state().unsent_seals.take_some(RESEND_CHUNKS);
+    let unsent = shared.leader_state().unsent_seals.take_some(crate::shrunk!(RESEND_CHUNKS, 1));
     send_seals(shared, &unsent.into_iter().map(ChunkId).collect::<Vec<_>>());
     Ok(())
 }
@@ -215,10 +215,11 @@ fn chunks_to_check(
 ) -> Result<BTreeSet<u64>, TableError> {
     let view = shared.raft.view();
     let mut leader = shared.leader_state();
-    let mut chunks: BTreeSet<u64> = leader.bad.some(SCAN_CHUNKS).into_iter().collect();
+    let mut chunks: BTreeSet<u64> =
+        leader.bad.some(crate::shrunk!(SCAN_CHUNKS)).into_iter().collect();
     chunks.extend(leader.leaving.chunks());
     let from = leader.repair.degraded.take();
-    for row in view.range::<Degraded>(&from, None).take(SCAN_CHUNKS) {
+    for row in view.range::<Degraded>(&from, None).take(crate::shrunk!(SCAN_CHUNKS)) {
         let (id, _) = row?;
         chunks.insert(id.get());
         leader.repair.degraded.set(ChunkId(id.get() + 1));
@@ -229,7 +230,7 @@ fn chunks_to_check(
         }
         let next = leader.repair.leaving.entry(*server).or_default();
         let (from, end) = ((*server, next.take()), (ServerId(server.get() + 1), ChunkId(0)));
-        for row in view.range::<ServerChunks>(&from, Some(&end)).take(SCAN_CHUNKS) {
+        for row in view.range::<ServerChunks>(&from, Some(&end)).take(crate::shrunk!(SCAN_CHUNKS)) {
             let ((_, id), _) = row?;
             chunks.insert(id.get());
             next.set(ChunkId(id.get() + 1));
@@ -364,10 +365,12 @@ async fn drop_unneeded(
     let any_is_silent = views.values().any(|server| server.counts() && !server.alive);
     let from = shared.leader_state().repair.pending.take();
     let mut chunks = BTreeSet::new();
-    for (at, row) in view.range::<PendingReplicas>(&from, None).take(SCAN_CHUNKS).enumerate() {
+    for (at, row) in
+        view.range::<PendingReplicas>(&from, None).take(crate::shrunk!(SCAN_CHUNKS)).enumerate()
+    {
         let ((id, generation), _) = row.map_err(fatal)?;
         chunks.insert(id);
-        if at + 1 == SCAN_CHUNKS {
+        if at + 1 == crate::shrunk!(SCAN_CHUNKS) {
             shared.leader_state().repair.pending.set((id, Generation(generation.get() + 1)));
         }
     }

@@ -15,13 +15,13 @@ pub(crate) async fn each_row<T: Table>(
     loop {
         let mut visited = 0;
         let mut next = None;
-        for row in view.range::<T>(&from, None).take(ROWS_AT_ONCE) {
+        for row in view.range::<T>(&from, None).take(crate::shrunk!(ROWS_AT_ONCE)) {
             let (key, row) = row?;
             next = Some(visit(key, row));
             visited += 1;
         }
         match next {
-            Some(next) if visited == ROWS_AT_ONCE => from = next,
+            Some(next) if visited == crate::shrunk!(ROWS_AT_ONCE) => from = next,
             _ => return Ok(()),
         }
         tokio::task::yield_now().await;

@@ -52,7 +52,7 @@ struct State {
 
 impl State {
     fn turn(&mut self, term: Term, now: Mono, cached_for: Duration) {
-        if self.term < term || self.latest.len() > DIRS_MAX {
+        if self.term < term || self.latest.len() > crate::shrunk!(DIRS_MAX) {
             let term = term.max(self.term);
             *self = State { term, complete_since: now, turned: now, ..State::default() };
             return;

@@ -56,7 +56,7 @@ impl Recalled {
     pub(super) fn want(&mut self, inode: InodeId, now: Mono) {
         if let Some(wanted) = self.inodes.get_mut(&inode) {
             wanted.asked = now;
-        } else if self.inodes.len() < RECALLED_MAX {
+        } else if self.inodes.len() < crate::shrunk!(RECALLED_MAX) {
             self.inodes.insert(inode, Wanted { since: now, asked: now });
             self.is_news = true;
         }
@@ -242,7 +242,7 @@ fn search(shared: &Shared) -> Result<(Vec<u64>, Option<Cleared>), TableError> {
     let (mut held, mut looked, mut next) = (Vec::new(), 0, None);
     for row in view.range::<Inodes>(&from, None) {
         let (inode, row) = row?;
-        if looked == RECALLED_MAX {
+        if looked == crate::shrunk!(RECALLED_MAX) {
             next = Some(inode);
             break;
         }

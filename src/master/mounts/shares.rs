@@ -232,7 +232,7 @@ impl Shares {
                 generation = ONCE;
             }
         }
-        if sharer.open.len() > OPEN_MAX {
+        if sharer.open.len() > crate::shrunk!(OPEN_MAX) {
             self.restart(session);
         }
         generation
@@ -299,7 +299,7 @@ impl Shares {
                 block.state &= !bit;
                 block.inside &= !(inside & bit);
                 (block.told, block.told_in) = (block.told | bit, sharer.last);
-                crowded.extend((sharer.open.len() > OPEN_MAX).then_some(*session));
+                crowded.extend((sharer.open.len() > crate::shrunk!(OPEN_MAX)).then_some(*session));
             }
             if is_cached || guard!(SECOND_CHANGE_DOES_NOT_WAIT, block.told & bit != 0) {
                 let awaited = self.awaited.entry(writer).or_default();
@@ -324,8 +324,9 @@ impl Shares {
         let notice = Notice { inode, closes: true, ..Notice::default() };
         let ask = |session: &SessionId| {
             let sharer = self.sharers.get_mut(session);
-            let sharer =
-                sharer.filter(|sharer| sharer.has_watched && sharer.open.len() < OPEN_MAX / 2)?;
+            let sharer = sharer.filter(|sharer| {
+                sharer.has_watched && sharer.open.len() < crate::shrunk!(OPEN_MAX) / 2
+            })?;
             sharer.queue(&notice, now);
             Some((*session, NoticeId { generation: sharer.generation, number: sharer.last }))
         };

@@ -143,7 +143,7 @@ impl Watches {
     fn unheard(&self, session: SessionId) -> Vec<u64> {
         let state = self.0.lock();
         let unheard = state.sessions.get(&session).map(|entry| &entry.unheard);
-        unheard.into_iter().flatten().take(GRANTS_IN_REPLY).copied().collect()
+        unheard.into_iter().flatten().take(crate::shrunk!(GRANTS_IN_REPLY)).copied().collect()
     }
 
     /// The session is over.
@@ -264,7 +264,7 @@ impl State {
         let Some(entry) = self.sessions.get_mut(&session) else { return };
         entry.unheard.insert(request);
         entry.waiting = None;
-        if entry.unheard.len() > UNHEARD_MAX {
+        if entry.unheard.len() > crate::shrunk!(UNHEARD_MAX) {
             self.sessions.remove(&session);
         }
     }

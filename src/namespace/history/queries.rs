@@ -179,7 +179,7 @@ fn list(
     let mut listing =
         pb::ReaddirResult { entries: Vec::new(), end: true, parent: inode, next_cookie };
     for one in all.into_iter().filter(|one| cookie(one) > page.cookie) {
-        if listing.entries.len() >= (page.limit as usize).clamp(1, ENTRIES_MAX) {
+        if listing.entries.len() >= (page.limit as usize).clamp(1, crate::shrunk!(ENTRIES_MAX)) {
             listing.end = false;
             break;
         }

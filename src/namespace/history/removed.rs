@@ -26,7 +26,9 @@ pub(super) fn row_of(now: &impl Read, id: InodeId) -> Result<Option<pb::InodeRow
     if attr.nlink == 0 {
         // Emptying the directory has changed its mtime.
         let from = u64::try_from(attr.ctime_ns).unwrap_or(0).saturating_sub(trash::MISTAKE_NS);
-        let mut rows = now.range::<Trash>(&(id, from), Some(&(id, u64::MAX))).take(ENTRIES_MAX);
+        let mut rows = now
+            .range::<Trash>(&(id, from), Some(&(id, u64::MAX)))
+            .take(crate::shrunk!(ENTRIES_MAX));
         let first = rows
             .find(|it| !it.as_ref().is_ok_and(|(_, it)| is_routine(it, row.removed_by)))
             .transpose()?;
@@ -117,7 +119,8 @@ fn list(
     removed_by: u32,
     judge: &mut Judge,
 ) -> Outcome<pb::ReaddirResult> {
-    let (dir, most) = (InodeId(page.inode), (page.limit as usize).clamp(1, ENTRIES_MAX));
+    let (dir, most) =
+        (InodeId(page.inode), (page.limit as usize).clamp(1, crate::shrunk!(ENTRIES_MAX)));
     let next_cookie = newest(grant, then, dir)?.unwrap_or(0).max(crate::posix::FIRST_COOKIE) + 1;
     let mut listing =
         pb::ReaddirResult { entries: Vec::new(), end: true, parent: page.inode, next_cookie };

@@ -54,7 +54,7 @@ pub fn is_limited(read: &impl Read, grant: &pb::Grant) -> Result<bool, TableErro
                     volume == 0 || around.contains(&volume) || grant.covers(read, volume)?,
                 )
             };
-            if nth == SEARCHED_MAX || (row.has_limit() && is_met()?) {
+            if nth == crate::shrunk!(SEARCHED_MAX) || (row.has_limit() && is_met()?) {
                 return Ok(true);
             }
         }

@@ -185,7 +185,7 @@ impl Search {
     pub fn step(&mut self, read: &impl Read) -> Result<Verdict, TableError> {
         self.rows_read = 0;
         while self.tallies.iter().filter(|tally| tally.is_met()).count() < self.count {
-            if self.rows_read >= STEP_ROWS {
+            if self.rows_read >= crate::shrunk!(STEP_ROWS) {
                 return Ok(Verdict::Unfinished);
             }
             self.rows_read += 1;
@@ -318,7 +318,7 @@ impl Search {
                 let touched = units.get_mut(units_of(chunk, off, row.len)).unwrap_or_default();
                 touched.iter_mut().for_each(|count| *count = count.saturating_add(more));
             }
-            if self.units.len() == CHUNKS_MAX {
+            if self.units.len() == crate::shrunk!(CHUNKS_MAX) {
                 self.units.pop_first();
             }
             self.units.insert(id, units);

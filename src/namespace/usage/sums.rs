@@ -169,14 +169,14 @@ impl State<'_> {
         let rows = self
             .db
             .range::<Unsummed>(&InodeId(0), None)
-            .take(SUMMED_MAX / 2)
+            .take(crate::shrunk!(SUMMED_MAX, 8) / 2)
             .collect::<Result<Vec<_>, _>>()?;
-        let is_cut = rows.len() == SUMMED_MAX / 2;
+        let is_cut = rows.len() == crate::shrunk!(SUMMED_MAX, 8) / 2;
         for (dir, more) in rows {
             self.db.delete::<Unsummed>(&dir)?;
             self.add_below(dir.get(), more);
         }
-        for _ in 0..SUMMED_MAX {
+        for _ in 0..crate::shrunk!(SUMMED_MAX, 8) {
             // A directory is mostly newer than its parent, which then is summed up only once.
             let Some((dir, more)) = self.ledger.unsummed.pop_last() else { return Ok(is_cut) };
             self.add_to::<Sums>(dir, more)?;

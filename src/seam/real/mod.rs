@@ -4,12 +4,14 @@ mod disk;
 mod file;
 mod fuse;
 mod host;
+mod paths;
 #[cfg(test)]
 mod watched;
 
 pub use disk::RealDisk;
 pub use fuse::raise_fuse_size;
 pub use host::{interfaces, is_own_user, tcp_peer_user};
+pub use paths::Linux;
 #[cfg(test)]
 pub use watched::WatchedDisk;
 

@@ -118,6 +118,8 @@ impl Model {
             return None;
         }
         let source = self.take_name(op.parent, &op.name);
+        let below = self.now.tree.paths(source).into_iter();
+        self.renamed_ns.extend(below.map(|(_, ino)| (ino, trace::now_ns())));
         if target.is_some() && op.flags == EXCHANGE {
             let target = self.take_name(op.new_parent, &op.new_name);
             self.add_name(op.parent, &op.name, target);

@@ -92,8 +92,8 @@ pub struct Model {
     operations: BTreeMap<u64, Vec<String>>,
     /// When each inode has last got or lost a name.
     renamed_ns: BTreeMap<u64, u64>,
-    /// Inodes of which a quota has refused a commit.
-    refused: BTreeSet<u64>,
+    /// Inodes of which the masters have refused a commit, with the error.
+    refused: BTreeSet<(u64, Errno)>,
 }
 
 /// The oracle. Clones share their model.
@@ -185,9 +185,9 @@ impl Model {
             .count()
     }
 
-    /// Whether a quota has ever refused a commit of this inode.
-    pub fn was_refused(&self, ino: u64) -> bool {
-        self.refused.contains(&ino)
+    /// Whether a commit of this inode has ever failed with this error.
+    pub fn was_refused(&self, ino: u64, errno: Errno) -> bool {
+        self.refused.contains(&(ino, errno))
     }
 
     /// Whether the inode has got or lost a name since this time.
@@ -203,9 +203,14 @@ impl Model {
 
     /// Fails the run, and lists the last operations on the inode.
     pub fn wrong(&self, ino: u64, what: &str) -> ! {
+        violation("O23", format!("{what}. {}", self.last_operations(ino)))
+    }
+
+    /// The last operations on the inode, for a report.
+    pub fn last_operations(&self, ino: u64) -> String {
         let all = self.operations.get(&ino).map_or(&[][..], Vec::as_slice);
         let last = all[all.len().saturating_sub(REPORTED_MAX)..].join("\n  ");
-        violation("O23", format!("{what}. The last operations on inode {ino}:\n  {last}"))
+        format!("The last operations on inode {ino}:\n  {last}")
     }
 
     /// Checks a read of a whole file that other mounts may change. Each byte must be that of a content which the file has
@@ -301,8 +306,7 @@ impl Model {
                         commit.inode,
                         &format!("a commit fails with {:?}", Errno::new(result.errno)),
                     );
-                    self.refused
-                        .extend((result.errno == Errno::EDQUOT.get()).then_some(commit.inode));
+                    self.refused.insert((commit.inode, Errno::new(result.errno)));
                 }
                 _ => {}
             }

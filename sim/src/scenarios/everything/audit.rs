@@ -88,7 +88,8 @@ impl Stage {
                     let has = view.get::<Chunks>(&id).expect("tables").unwrap_or_default().class;
                     let attr = view.get::<Inodes>(&inode).expect("tables").unwrap_or_default().attr;
                     if attr.is_some_and(|attr| attr.nlink > 0 && attr.class != has) {
-                        return Err(format!("{inode} has bytes in {id} of class {has}"));
+                        let last = self.truth.model().last_operations(inode.get());
+                        return Err(format!("{inode} has bytes in {id} of class {has}. {last}"));
                     }
                 }
                 Ok(())

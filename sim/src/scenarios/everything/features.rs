@@ -30,6 +30,10 @@ pub enum Feature {
     Regions,
     LocalCache,
     Backups,
+    /// These three commands need a kernel.
+    CloneCommand,
+    UndoCommand,
+    DiffCommand,
     /// Mounts below the model of Linux.
     Kernel,
     /// Mounts whose programs call the client directly.
@@ -52,6 +56,8 @@ impl Feature {
             Feature::Regions => 1,
             Feature::Exports | Feature::MovedDisks | Feature::Backups | Feature::Schedules => 2,
             Feature::Volumes | Feature::Rebalancing | Feature::Drains | Feature::Quotas => 3,
+            // These come with the features that they use.
+            Feature::CloneCommand | Feature::UndoCommand | Feature::DiffCommand => 6,
             _ => 4,
         }
     }

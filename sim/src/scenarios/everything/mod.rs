@@ -12,6 +12,7 @@
 
 mod administrator;
 mod audit;
+mod commands;
 mod features;
 mod mount;
 mod mutants;
@@ -93,8 +94,6 @@ pub struct Stage {
     truth: Truth,
     /// Whether the clocks are set ahead again and again.
     hurries: bool,
-    /// A tenant has yet to make a directory with very many names.
-    is_crowded: AtomicBool,
     /// By their machines, the homes that tenants live in, and their files that have dirty bytes.
     homes: Mutex<BTreeMap<String, String>>,
     logs: Mutex<BTreeMap<String, Log>>,
@@ -193,6 +192,9 @@ async fn begin(day: &Day, features: Features) -> (Arc<Stage>, log::Log) {
     if rng.chance(1, 2) {
         plan::choose_point("seam: work takes effect at its end", Ratio::one_in(2));
     }
+    if rng.chance(1, 2) {
+        plan::shrink_sizes();
+    }
     cluster.add(&world);
     world.frames.watch(PersistChunks::new(&world));
     cluster.form(&world).await;
@@ -207,7 +209,6 @@ async fn begin(day: &Day, features: Features) -> (Arc<Stage>, log::Log) {
         features,
         truth,
         hurries,
-        is_crowded: rng.chance(1, 16).into(),
         homes,
         logs,
         lockers,

@@ -56,7 +56,8 @@ impl Mount {
         path.strip_prefix(self.root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
-    fn within(&self, path: &str) -> String {
+    /// The path as the programs on this mount name it.
+    pub fn within(&self, path: &str) -> String {
         format!("/{}", path[self.root.len()..].trim_start_matches('/'))
     }
 
@@ -91,8 +92,9 @@ impl Mount {
         Ok(File { ino, by: Descriptor::Library(handle) })
     }
 
-    fn process(&self) -> &Process {
-        self.process.as_ref().expect("the mount that has opened the file")
+    /// Panics unless the mount has a kernel.
+    pub fn process(&self) -> &Process {
+        self.process.as_ref().expect("the mount has a kernel")
     }
 
     pub async fn close(&mut self, file: File) -> Result<(), Errno> {
@@ -257,15 +259,7 @@ impl Mount {
     pub async fn list(&mut self, path: &str) -> Result<Vec<String>, Errno> {
         let (within, mut names) = (self.within(path), Vec::new());
         if let Some(process) = &mut self.process {
-            let fd = process.opendir(&within).await?;
-            let read = async {
-                while let page @ [_, ..] = &process.readdir(fd, 100).await?[..] {
-                    names.extend(page.iter().map(|entry| entry.name.clone()));
-                }
-                Ok(())
-            };
-            let read: Result<(), Errno> = read.await;
-            process.closedir(fd).await.and(read)?;
+            names.extend(process.list(&within).await?.into_iter().map(|entry| entry.name));
         } else {
             let (dir, mut offset) = (self.client.open_dir(self.find(path).await?).await?, 0);
             while let page @ [.., last] = &self.client.list(&dir, offset, 7, true).await?[..] {

@@ -19,4 +19,32 @@ pub(super) const ALL: &[Planted] = planted! {
         "a snapshot is taken before the mounts have committed their changes";
     MOVE_HIDES_EXTENT_FROM_SNAPSHOTS in [everything 12]:
         "a moved extent counts as written after all snapshots";
+    CLONE_KEEPS_BYTES_UNDER_HOLE in [everything 20]:
+        "a clone leaves the target's old bytes where its source has a hole";
+    CLONE_MISSES_DIRTY_SOURCE in [everything 100]:
+        "a clone is made without the bytes that the mount has not committed to its source";
+    DIRTY_BYTES_COVER_CLONE in [everything 20]:
+        "bytes that were written before a clone or punch are committed after it";
+    CLONE_KEEPS_CACHED_EXTENTS in [everything 20]:
+        "a mount reads the target of its own clone by the old extents";
+    CLONE_SHARES_OTHER_CLASS in [everything 100]:
+        "a file gets bytes that are stored by another class than its own";
+    MOVE_CONVERTS_CLONES in [everything 100]:
+        "the conversion of a file takes along the files that share its bytes";
+    TRASHED_FILE_IS_PURGED in [everything 20]:
+        "a file is freed although the trash has its name";
+    TRASH_KEEPS_ONLY_LAST_NAME in [everything 20]:
+        "a name of a file that has other names does not go into the trash";
+    TRASH_LACKS_CLOSED_BYTES in [everything 20]:
+        "a mount drops the bytes of a file that is removed just after its close";
+    PAGE_OF_EXTENTS_IS_ATTEMPT in [everything 100]:
+        "a read fails if its range has more pages of extents than it has attempts";
+    MOVER_STARVES_LATER_CHUNKS in [everything 100]:
+        "the mover always notes the same chunks, although their bytes cannot move";
+    UNDO_KEEPS_NEWER_NAMES in [everything 100]:
+        "`undo --to --delete` leaves the names that the snapshot lacks";
+    UNDO_TAKES_OLDER_VERSION in [everything 100]:
+        "of several files that had one name, `undo` brings the first one back";
+    CLONE_SPLITS_HARD_LINKS in [everything 20]:
+        "`clone` makes a file of its own for each name of a file";
 };

@@ -26,7 +26,7 @@ impl Tenant {
             .collect()
     }
 
-    fn pick<T: Clone>(&mut self, all: &[T]) -> Option<T> {
+    pub fn pick<T: Clone>(&mut self, all: &[T]) -> Option<T> {
         (!all.is_empty()).then(|| self.rng.pick(all).clone())
     }
 
@@ -120,43 +120,6 @@ impl Tenant {
             }
             other => other.map(drop),
         }
-    }
-
-    /// Makes and removes more names in one directory than a page of a listing, a step of a purge or a release of leases has.
-    pub async fn crowd(&mut self) -> Step {
-        let paths = Vec::from_iter((0..1_100).map(|nth| format!("{}/d/{nth}", self.home.path)));
-        self.calls(
-            0,
-            format!("make, list and remove {} directories in {}/d", paths.len(), self.home.path),
-        );
-        // After an error the home has names that the tenant does not know.
-        let home = std::mem::take(&mut self.home.path);
-        // A mount that is far from the leader would need minutes.
-        let stage = self.stage.clone();
-        let goes_on = || !stage.stops.load(std::sync::atomic::Ordering::Relaxed);
-        for path in paths.iter().take_while(|_| goes_on()) {
-            self.mount.mkdir(path).await?;
-        }
-        let listed = self
-            .mount
-            .list(&format!("{home}/d"))
-            .await?
-            .iter()
-            .filter(|name| name.parse::<u32>().is_ok())
-            .count();
-        if listed != paths.len() && goes_on() {
-            return Err(Trouble::Wrong(0, format!("the listing has {listed} of them")));
-        }
-        for path in paths.iter().take_while(|_| goes_on()) {
-            self.mount.remove(path, true).await?;
-        }
-        if !goes_on() {
-            self.forget_home().await;
-            return Ok(());
-        }
-        self.home.path = home;
-        crate::stats::count("crowded directories");
-        Ok(())
     }
 
     /// Removes a home that its tenant has given up. Another tenant may do the same at once.

@@ -10,9 +10,9 @@ use crate::oracles::truth::{ACLS, Content, ROOT};
 use crate::rng::Rng;
 use crate::stats;
 use bytes::Bytes;
+use mooseng::errno::Errno;
 use mooseng::ids::InodeId;
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 
 /// More than one stripe of each layout in the runs.
 const FILE_BYTES_MAX: u64 = 220_000;
@@ -55,8 +55,9 @@ impl Tenant {
             84 if self.rng.chance(1, 2) => self.move_on().await,
             84 | 85 => self.close_and_compare().await,
             86 => self.sweep().await,
-            87 if self.stage.is_crowded.swap(false, Ordering::Relaxed) => self.crowd().await,
             87 if self.rng.chance(1, 4) => self.shred().await,
+            88..92 if self.mount.has_kernel() => self.command().await,
+            92 | 93 if has(Feature::Trash) => self.write_briefly().await,
             _ => self.write().await,
         }
     }
@@ -145,6 +146,19 @@ impl Tenant {
         Ok(())
     }
 
+    /// Writes, closes and removes a file without a pause. The trash must have its bytes.
+    async fn write_briefly(&mut self) -> Step {
+        let path = format!("{}/brief", self.home.path);
+        let (at, file) = self.open(path.clone()).await?;
+        let range = self.draw_range(0);
+        self.write_at((at, file), range).await?;
+        self.close(at).await?;
+        self.calls(file.ino, format!("unlink {path}"));
+        self.mount.remove(&path, false).await?;
+        self.home.names.remove(&path);
+        Ok(())
+    }
+
     fn log_path(&self) -> String {
         format!("{}/log", self.home.path)
     }
@@ -163,13 +177,12 @@ impl Tenant {
     async fn read(&mut self) -> Step {
         let (at, file) = self.draw_file().await?;
         self.calls(file.ino, "read all".to_owned());
-        let cached = self.mount.client.stats().cache_read_bytes;
+        if self.rng.chance(1, 3) {
+            self.mount.client.drop_caches();
+        }
         let found = self.mount.read(file).await?;
         if let Some(why) = self.home.files[at].content.difference(&found) {
             return Err(Trouble::Wrong(file.ino, format!("it gives {why}")));
-        }
-        if self.mount.client.stats().cache_read_bytes > cached {
-            Feature::LocalCache.took_effect();
         }
         stats::count("own files read");
         Ok(())
@@ -204,7 +217,12 @@ impl Tenant {
     async fn clone_own(&mut self) -> Step {
         let (at, source) = self.draw_file().await?;
         let content = self.home.files[at].content.clone();
-        self.clone_from(source, &content).await.map(drop)
+        self.clone_from(source, &content).await?;
+        // The mover must tell the two files apart.
+        if self.stage.features.has(Feature::Conversions) && self.rng.chance(1, 3) {
+            self.convert().await?;
+        }
+        Ok(())
     }
 
     /// Clones a range of an open file that has this content into an own file. Returns the place of that one.
@@ -369,7 +387,10 @@ impl Tenant {
         }
         for (at, own) in self.home.files.iter().enumerate().filter(|(_, own)| !own.is_void) {
             let node = now.tree.nodes.get(&own.ino).filter(|node| node.names > 0);
-            if node.is_some() || now.history.trash.values().any(|removed| removed.ino == own.ino) {
+            // The bytes of a removed file come too late if it has stopped lingering (rule X6).
+            let is_in_trash = now.history.trash.values().any(|removed| removed.ino == own.ino)
+                && !self.stage.truth.model().was_refused(own.ino, Errno::ESTALE);
+            if node.is_some() || is_in_trash {
                 self.is_committed(at)?;
             }
             if let Some(node) = node.filter(|node| node.xattrs != own.xattrs) {

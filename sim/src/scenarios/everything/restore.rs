@@ -11,13 +11,14 @@ use crate::oracles::Appliers;
 use crate::oracles::truth::{Moment, may_lack_room};
 use crate::scenarios::disks::moved_disks;
 use crate::world::Role;
-use mooseng::backup::{Backup, Writer};
+use mooseng::backup::{self, Backup};
 use mooseng::ids::ServerId;
 use mooseng::master::RestorePlan;
 use mooseng::namespace::tables::Servers;
 use mooseng::pb::{self, admin_answer::Answer, admin_call::Call};
-use mooseng::seam::OpenMode;
+use mooseng::seam::{Disk, OpenMode};
 use mooseng::tables::Read;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -26,43 +27,68 @@ use tokio::time::sleep;
 pub type Saved = (Arc<Backup>, Moment);
 
 impl Stage {
-    /// Tries to make a backup until one is whole.
+    /// Makes a few backups into a directory, as the timer does, and returns the last one.
+    ///
+    /// O5: whatever fails, the directory has the last whole backups after a power loss, and the files of others.
     pub async fn back_up(self: Arc<Stage>) -> Saved {
-        sleep(Duration::from_millis(
-            self.world.options.chaos_ms * self.world.rng("backup").range(3, 9) / 10,
-        ))
-        .await;
-        loop {
-            self.truth.model().keep();
-            let saved = self.try_backup().await;
-            self.truth.model().kept = None;
-            match saved {
-                Some(saved) => return saved,
-                None => sleep(Duration::from_millis(300)).await,
+        let (mut rng, machine) = (
+            self.world.rng("backup"),
+            SimDisk::new("backups", DISK_BYTES, self.world.options.seed),
+        );
+        let (disk, last, rounds) = (machine.handle(0), rng.range(1, 2) as usize, rng.range(1, 3));
+        let foreign = pb::BackupHead::default().file_name();
+        disk.open(&foreign, OpenMode::Create).and_then(|_| disk.sync_dir("")).expect("room");
+        let (mut right, mut saved) = (BTreeSet::from([foreign.clone()]), None);
+        for _ in 0..rounds {
+            sleep(Duration::from_millis(
+                self.world.options.chaos_ms * rng.range(3, 9) / 10 / rounds,
+            ))
+            .await;
+            let (head, moment) = loop {
+                self.truth.model().keep();
+                let made = self.try_backup(&disk).await;
+                self.truth.model().kept = None;
+                match made {
+                    Some(made) => break made,
+                    None => sleep(Duration::from_millis(300)).await,
+                }
+            };
+            machine.power_loss();
+            head.prune(&*disk, last).and_then(|()| Ok(disk.sync_dir("")?)).expect("the disk works");
+            let name = head.file_name();
+            right.insert(name.clone());
+            let older = Vec::from_iter(
+                right.range(..=name.clone()).rev().filter(|it| **it != foreign).skip(last).cloned(),
+            );
+            right.retain(|it| !older.contains(it));
+            let mut found = disk.list("").expect("the disk works");
+            found.retain(|it| !it.ends_with(".part"));
+            if !found.iter().eq(&right) {
+                violation(
+                    "O5",
+                    format!("the directory of backups has {found:?}, where {right:?} are right"),
+                );
             }
+            saved = Some((name, moment));
         }
+        let (name, moment) = saved.expect("at least one round");
+        let backup = Backup::open(disk.open(&name, OpenMode::Read).expect("it is listed"));
+        (Arc::new(backup.unwrap_or_else(|error| violation("O5", error.to_string()))), moment)
     }
 
-    async fn try_backup(&self) -> Option<Saved> {
-        let disk = SimDisk::new("backups", DISK_BYTES, 0).handle(0);
-        let (mut writer, mut request) =
-            (Writer::create(disk.clone(), "b").expect("room"), pb::BackupRequest::default());
-        let mut moment = None;
-        while request.backup == 0 || !request.after.is_empty() {
-            let Ok(Answer::Piece(piece)) = self.ask(Call::Backup(request)).await else {
-                return None;
+    async fn try_backup(&self, disk: &Arc<dyn Disk>) -> Option<(pb::BackupHead, Moment)> {
+        let ask = |request| async move {
+            let Answer::Piece(piece) = self.ask(Call::Backup(request)).await? else {
+                unreachable!()
             };
-            if let Some(head) = &piece.head {
-                let kept = self.truth.model().kept.take()?;
-                moment = Some(kept.range(..=head.index).next_back()?.1.clone());
-            }
-            writer.add(&piece).expect("whole rows");
-            request = pb::BackupRequest { backup: piece.backup, after: piece.last_key };
-        }
-        writer.finish("b").unwrap_or_else(|error| violation("O5", error.to_string()));
-        let backup = Backup::open(disk.open("b", OpenMode::Read).expect("it was written"))
-            .expect("a backup");
-        Some((Arc::new(backup), moment?))
+            Ok::<_, String>(piece)
+        };
+        let first = ask(Default::default()).await.ok()?;
+        let (head, kept) = (first.head.clone()?, self.truth.model().kept.take()?);
+        let moment = kept.range(..=head.index).next_back()?.1.clone();
+        let written = backup::write((disk.clone(), &head.file_name()), first, ask).await.ok()?;
+        written.unwrap_or_else(|error| violation("O5", error.to_string()));
+        Some((head, moment))
     }
 
     /// O23: the restored cluster has the files, snapshots, trash and quotas of the backup's moment.
@@ -137,14 +163,19 @@ impl Stage {
     /// Returns the paths that have lost bytes.
     async fn finish_restore(&self, lost: Vec<u64>) -> Vec<bytes::Bytes> {
         let mut why = String::new();
-        for _ in 0..60 {
+        let mut confirmed = false;
+        for seconds in 0..90 {
             sleep(Duration::from_secs(1)).await;
-            let lost = lost.clone();
-            match self
-                .ask(Call::FinishRestore(pb::FinishRestoreRequest { lost, confirmed: true }))
-                .await
-            {
-                Ok(Answer::Finished(reply)) => return reply.files.unwrap_or_default().unreadable,
+            let request = pb::FinishRestoreRequest { lost: lost.clone(), confirmed };
+            match self.ask(Call::FinishRestore(request)).await {
+                Ok(Answer::Finished(reply)) => {
+                    let unreadable = reply.files.unwrap_or_default().unreadable;
+                    if confirmed {
+                        return unreadable;
+                    }
+                    // The disks of the lost servers may not have been reported by their new ones yet.
+                    confirmed = unreadable.is_empty() || seconds >= 30;
+                }
                 other => why = format!("{other:?}"),
             }
         }

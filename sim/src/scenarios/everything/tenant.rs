@@ -136,6 +136,7 @@ impl Tenant {
             self.rng = self.stage.world.rng(&format!("{} step {number}", self.host));
             tokio::time::sleep(Duration::from_millis(*self.rng.pick(&[1, 10, 60, 150]))).await;
             let (is_last, began_ns) = (self.stage.stops.load(Ordering::Relaxed), trace::now_ns());
+            let cached = self.mount.client.stats().cache_read_bytes;
             let done = match is_last {
                 true => self.close_and_compare().await,
                 false if self.context.skips() => continue,
@@ -143,6 +144,9 @@ impl Tenant {
                 false => self.step().await,
             };
             self.context.did(began_ns, &self.call, &format!("{done:?}"));
+            if done.is_ok() && self.mount.client.stats().cache_read_bytes > cached {
+                Feature::LocalCache.took_effect();
+            }
             match done {
                 Ok(()) if is_last => break,
                 Ok(()) => stats::count(stats::OPERATIONS),
@@ -219,7 +223,7 @@ impl Tenant {
             Trouble::Wrong(ino, _) => {
                 let is_unconfirmed =
                     self.home.files.iter().any(|own| own.ino == *ino && own.is_unconfirmed);
-                is_unconfirmed && self.stage.truth.model().was_refused(*ino)
+                is_unconfirmed && self.stage.truth.model().was_refused(*ino, Errno::EDQUOT)
             }
         };
         if is_refused {

@@ -12,7 +12,7 @@ use mooseng::posix::{HISTORY_DIR, trash};
 /// The extended attribute that tenants set.
 pub const XATTR: &str = "user.note";
 /// A mount may see names and bytes that are so old. O20 checks when it may not.
-const STALE_NS: u64 = 3_000_000_000;
+pub const STALE_NS: u64 = 3_000_000_000;
 
 /// Why a step has not ended as it does on a calm day.
 #[derive(Debug)]
@@ -159,6 +159,7 @@ impl Visitor<'_> {
                 || removed.had_others
                 || removed.removed_ns > since_ns
                 || dir_names() != had_name
+                || truth.model().is_renamed(removed.dir, since_ns)
         };
         let names = self.mount.list(listed).await.map_err(Trouble::Failed);
         let Some(names) = unless_gone(names, may_be_gone)? else { return Ok(None) };

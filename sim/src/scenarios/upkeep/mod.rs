@@ -1,6 +1,5 @@
 //! A cluster grows large and old: repair at scale, backups, and bytes that move.
 
-mod cloned;
 mod compacted;
 mod converted;
 mod delayed_freeing;
@@ -34,7 +33,6 @@ pub(super) static SUBJECT: Subject = Subject {
         compacted::SCENARIO,
         converted::SCENARIO,
         mover_chaos::SCENARIO,
-        cloned::SCENARIO,
         trashed::SCENARIO,
         history_gives_way::SCENARIO,
         quotas::SCENARIO,

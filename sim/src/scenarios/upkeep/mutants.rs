@@ -37,24 +37,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a read asks for the extents anew once for each chunk that has gone";
     AGED_BYTES_GO_BACK in [converted 2]:
         "bytes that were converted for their age count as young, and are converted back";
-    CLONE_KEEPS_BYTES_UNDER_HOLE in [cloned 4]:
-        "a clone leaves the target's old bytes where its source has a hole";
-    CLONE_MISSES_DIRTY_SOURCE in [cloned 4]:
-        "a clone is made without the bytes that the mount has not committed to its source";
-    DIRTY_BYTES_COVER_CLONE in [cloned 4]:
-        "bytes that were written before a clone or punch are committed after it";
-    CLONE_KEEPS_CACHED_EXTENTS in [cloned 4]:
-        "a mount reads the target of its own clone by the old extents";
-    CLONE_SHARES_OTHER_CLASS in [cloned 20]:
-        "a file gets bytes that are stored by another class than its own";
-    MOVE_CONVERTS_CLONES in [cloned 20]:
-        "the conversion of a file takes along the files that share its bytes";
-    TRASHED_FILE_IS_PURGED in [trashed 1]:
-        "a file is freed although the trash has its name";
-    TRASH_KEEPS_ONLY_LAST_NAME in [trashed 2]:
-        "a name of a file that has other names does not go into the trash";
-    TRASH_LACKS_CLOSED_BYTES in [trashed 4]:
-        "a mount drops the bytes of a file that is removed just after its close";
     TRASH_FORGETS_CLOSED_PARENT in [trashed 1]:
         "a name in the trash does not record the closed directories above its own";
     HISTORY_IGNORES_WRITERS in [servers_full_then_freed 4]:

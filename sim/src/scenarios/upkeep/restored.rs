@@ -20,7 +20,7 @@ use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
 use crate::world::Role;
 use crate::world::newcomers::Identified;
 use crate::{stats, trace};
-use mooseng::backup::{Backup, Writer};
+use mooseng::backup::{self, Backup};
 use mooseng::errno::Errno;
 use mooseng::ids::{ROOT, ServerId};
 use mooseng::master::{RestoreError, RestorePlan};
@@ -148,24 +148,24 @@ async fn appends_twice(machine: Machine, model: Model) -> impl Sized {
 
 async fn back_up(day: &Day, model: &Model) -> Saved {
     let disk: Arc<dyn Disk> = SimDisk::new("backups", DISK_BYTES, 0).handle(0);
-    'attempt: loop {
-        let (mut writer, mut request) =
-            (Writer::create(disk.clone(), "b").expect("room"), pb::BackupRequest::default());
-        let mut paused = Some(model.lock().await);
-        let files = paused.as_deref().cloned().unwrap_or_default();
-        while request.backup == 0 || !request.after.is_empty() {
-            let Ok(Answer::Piece(piece)) = day.cluster.ask(&day.world, Call::Backup(request)).await
-            else {
-                sleep(Duration::from_millis(200)).await;
-                continue 'attempt;
-            };
-            // The first piece fixes the moment, and the load goes on beside the others.
-            drop(paused.take());
-            writer.add(&piece).expect("whole rows");
-            request = pb::BackupRequest { backup: piece.backup, after: piece.last_key };
-            sleep(Duration::from_millis(20)).await;
-        }
-        writer.finish("b").unwrap_or_else(|error| violation("O5", error.to_string()));
+    let ask = |request| async move {
+        let Answer::Piece(piece) = day.cluster.ask(&day.world, Call::Backup(request)).await? else {
+            unreachable!()
+        };
+        sleep(Duration::from_millis(20)).await;
+        Ok::<_, String>(piece)
+    };
+    loop {
+        let paused = model.lock().await;
+        // The first piece fixes the moment, and the load goes on beside the others.
+        let (files, first) = (paused.clone(), ask(Default::default()).await);
+        drop(paused);
+        let Ok(written) = async { backup::write((disk.clone(), "b"), first?, ask).await }.await
+        else {
+            sleep(Duration::from_millis(200)).await;
+            continue;
+        };
+        written.unwrap_or_else(|error| violation("O5", error.to_string()));
         let backup = Backup::open(disk.open("b", OpenMode::Read).expect("it was written"))
             .expect("a backup");
         return Saved { backup: Arc::new(backup), files };

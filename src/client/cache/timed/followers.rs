@@ -44,7 +44,7 @@ impl Followers {
     /// Records that a follower has described the inode.
     pub fn add_unshared(&self, inode: InodeId) {
         let mut unshared = self.unshared.lock();
-        if unshared.len() < UNSHARED_MAX && unshared.insert(inode) {
+        if unshared.len() < crate::shrunk!(UNSHARED_MAX) && unshared.insert(inode) {
             self.added.notify_one();
         }
     }

@@ -48,8 +48,10 @@ pub(crate) struct Counting {
 fn is_small(shared: &Shared, view: &View) -> bool {
     let last = shared.leader_state().counting.last.as_ref().map(|last| last.chunks + last.deleting);
     match last {
-        Some(chunks) => chunks <= COUNTED_AT_ONCE as u64,
-        None => view.range::<Chunks>(&ChunkId(0), None).nth(COUNTED_AT_ONCE).is_none(),
+        Some(chunks) => chunks <= crate::shrunk!(COUNTED_AT_ONCE) as u64,
+        None => {
+            view.range::<Chunks>(&ChunkId(0), None).nth(crate::shrunk!(COUNTED_AT_ONCE)).is_none()
+        }
     }
 }
 

@@ -2,14 +2,14 @@
 
 use super::Report;
 use super::copy::{self, Job};
-use super::paths::{directory_of, is_inside, is_on_mount, present, short, stat};
-use crate::fail::Fail;
+use super::paths::{directory_of, is_on_mount, present, short, stat};
+use crate::seam::paths::system;
+use crate::trees::Fail;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Makes `target` a copy of `source`. After errors it leaves what it has made.
-pub(crate) fn tree(source: &Path, target: &Path) -> Result<Report, Fail> {
+pub fn tree(source: &Path, target: &Path) -> Result<Report, Fail> {
     vet(source, target)?;
     let (report, has_stopped) = copy::run(vec![(source.into(), target.into())], &Job::default());
     let error = if has_stopped { report.errors().next_back() } else { report.errors().next() };
@@ -33,14 +33,16 @@ fn vet(source: &Path, target: &Path) -> Result<(), Fail> {
     if present(target).is_ok_and(|it| it.is_some()) {
         return Err(Fail::new(format!("{to} exists; name a path that does not")));
     }
-    let device =
-        short(dir).and_then(|dir| dir.metadata()).map_err(|error| named(dir, error))?.dev();
-    if device != found.dev() || !is_on_mount(dir) {
+    let device = short(dir)
+        .and_then(|dir| system().stat_target(&dir))
+        .map_err(|error| named(dir, error))?
+        .dev;
+    if device != found.dev || !is_on_mount(dir) {
         return Err(Fail::new(format!(
             "{from} and {to} are not on one MooseNG mount; use `cp -a`"
         )));
     }
-    if is_inside(dir, &found).map_err(|error| named(dir, error))? {
+    if system().is_inside(dir, &found).map_err(|error| named(dir, error))? {
         return Err(Fail::new(format!("{to} lies inside {from}; name a path outside of it")));
     }
     Ok(())

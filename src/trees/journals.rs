@@ -2,10 +2,9 @@
 
 use super::files;
 use super::paths::{short, stat};
-use crate::fail::Fail;
+use crate::trees::Fail;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// SQLite keeps a part of the database `NAME` in `NAME` with these endings.
@@ -33,7 +32,7 @@ pub(super) fn sides_of(database: &OsStr) -> impl Iterator<Item = OsString> {
     let sides = SIDES
         .into_iter()
         .map(move |side| [database, side.as_ref()].into_iter().collect::<OsString>());
-    sides.filter(|name| name.len() <= mooseng::limits::NAME_BYTES_MAX)
+    sides.filter(|name| name.len() <= crate::limits::NAME_BYTES_MAX)
 }
 
 /// Whether the side file takes the last transaction back.
@@ -59,16 +58,14 @@ pub(super) fn locks_git(path: &Path) -> bool {
 
 /// Whether SQLite has written this side file. A user's own file may have such a name too.
 pub(super) fn is_of_sqlite(side: &Path) -> bool {
-    let mut first = [0; 3];
-    has_changes(side)
-        && short(side).and_then(|at| files::open(&at)?.read_exact_at(&mut first, 0)).is_ok()
-        && MAGIC.contains(&first)
+    let first = || files::open(&short(side)?)?.read(0, MAGIC[0].len());
+    has_changes(side) && first().is_ok_and(|first| MAGIC.iter().any(|magic| first == magic))
 }
 
 /// Whether SQLite would read changes from this side file.
 pub(super) fn has_changes(side: &Path) -> bool {
     !side.as_os_str().as_bytes().ends_with(INDEX.as_bytes())
-        && stat(side).is_ok_and(|it| it.is_file() && it.len() > 0)
+        && stat(side).is_ok_and(|it| it.is_file() && it.size > 0)
 }
 
 /// The failure for a side file that is newer than its database, if SQLite would read changes from it.

@@ -2,23 +2,32 @@
 
 use super::compare::is_equal;
 use super::copy::{self, Existing, Job};
-use super::paths::{self, Entered, dirs_on_mount, look, past_of, present, real, short};
+use super::paths::{self, dirs_on_mount, look, past_of, present, short};
 use super::{Report, What, files, journals};
-use crate::fail::Fail;
-use mooseng::posix::{SNAPSHOT_BEFORE, SNAPSHOTS_DIR, trash};
+use crate::posix::{SNAPSHOT_BEFORE, SNAPSHOTS_DIR, trash};
+use crate::seam::paths::{Entered, system};
+use crate::trees::Fail;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The snapshot that has this name, or else the last one before this time.
-pub(crate) fn snapshot_at(path: &Path, word: &str) -> Result<String, Fail> {
-    let path = real(path);
+/// What the user has typed to name a snapshot.
+#[derive(Clone, Copy)]
+pub struct Wanted<'a> {
+    /// The text.
+    pub word: &'a str,
+    /// The time that it stands for, if it is one; nanoseconds since 1970.
+    pub time_ns: Option<u64>,
+}
+
+/// The snapshot that has this name, or else the last one before this time. Fails if the path lies on no mount.
+pub fn snapshot_at(path: &Path, Wanted { word, time_ns }: Wanted) -> Result<String, Fail> {
+    let path = system().real(path);
     let dir = dirs_on_mount(&path)?[0];
     let listing = past_of(dir).ok().flatten().unwrap_or(dir.join(SNAPSHOTS_DIR));
     let named = look(&listing.join(word)).ok().flatten();
-    if word == trash::NAME && named.as_ref().is_some_and(|it| it.nlink() == 1) {
+    if word == trash::NAME && named.as_ref().is_some_and(|it| it.nlink == 1) {
         return Err(Fail::usage(
             "the trash is no snapshot: `mooseng undo` without --to takes names from it",
         ));
@@ -27,20 +36,18 @@ pub(crate) fn snapshot_at(path: &Path, word: &str) -> Result<String, Fail> {
     let is_named = || {
         dirs_on_mount(&path).is_ok_and(|dirs| dirs.iter().any(|dir| top_of(dir, word).is_some()))
     };
-    let Some(time_ns) = crate::units::moment_ns(word).filter(|_| !is_named()) else {
+    let Some(time_ns) = time_ns.filter(|_| !is_named()) else {
         return Ok(word.to_owned());
     };
-    let (attribute, mut name) = (format!("{SNAPSHOT_BEFORE}{time_ns}"), [0; 255]);
-    let found =
-        short(&listing).and_then(|at| Ok(rustix::fs::getxattr(&*at, attribute, &mut name)?));
-    let len = found.map_err(|_| {
+    let found = paths::xattr_of(&listing, &format!("{SNAPSHOT_BEFORE}{time_ns}"));
+    let name = found.map_err(|_| {
         Fail::new(format!(
             "{} has no snapshot {word}, and none up to that time: {}",
             path.display(),
             how_to_list(dir)
         ))
     })?;
-    Ok(String::from_utf8_lossy(&name[..len]).into_owned())
+    Ok(String::from_utf8_lossy(&name).into_owned())
 }
 
 fn how_to_list(dir: &Path) -> String {
@@ -90,7 +97,7 @@ fn then(path: &Path, snapshot: &str) -> Result<Entered, Fail> {
 
 /// How to go back to a snapshot.
 #[derive(Clone, Copy)]
-pub(crate) struct Asked {
+pub struct Asked {
     /// Newer names are removed.
     pub deletes: bool,
     /// Directories that were closed since are opened again.
@@ -99,8 +106,8 @@ pub(crate) struct Asked {
 }
 
 /// Gives the path the files that it had at the snapshot. A database comes back with its side files.
-pub(crate) fn undo(typed: &Path, snapshot: &str, asked: Asked) -> Result<Report, Fail> {
-    let path = real(typed);
+pub fn undo(typed: &Path, snapshot: &str, asked: Asked) -> Result<Report, Fail> {
+    let path = system().real(typed);
     dirs_on_mount(&path)?;
     paths::need_directory(&path)?;
     let past = then(&path, snapshot)?;
@@ -113,7 +120,7 @@ pub(crate) fn undo(typed: &Path, snapshot: &str, asked: Asked) -> Result<Report,
         let (was, is) = (source.with_file_name(&side), path.with_file_name(&side));
         match file(&was) {
             Some(_) => pairs.push((was, is)),
-            None => newer.extend(file(&is).map(|found| (is, found.dev()))),
+            None => newer.extend(file(&is).map(|found| (is, found.dev))),
         }
     }
     let existing = if asked.deletes { Existing::Deleted } else { Existing::Replaced };
@@ -132,9 +139,9 @@ pub(crate) fn undo(typed: &Path, snapshot: &str, asked: Asked) -> Result<Report,
 }
 
 /// How a name differs between two times.
-#[derive(Clone, Copy, serde::Serialize)]
+#[derive(Clone, Copy, Debug, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Change {
+pub enum Change {
     Added,
     Removed,
     Changed,
@@ -142,13 +149,13 @@ pub(crate) enum Change {
 
 /// Reports each name from `path` on that differs between a snapshot and a later one, or the present. A directory that was added
 /// or removed stands for all below it. Returns a failure for each name that cannot be compared.
-pub(crate) fn diff(
+pub fn diff(
     path: &Path,
-    from: &str,
-    to: Option<&str>,
+    from: Wanted,
+    to: Option<Wanted>,
     mut report: impl FnMut(Change, &Path),
 ) -> Result<Vec<Fail>, Fail> {
-    let now = real(path);
+    let now = system().real(path);
     let then = |word| then(&now, &snapshot_at(&now, word)?);
     let tops = [then(from)?, to.map_or(Ok(Entered::plain(now.clone())), then)?];
     let (mut left, mut failures) = (vec![(path.to_owned(), tops)], Vec::new());
@@ -178,7 +185,7 @@ fn compare(
     changed: impl FnOnce(Change),
 ) -> io::Result<BTreeSet<OsString>> {
     let change = match (look(old)?, if is_present { present(new)? } else { look(new)? }) {
-        (Some(was), Some(is)) if was.dev() == is.dev() => {
+        (Some(was), Some(is)) if was.dev == is.dev => {
             let (old, new) = (short(old)?, short(new)?);
             if !is_equal((&old, &was), (&new, &is))? {
                 changed(Change::Changed);

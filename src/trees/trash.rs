@@ -4,26 +4,26 @@ mod plan;
 mod sides;
 
 use super::attributes::is_more_open;
-use super::compare::{ctime_ns, is_equal, mtime_ns};
+use super::compare::is_equal;
 use super::copy::{self, Existing, Job, Pair, UNFINISHED};
 use super::paths::{self, directory_of, is_past, look, present, short, stat};
 use super::{Report, What, files, journals};
-use crate::fail::Fail;
-use mooseng::posix::trash;
+use crate::posix::trash;
+use crate::seam::paths::{Stat, system};
+use crate::trees::Fail;
 use plan::{Plan, Removed};
-use rustix::fs::{CWD, RenameFlags};
 use std::ffi::OsStr;
-use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Which removals to take back.
 #[derive(Clone, Copy)]
-pub(crate) struct Asked {
+pub struct Asked {
     /// Nanoseconds since 1970; without it, those since the last pause.
     pub since_ns: Option<u64>,
+    /// The present time.
+    pub now_ns: u64,
     /// Routine ones too.
     pub all: bool,
     pub is_dry: bool,
@@ -47,15 +47,15 @@ fn origin(entry: &Path) -> Option<PathBuf> {
 
 /// Whether the present file has taken the name by the rename that removed this version, and has not changed since. A rename
 /// gives both files one ctime. That of the version rises if a program goes on to use it.
-fn is_successor(present: &Metadata, (version, removed_ns): (&Metadata, u64)) -> bool {
-    let (is, was) = (ctime_ns(present), ctime_ns(version));
+fn is_successor(present: &Stat, (version, removed_ns): (&Stat, u64)) -> bool {
+    let (is, was) = (present.ctime_ns, version.ctime_ns);
     is == was || is <= was.min(removed_ns.cast_signed())
 }
 
 /// Plans the undo of a path, to this version or else to its last one.
 fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result<()> {
     let (is, name) = (present(path)?, path.file_name().unwrap_or_default());
-    let (is_dir, is_named) = (is.as_ref().is_some_and(Metadata::is_dir), named.is_some());
+    let (is_dir, is_named) = (is.as_ref().is_some_and(Stat::is_dir), named.is_some());
     let around =
         match named.as_ref().map_or_else(|| plan.removed_from(directory_of(path)), Removed::beside)
         {
@@ -87,12 +87,12 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
     }
     if !is_named && !is_successor(&is, (&was, last.time_ns)) {
         let (version, date) =
-            (last.shown().display().to_string(), crate::units::date(last.time_ns.cast_signed()));
+            (last.shown().display().to_string(), super::date(last.time_ns.cast_signed()));
         return Err(io::Error::other(format!(
             "it has changed since its last version went into the trash at {date}; to replace it anyway, undo {version}"
         )));
     }
-    plan.replaced.push(What::Replaced { present_ns: mtime_ns(&is), version_ns: mtime_ns(&was) });
+    plan.replaced.push(What::Replaced { present_ns: is.mtime_ns, version_ns: was.mtime_ns });
     if !was.is_symlink() && is_more_open((&version, &was), (&at, &is)).unwrap_or(false) {
         plan.replaced.push(What::Opened);
     }
@@ -102,8 +102,8 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
 
 /// Brings back a path that was removed or replaced, and the names below it that were removed with it. The path may be an entry
 /// of the trash. Also returns the path as the user should see it.
-pub(crate) fn undo(typed: &Path, asked: Asked) -> Result<(PathBuf, Report), Fail> {
-    let given = paths::real(typed);
+pub fn undo(typed: &Path, asked: Asked) -> Result<(PathBuf, Report), Fail> {
+    let given = system().real(typed);
     let origin = origin(&given);
     let (path, typed) = origin.as_ref().map_or((&given, typed), |path| (path, path));
     let failed = |error| Fail::new(format!("cannot undo {}: {error}", typed.display()));
@@ -170,20 +170,14 @@ fn restore(plan: &mut Plan, path: &Path, is_dry: bool, report: &mut Report) -> b
     names.sort_by_key(|(_, name)| *name);
     for (new, name) in names {
         let replaces = name == path && !plan.replaced.is_empty();
-        let flags = if replaces { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
+
         let database =
             name.file_name().and_then(journals::database_of).map(|it| name.with_file_name(it));
         let rename = || {
             if database.is_some_and(|database| report.errors().any(|(at, _)| at == database)) {
                 return Err(io::Error::other("its database has not come back"));
             }
-            Ok::<_, io::Error>(rustix::fs::renameat_with(
-                CWD,
-                &*short(new)?,
-                CWD,
-                &*short(name)?,
-                flags,
-            )?)
+            system().rename(&short(new)?, &short(name)?, replaces)
         };
         match rename() {
             // The copy has reported why it has left the name out.
@@ -191,7 +185,7 @@ fn restore(plan: &mut Plan, path: &Path, is_dry: bool, report: &mut Report) -> b
                 if error.kind() == ErrorKind::NotFound && report.errors().next().is_some() => {}
             Err(error) => {
                 report.failed(name, &error);
-                let removed = look(new).ok().flatten().map(|found| files::remove(new, found.dev()));
+                let removed = look(new).ok().flatten().map(|found| files::remove(new, found.dev));
                 removed.and_then(Result::err).inspect(|error| report.failed(new, error));
             }
             Ok(()) => {}

@@ -1,22 +1,47 @@
 //! `clone`, `undo` and `diff`. They work through a mount, with the caller's rights.
 
 mod attributes;
-pub(crate) mod clone;
+pub mod clone;
 mod compare;
 mod copy;
 mod files;
 mod journals;
 mod paths;
-pub(crate) mod snapshots;
-pub(crate) mod trash;
+pub mod snapshots;
+pub mod trash;
 
-use crate::fail::Fail;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
+/// Why a command fails, as one line with the remedy.
+#[derive(Debug)]
+pub struct Fail {
+    /// The line.
+    pub line: String,
+    /// The command line is wrong.
+    pub is_usage: bool,
+}
+
+impl Fail {
+    fn new(line: String) -> Fail {
+        Fail { line, is_usage: false }
+    }
+
+    fn usage(line: &str) -> Fail {
+        Fail { line: line.to_owned(), is_usage: true }
+    }
+}
+
+/// A time in nanoseconds since 1970 as [`moment_ns`] reads it, to the second.
+pub fn date(ns: i64) -> String {
+    let at = time::UtcDateTime::from_unix_timestamp_nanos(ns.into())
+        .unwrap_or(time::UtcDateTime::UNIX_EPOCH);
+    format!("{} {:02}:{:02}:{:02} UTC", at.date(), at.hour(), at.minute(), at.second())
+}
+
 /// What a clone or an undo has done, or would do.
 #[derive(Default, Serialize)]
-pub(crate) struct Report {
+pub struct Report {
     /// Names that were made: of files, directories and all other kinds.
     pub names: u64,
     /// Bytes of their files without holes. A file with several names counts once.
@@ -31,7 +56,7 @@ pub(crate) struct Report {
 
 /// What the user must know of one name.
 #[derive(Serialize)]
-pub(crate) struct Note {
+pub struct Note {
     #[serde(serialize_with = "lossy")]
     pub path: PathBuf,
     #[serde(flatten)]
@@ -41,7 +66,7 @@ pub(crate) struct Note {
 /// Times are nanoseconds since 1970.
 #[derive(Clone, Serialize)]
 #[serde(tag = "what", rename_all = "snake_case")]
-pub(crate) enum What {
+pub enum What {
     /// The name comes back from the trash.
     Back { removed_ns: u64 },
     /// The name comes back from a snapshot.

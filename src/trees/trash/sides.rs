@@ -1,13 +1,11 @@
 //! Tells by their times whether a side file of SQLite belongs to a database in the trash.
 
 use super::plan::Removed;
-use crate::api::trees::compare::{ctime_ns, mtime_ns};
-use crate::api::trees::journals;
-use crate::api::trees::paths::stat;
-use std::fs::Metadata;
+use crate::seam::paths::Stat;
+use crate::trees::journals;
+use crate::trees::paths::stat;
 use std::io;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
 /// When a file has existed, by the clocks of the mounts; nanoseconds since 1970.
 #[derive(Clone, Copy)]
@@ -19,17 +17,15 @@ struct Life {
 
 impl Life {
     /// Before Linux 6.6 the mtime stands for the time of birth.
-    fn of_present(found: &Metadata) -> Life {
-        let born = found.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        let written_ns = mtime_ns(found);
-        let born_ns = born.map_or(written_ns, |since| since.as_nanos() as i64);
-        Life { born_ns, written_ns, gone_ns: i64::MAX }
+    fn of_present(found: &Stat) -> Life {
+        let written_ns = found.mtime_ns;
+        Life { born_ns: found.born_ns.unwrap_or(written_ns), written_ns, gone_ns: i64::MAX }
     }
 
     /// The ctime tells when the program removed the file, and the entry only when the masters did. A later use raises the ctime.
     fn of(removed: &Removed) -> io::Result<Life> {
         let found = stat(&removed.entry)?;
-        let gone_ns = ctime_ns(&found).min(removed.time_ns.cast_signed());
+        let gone_ns = found.ctime_ns.min(removed.time_ns.cast_signed());
         Ok(Life { gone_ns, ..Life::of_present(&found) })
     }
 
@@ -54,7 +50,7 @@ pub(super) struct Database<'a> {
     /// The last removal of its name, which knows the earlier ones.
     pub last: Option<&'a Removed>,
     /// The file that it replaces.
-    pub present: Option<&'a Metadata>,
+    pub present: Option<&'a Stat>,
 }
 
 impl Database<'_> {
@@ -97,8 +93,8 @@ impl Database<'_> {
     }
 
     /// Whether a side file that exists has stayed as it was when the database was removed.
-    pub fn has_left(&self, side: &Metadata) -> bool {
+    pub fn has_left(&self, side: &Stat) -> bool {
         self.present.is_none()
-            && Life::of(self.removed).is_ok_and(|database| ctime_ns(side) <= database.gone_ns)
+            && Life::of(self.removed).is_ok_and(|database| side.ctime_ns <= database.gone_ns)
     }
 }

@@ -1,14 +1,13 @@
 //! Copies trees. It follows no link, leaves the directories of other mounts empty, and goes on after an error that concerns one name.
 
-use super::attributes::{self, Found, chmod, is_more_open, open_to_owner};
-use super::compare::{Version, is_equal, is_unchanged, mtime_ns, version};
-use super::paths::{self, DESCRIPTORS, Entered, directory_of, present, short, stat};
+use super::attributes::{self, Found, is_more_open, open_to_owner};
+use super::compare::{Version, is_equal, is_unchanged, version};
+use super::paths::{self, directory_of, present, short, stat};
 use super::{Report, What, files, journals};
+use crate::seam::paths::{Entered, Stat, system};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// A file with more bytes that may have changed is cloned again, which is quicker than reading it twice.
@@ -54,10 +53,10 @@ pub(super) struct Job {
 struct Dir {
     source: Entered,
     target: PathBuf,
-    found: Metadata,
+    found: Stat,
     entries: Entries,
     /// The target's attributes, if it was there before.
-    old: Option<Metadata>,
+    old: Option<Stat>,
     /// Whether the source is open to more users than that.
     is_closed: bool,
 }
@@ -93,7 +92,7 @@ struct Copier<'a> {
 /// Copies each source to its target. Also returns whether the report's last error has stopped the work.
 pub(super) fn run(pairs: Vec<Pair>, job: &Job) -> (Report, bool) {
     let Some((source, target)) = pairs.first().cloned() else { return Default::default() };
-    let mut copier = Copier::new(job, stat(&source).map_or(0, |found| found.dev()));
+    let mut copier = Copier::new(job, stat(&source).map_or(0, |found| found.dev));
     copier.add(pairs, false);
     while let Some(step) = copier.steps.pop().filter(|_| !copier.has_stopped) {
         match step {
@@ -117,8 +116,8 @@ pub(super) fn run(pairs: Vec<Pair>, job: &Job) -> (Report, bool) {
 }
 
 /// The bytes of a file without its holes, to a block.
-fn allocated(found: &Metadata) -> u64 {
-    if found.is_file() { found.size().min(found.blocks() * 512) } else { 0 }
+fn allocated(found: &Stat) -> u64 {
+    if found.is_file() { found.size.min(found.blocks * 512) } else { 0 }
 }
 
 impl<'a> Copier<'a> {
@@ -157,20 +156,8 @@ impl<'a> Copier<'a> {
             part.iter().for_each(|pair| copier.attempt(&pair.1, |it| it.one(pair, is_new, false)));
             copier
         };
-        let parts = pairs.chunks(pairs.len().div_ceil((*DESCRIPTORS / 16).clamp(1, THREADS)));
-        let mut done: Vec<Copier> = std::thread::scope(|scope| {
-            let start =
-                |part| (std::thread::Builder::new().spawn_scoped(scope, move || work(part)), part);
-            let threads: Vec<_> = parts.map(start).collect();
-            let ended = threads.into_iter().map(|(thread, part)| match thread {
-                Ok(thread) => {
-                    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-                }
-                // The user may start no more threads.
-                Err(_) => work(part),
-            });
-            ended.collect()
-        });
+        let parts = pairs.chunks(pairs.len().div_ceil(system().threads().clamp(1, THREADS)));
+        let mut done = crate::seam::concurrently(THREADS, parts.collect(), work);
         done.sort_by_key(|part| part.has_stopped);
         self.steps.extend(done.iter_mut().rev().flat_map(|part| part.steps.drain(..).rev()));
         for part in done {
@@ -182,14 +169,14 @@ impl<'a> Copier<'a> {
     /// Copies one name. Directories and hard links wait until no other thread works: until this one `is_alone`.
     fn one(&mut self, pair: &Pair, is_new: bool, is_alone: bool) -> io::Result<()> {
         let source = short(&pair.0)?;
-        let found = source.symlink_metadata()?;
+        let found = system().stat(&source)?;
         let is_first = self.job.existing == Existing::Refused || is_new;
         let mut old = if is_first { None } else { present(&pair.1)? };
-        if !is_alone && (found.is_dir() || found.nlink() > 1) {
+        if !is_alone && (found.is_dir() || found.nlink > 1) {
             self.steps.push(Step::Name { pair: pair.clone(), is_new });
             return Ok(());
         }
-        if old.as_ref().is_some_and(|old| old.dev() != self.device) {
+        if old.as_ref().is_some_and(|old| old.dev != self.device) {
             self.report.note(&pair.1, What::Mount);
             return Ok(());
         }
@@ -212,7 +199,7 @@ impl<'a> Copier<'a> {
             Some(old) if self.keeps((&source, &found), (&short(&pair.1)?, &old)) => {}
             Some(old) => self.replace((&source, &found), (&pair.1, &old))?,
         }
-        if found.nlink() > 1 {
+        if crate::guard!(CLONE_SPLITS_HARD_LINKS, found.nlink > 1) {
             self.linked.entry(version(&found)).or_insert_with(|| pair.1.clone());
         }
         Ok(())
@@ -226,12 +213,12 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    fn entries(&mut self, (source, target): &Pair, found: &Metadata) -> io::Result<Entries> {
+    fn entries(&mut self, (source, target): &Pair, found: &Stat) -> io::Result<Entries> {
         match &self.job.chosen {
             Some(chosen) => {
                 Ok(source.file_name().and_then(|it| chosen.get(it)).cloned().unwrap_or_default())
             }
-            None if found.dev() != self.device => {
+            None if found.dev != self.device => {
                 self.report.note(target, What::Mount);
                 Ok(Entries::new())
             }
@@ -242,7 +229,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Makes or opens the copy of a directory, and plans the rest of it.
-    fn enter(&mut self, pair: &Pair, (at, found): Found, old: Option<Metadata>) -> io::Result<()> {
+    fn enter(&mut self, pair: &Pair, (at, found): Found, old: Option<Stat>) -> io::Result<()> {
         let (source, target) = (Entered::plain(pair.0.clone()).descend(), pair.1.clone());
         let entries = match self.entries(pair, found) {
             // As with `cp -a`, the copy of a closed directory is empty.
@@ -260,10 +247,10 @@ impl<'a> Copier<'a> {
         if !self.job.is_dry {
             let to = short(&target)?;
             if old.is_none() {
-                fs::DirBuilder::new().mode(0o700).create(&*to)?;
+                system().mkdir(&to)?;
             }
             // Even a new directory may be closed to its owner, by the umask or a default ACL.
-            open_to_owner((&to, &to.symlink_metadata()?), 0o700)?;
+            open_to_owner((&to, &system().stat(&to)?), 0o700)?;
         }
         self.report.names += u64::from(old.is_none());
         let pairs = entries
@@ -296,8 +283,8 @@ impl<'a> Copier<'a> {
         let is = stat(&dir.target)?;
         let set = match dir.is_closed && !reopens {
             _ if self.job.is_dry || is_unchanged(&dir.found, &is) => Ok(()),
-            true if is.mode() == old.mode() => Ok(()),
-            true => chmod(&short(&dir.target)?, old.mode()),
+            true if is.mode == old.mode => Ok(()),
+            true => system().chmod(&short(&dir.target)?, old.mode),
             false => copy(),
         };
         // A user may get files back in a directory that belongs to another one.
@@ -320,7 +307,7 @@ impl<'a> Copier<'a> {
         let mut any_stay = false;
         for name in names.into_iter().filter(|name| !dir.entries.contains_key(name)) {
             let (path, mut stays) = (dir.target.join(&name), true);
-            if self.job.existing == Existing::Deleted {
+            if crate::guard!(UNDO_KEEPS_NEWER_NAMES, self.job.existing == Existing::Deleted) {
                 self.attempt(&path, |it| it.delete(&path).map(|()| stays = false));
             } else {
                 self.report.note(&path, What::Newer);
@@ -338,14 +325,14 @@ impl<'a> Copier<'a> {
     fn keeps(&mut self, source: Found, target: Found) -> bool {
         let (found, old) = (source.1, target.1);
         if let Some(first) = self.linked.get(&version(found)) {
-            return stat(first).is_ok_and(|first| first.ino() == old.ino())
-                && (!self.job.is_dry || self.kept.contains(&old.ino()));
+            return stat(first).is_ok_and(|first| first.ino == old.ino)
+                && (!self.job.is_dry || self.kept.contains(&old.ino));
         }
         let is_same = is_unchanged(found, old)
             || (allocated(found).max(allocated(old)) <= COMPARED_MAX
-                && old.nlink() <= found.nlink()
+                && old.nlink <= found.nlink
                 && is_equal(source, target).unwrap_or(false));
-        is_same && (old.nlink() == 1 || self.kept.insert(old.ino()))
+        is_same && (old.nlink == 1 || self.kept.insert(old.ino))
     }
 
     /// Makes anything but a directory.
@@ -353,7 +340,7 @@ impl<'a> Copier<'a> {
         let first = self.linked.get(&version(source.1));
         self.report.bytes += match (first, self.job.is_dry) {
             (Some(_), true) => 0,
-            (Some(first), false) => fs::hard_link(&*short(first)?, &*short(target)?).map(|()| 0)?,
+            (Some(first), false) => system().link(&short(first)?, &short(target)?).map(|()| 0)?,
             (None, true) if source.1.is_file() => {
                 files::open(source.0).map(|_| allocated(source.1))?
             }
@@ -369,20 +356,21 @@ impl<'a> Copier<'a> {
         let (found, before) = (source.1, (self.report.names, self.report.bytes));
         let opens =
             !found.is_symlink() && is_more_open(source, (&short(target)?, old)).unwrap_or(false);
-        let new = target.with_file_name(format!("{UNFINISHED}-{}", found.ino() as u32));
+        let new = target.with_file_name(format!("{UNFINISHED}-{}", found.ino as u32));
         let replaced = if self.job.is_dry {
             self.make(source, target)
         } else {
             files::remove(&new, self.device)?;
-            let renamed =
-                self.make(source, &new).and_then(|()| fs::rename(&*short(&new)?, &*short(target)?));
+            let renamed = self
+                .make(source, &new)
+                .and_then(|()| system().rename(&short(&new)?, &short(target)?, true));
             // A rename between two names of one inode leaves both.
             renamed.and(files::remove(&new, self.device))
         };
         if let Err(error) = replaced {
             (self.report.names, self.report.bytes) = before;
             let at = short(target)?;
-            let fits = found.is_file() && old.is_file() && old.nlink() <= found.nlink();
+            let fits = found.is_file() && old.is_file() && old.nlink <= found.nlink;
             if error.kind() != ErrorKind::PermissionDenied
                 || self.job.is_dry
                 || !fits
@@ -393,10 +381,8 @@ impl<'a> Copier<'a> {
             self.report.bytes += files::overwrite(source, &at)?;
             self.report.names += 1;
         }
-        self.report.note(
-            target,
-            What::Replaced { present_ns: mtime_ns(old), version_ns: mtime_ns(found) },
-        );
+        self.report
+            .note(target, What::Replaced { present_ns: old.mtime_ns, version_ns: found.mtime_ns });
         if opens {
             self.report.note(target, What::Opened);
         }

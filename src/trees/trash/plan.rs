@@ -2,18 +2,16 @@
 
 use super::Asked;
 use super::sides::{Database, Fit};
-use crate::api::trees::attributes::{STICKY, is_more_open};
-use crate::api::trees::compare::mtime_ns;
-use crate::api::trees::copy::{Entries, UNFINISHED};
-use crate::api::trees::paths::{Entered, directory_of, look, past_of, present, short, stat};
-use crate::api::trees::{Report, What, journals};
-use mooseng::posix::trash;
+use crate::posix::trash;
+use crate::seam::paths::{Entered, Stat, system};
+use crate::trees::attributes::{STICKY, is_more_open};
+use crate::trees::copy::{Entries, UNFINISHED};
+use crate::trees::paths::{directory_of, look, past_of, present, short, stat};
+use crate::trees::{Report, What, journals};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -129,8 +127,7 @@ impl Removed {
 /// Reads a directory of the trash.
 fn list(dir: Listing) -> io::Result<Removals> {
     let (dir, mut all) = (Rc::new(dir), Removals::new());
-    for found in short(&dir.entered.path)?.read_dir()? {
-        let (text, is_dir) = found.and_then(|it| Ok((it.file_name(), it.file_type()?.is_dir())))?;
+    for (text, is_dir) in system().list(&short(&dir.entered.path)?)? {
         if let Some(trash::Entry { time_ns, is_routine: is_fleeting, name }) =
             trash::Entry::parse(text.as_bytes())
             && !name.starts_with(UNFINISHED.as_bytes())
@@ -152,7 +149,7 @@ fn list(dir: Listing) -> io::Result<Removals> {
 
 fn keep_later(all: &mut Removals, name: OsString, mut later: Removed) {
     if let Some(mut earlier) = all.remove(&name) {
-        if later.time_ns < earlier.time_ns {
+        if !crate::guard!(UNDO_TAKES_OLDER_VERSION, later.time_ns >= earlier.time_ns) {
             std::mem::swap(&mut later, &mut earlier);
         }
         // A journal has a version for each transaction, so the longer list is not copied.
@@ -166,8 +163,8 @@ fn keep_later(all: &mut Removals, name: OsString, mut later: Removed) {
 }
 
 /// Tells a file from its other versions, but not from a copy that an undo has made.
-fn version(found: &Metadata) -> Option<(u64, i64)> {
-    (!found.is_dir()).then(|| (found.size(), mtime_ns(found)))
+fn version(found: &Stat) -> Option<(u64, i64)> {
+    (!found.is_dir()).then(|| (found.size, found.mtime_ns))
 }
 
 /// A removal that may be taken back.
@@ -215,7 +212,7 @@ impl Plan {
             has_found: false,
             report,
         };
-        plan.begins_at(mooseng::seam::wall_ns());
+        plan.begins_at(asked.now_ns);
         plan
     }
 
@@ -246,7 +243,7 @@ impl Plan {
     }
 
     /// Adds a name, and judges its side files in place of the candidates that they are so far. `is` is the file that it replaces.
-    fn add_with_sides(&mut self, candidate: Candidate, around: &Removals, is: Option<&Metadata>) {
+    fn add_with_sides(&mut self, candidate: Candidate, around: &Removals, is: Option<&Stat>) {
         let Candidate { removed, path, within, objection } = &candidate;
         let name = path.file_name().unwrap_or_default();
         let database = Database { removed, last: around.get(name), present: is };
@@ -312,7 +309,7 @@ impl Plan {
         path: &Path,
         removed: Removed,
         around: &Removals,
-        is: Option<&Metadata>,
+        is: Option<&Stat>,
     ) {
         let candidate = Candidate { removed, path: path.into(), within: None, objection: None };
         self.add_with_sides(candidate, around, is);
@@ -320,7 +317,7 @@ impl Plan {
 
     /// Adds the names that are missing in and below a directory that exists. `earlier` is a removed directory of its name.
     pub fn add_below(&mut self, top: &Path, earlier: Option<Removed>) -> io::Result<()> {
-        let (device, mut left) = (stat(top)?.dev(), vec![(top.to_owned(), earlier)]);
+        let (device, mut left) = (stat(top)?.dev, vec![(top.to_owned(), earlier)]);
         while let Some((dir, earlier)) = left.pop() {
             match self.add_in(&dir, earlier, device) {
                 Ok(below) => left.extend(below),
@@ -347,6 +344,10 @@ impl Plan {
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                     self.report.note(dir, What::Unseen)
                 }
+                // The earlier directory has left the trash meanwhile.
+                Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESTALE)) => {
+                    crate::mark!("undo meets a directory that has expired");
+                }
                 removed => {
                     removed?.into_iter().for_each(|(name, one)| keep_later(&mut all, name, one))
                 }
@@ -355,7 +356,8 @@ impl Plan {
         if let Some(earlier) = earlier.filter(|it| self.covers(it.time_ns)) {
             self.note_former(dir, &earlier);
             let (is, was) = (short(dir)?, short(&earlier.entry)?);
-            if is_more_open((&is, &stat(&is)?), (&was, &stat(&was)?)).unwrap_or(false) {
+            let found = stat(&is)?;
+            if stat(&was).and_then(|it| is_more_open((&is, &found), (&was, &it))).unwrap_or(false) {
                 self.report.note(dir, What::Opened);
             }
         }
@@ -371,13 +373,13 @@ impl Plan {
     ) -> io::Result<Vec<(PathBuf, Option<Removed>)>> {
         let (all, mut below) = (self.removed_from_both(dir, earlier)?, Vec::new());
         // In a directory such as /tmp the copy of another user's file would keep that user from the name.
-        let (found, me) = (stat(dir)?, rustix::process::geteuid().as_raw());
-        let is_shared = found.mode() & STICKY != 0 && ![0, found.uid()].contains(&me);
+        let (found, me) = (stat(dir)?, system().user());
+        let is_shared = found.mode & STICKY != 0 && ![0, found.uid].contains(&me);
         // Side files come before their database.
         for (name, removed) in all.iter().rev() {
             let path = dir.join(name);
             let objection = match present(&path)? {
-                None if is_shared && !stat(&removed.entry).is_ok_and(|it| it.uid() == me) => {
+                None if is_shared && !stat(&removed.entry).is_ok_and(|it| it.uid == me) => {
                     Some(What::Foreign)
                 }
                 None => self.objection(removed, &path, &all),
@@ -398,12 +400,9 @@ impl Plan {
             self.add_with_sides(candidate, &all, None);
         }
         let at = short(dir)?;
-        for entry in at.read_dir()? {
-            let (entry, is_dir) =
-                entry.and_then(|it| it.file_type().map(|kind| (it, kind.is_dir())))?;
-            let name = entry.file_name();
+        for (name, is_dir) in system().list(&at)? {
             if is_dir
-                && entry.metadata().is_ok_and(|it| it.dev() == device)
+                && system().stat(&at.join(&name)).is_ok_and(|it| it.dev == device)
                 && !name.as_bytes().starts_with(UNFINISHED.as_bytes())
             {
                 below.push((dir.join(&name), all.get(&name).filter(|it| it.is_dir).cloned()));

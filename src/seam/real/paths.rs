@@ -1,0 +1,271 @@
+//! The system calls with paths, on Linux.
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the seam itself")]
+
+use crate::limits::XATTR_VALUE_BYTES_MAX;
+use crate::seam::paths::{Entered, OpenFile, Purpose, Stat, System};
+use rustix::buffer::spare_capacity;
+use rustix::fs::{
+    AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, SeekFrom, Timespec, Timestamps, XattrFlags,
+};
+use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::any::Any;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
+
+/// A longer path is walked once, not by each system call; bytes.
+const SHORT_MAX: usize = 512;
+/// Linux takes no longer path; bytes.
+const PATH_MAX: usize = 4095;
+const SECOND_NS: i64 = 1_000_000_000;
+
+/// How many descriptors the process may have, after it has asked for all that it can get.
+static DESCRIPTORS: LazyLock<usize> = LazyLock::new(|| {
+    let limit = getrlimit(Resource::Nofile);
+    let raised = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+    raised.map_or(limit.current, |()| limit.maximum).map_or(usize::MAX, |most| most as usize)
+});
+
+static HAS_PROC: LazyLock<bool> = LazyLock::new(|| Path::new("/proc/self/fd").is_dir());
+
+/// How many descriptors the paths from [`System::enter`] hold.
+static ENTERED: AtomicUsize = AtomicUsize::new(0);
+
+struct Held(OwnedFd);
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        ENTERED.fetch_sub(1, Relaxed);
+    }
+}
+
+fn open_dir(from: Option<&OwnedFd>, path: &[u8]) -> io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat(from.map_or(CWD, AsFd::as_fd), path, flags, Mode::empty())?)
+}
+
+fn through(dir: &OwnedFd) -> PathBuf {
+    format!("/proc/self/fd/{}/.", dir.as_raw_fd()).into()
+}
+
+fn stat(found: Metadata) -> Stat {
+    let ns = |seconds: i64, ns| {
+        let whole = i128::from(seconds) * i128::from(SECOND_NS) + i128::from(ns);
+        whole.clamp(i64::MIN.into(), i64::MAX.into()) as i64
+    };
+    let born = found.created().ok().and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
+    Stat {
+        dev: found.dev(),
+        ino: found.ino(),
+        mode: found.mode(),
+        nlink: found.nlink(),
+        uid: found.uid(),
+        gid: found.gid(),
+        rdev: found.rdev(),
+        size: found.size(),
+        blocks: found.blocks(),
+        atime_ns: ns(found.atime(), found.atime_nsec()),
+        mtime_ns: ns(found.mtime(), found.mtime_nsec()),
+        ctime_ns: ns(found.ctime(), found.ctime_nsec()),
+        born_ns: born.map(|since| since.as_nanos() as i64),
+    }
+}
+
+impl OpenFile for File {
+    fn stat(&self) -> io::Result<Stat> {
+        self.metadata().map(stat)
+    }
+
+    fn next_data(&self, at: u64) -> io::Result<Option<u64>> {
+        match rustix::fs::seek(self, SeekFrom::Data(at)) {
+            Err(Errno::NXIO) => Ok(None),
+            found => Ok(Some(found?)),
+        }
+    }
+
+    fn next_hole(&self, at: u64) -> io::Result<u64> {
+        Ok(rustix::fs::seek(self, SeekFrom::Hole(at))?)
+    }
+
+    fn read(&self, at: u64, len: usize) -> io::Result<Vec<u8>> {
+        let mut piece = vec![0; len];
+        self.read_exact_at(&mut piece, at).map(|()| piece)
+    }
+
+    fn copy_to(&self, target: &dyn OpenFile, at: u64, len: u64) -> io::Result<u64> {
+        let target: &File = (target as &dyn Any).downcast_ref().expect("a file of Linux");
+        let (from, to) = (Some(&mut { at }), Some(&mut { at }));
+        Ok(rustix::fs::copy_file_range(self, from, target, to, len as usize)? as u64)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        File::set_len(self, len)
+    }
+}
+
+/// The calls of this process.
+pub struct Linux;
+
+impl System for Linux {
+    fn user(&self) -> u32 {
+        rustix::process::geteuid().as_raw()
+    }
+
+    fn threads(&self) -> usize {
+        *DESCRIPTORS / 16
+    }
+
+    fn short(&self, path: &Path) -> io::Result<Entered> {
+        let (mut rest, mut dir) = (path.as_os_str().as_bytes(), None);
+        let is_long = rest.len() > SHORT_MAX && *HAS_PROC;
+        while is_long && let Some(slash) = rest.iter().take(PATH_MAX).rposition(|it| *it == b'/') {
+            dir = Some(open_dir(dir.as_ref(), &rest[..=slash])?);
+            rest = &rest[slash..];
+            rest = &rest[rest.iter().take_while(|byte| **byte == b'/').count()..];
+        }
+        let rest = OsStr::from_bytes(rest);
+        Ok(match dir {
+            Some(dir) => Entered { path: through(&dir).join(rest), held: Some(Arc::new(dir)) },
+            None => Entered::plain(rest.into()),
+        })
+    }
+
+    fn enter(&self, dir: &Path) -> Option<Entered> {
+        // The threads that copy need the remaining descriptors.
+        let has_room = *HAS_PROC && ENTERED.load(Relaxed) < *DESCRIPTORS / 8;
+        let dir = has_room.then(|| self.short(dir))?.ok()?;
+        let held = Held(open_dir(None, dir.as_os_str().as_bytes()).ok()?);
+        ENTERED.fetch_add(1, Relaxed);
+        Some(Entered { path: through(&held.0), held: Some(Arc::new(held)) })
+    }
+
+    fn real(&self, path: &Path) -> PathBuf {
+        // The user may have removed the shell's own directory.
+        let by_shell = || std::path::absolute(Path::new(&std::env::var_os("PWD")?).join(path)).ok();
+        let resolved = std::path::absolute(path).ok().or_else(by_shell).and_then(|whole| {
+            for dir in whole.ancestors() {
+                let found = if dir == whole { dir.symlink_metadata() } else { dir.metadata() };
+                match found.map_err(|error| error.kind()) {
+                    Ok(found) if found.is_dir() => {
+                        return Some(dir.canonicalize().ok()?.join(whole.strip_prefix(dir).ok()?));
+                    }
+                    Ok(_) | Err(ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
+                    Err(_) => break,
+                }
+            }
+            None
+        });
+        resolved.unwrap_or_else(|| Path::new(".").join(path)).components().collect()
+    }
+
+    fn is_inside(&self, dir: &Path, top: &Stat) -> io::Result<bool> {
+        let (mut at, mut before) = (open_dir(None, self.short(dir)?.as_os_str().as_bytes())?, None);
+        loop {
+            let found = rustix::fs::fstat(&at).map(|it| (it.st_dev, it.st_ino))?;
+            if found == (top.dev, top.ino) {
+                return Ok(true);
+            }
+            match open_dir(Some(&at), b"..") {
+                Ok(parent) if before != Some(found) => (at, before) = (parent, Some(found)),
+                _ => return Ok(false),
+            }
+        }
+    }
+
+    fn stat(&self, path: &Path) -> io::Result<Stat> {
+        path.symlink_metadata().map(stat)
+    }
+
+    fn stat_target(&self, path: &Path) -> io::Result<Stat> {
+        path.metadata().map(stat)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<(OsString, bool)>> {
+        let named = |entry: fs::DirEntry| Ok((entry.file_name(), entry.file_type()?.is_dir()));
+        dir.read_dir()?.map(|entry| named(entry?)).collect()
+    }
+
+    fn read_link(&self, path: &Path) -> io::Result<PathBuf> {
+        path.read_link()
+    }
+
+    fn open(&self, path: &Path, purpose: Purpose) -> io::Result<Box<dyn OpenFile>> {
+        let flags = match purpose {
+            Purpose::Read => OFlags::RDONLY,
+            Purpose::Create => OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL,
+            Purpose::Overwrite => OFlags::WRONLY | OFlags::TRUNC,
+        };
+        let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+        Ok(Box::new(File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?)))
+    }
+
+    fn mkdir(&self, path: &Path) -> io::Result<()> {
+        Ok(rustix::fs::mkdir(path, Mode::RWXU)?)
+    }
+
+    fn mknod(&self, path: &Path, like: &Stat) -> io::Result<()> {
+        let kind = FileType::from_raw_mode(like.mode);
+        Ok(rustix::fs::mknodat(CWD, path, kind, Mode::RUSR | Mode::WUSR, like.rdev)?)
+    }
+
+    fn symlink(&self, target: &Path, path: &Path) -> io::Result<()> {
+        std::os::unix::fs::symlink(target, path)
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::hard_link(from, to)
+    }
+
+    fn rename(&self, from: &Path, to: &Path, replaces: bool) -> io::Result<()> {
+        let flags = if replaces { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
+        Ok(rustix::fs::renameat_with(CWD, from, CWD, to, flags)?)
+    }
+
+    fn remove(&self, path: &Path, is_dir: bool) -> io::Result<()> {
+        if is_dir { fs::remove_dir(path) } else { fs::remove_file(path) }
+    }
+
+    fn chmod(&self, path: &Path, mode: u32) -> io::Result<()> {
+        Ok(rustix::fs::chmod(path, Mode::from_raw_mode(mode & 0o7777))?)
+    }
+
+    fn chown(&self, path: &Path, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
+        std::os::unix::fs::lchown(path, uid, gid)
+    }
+
+    fn set_times(&self, path: &Path, like: &Stat) -> io::Result<()> {
+        let [last_access, last_modification] = [like.atime_ns, like.mtime_ns].map(|ns| Timespec {
+            tv_sec: ns.div_euclid(SECOND_NS),
+            tv_nsec: ns.rem_euclid(SECOND_NS),
+        });
+        let times = Timestamps { last_access, last_modification };
+        Ok(rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    }
+
+    fn xattr_names(&self, path: &Path) -> io::Result<Vec<Vec<u8>>> {
+        // Linux bounds the list as it bounds a value.
+        let mut list = Vec::with_capacity(XATTR_VALUE_BYTES_MAX);
+        rustix::fs::llistxattr(path, spare_capacity(&mut list))?;
+        Ok(list.split(|byte| *byte == 0).filter(|name| !name.is_empty()).map(Vec::from).collect())
+    }
+
+    fn xattr(&self, path: &Path, name: &[u8]) -> io::Result<Vec<u8>> {
+        let mut value = Vec::with_capacity(XATTR_VALUE_BYTES_MAX);
+        rustix::fs::lgetxattr(path, name, spare_capacity(&mut value))?;
+        Ok(value)
+    }
+
+    fn set_xattr(&self, path: &Path, name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        Ok(match value {
+            Some(value) => rustix::fs::lsetxattr(path, name, value, XattrFlags::empty()),
+            None => rustix::fs::lremovexattr(path, name),
+        }?)
+    }
+}

@@ -1,0 +1,80 @@
+//! Makes, overwrites and removes single names. copy_file_range(2) lets files share their bytes.
+
+use super::attributes::{self, Found, open_to_owner};
+use super::copy::UNFINISHED;
+use super::paths::{names, present, short};
+use crate::seam::paths::{OpenFile, Purpose, system};
+use std::io;
+use std::path::Path;
+
+pub(super) fn open(path: &Path) -> io::Result<Box<dyn OpenFile>> {
+    system().open(path, Purpose::Read)
+}
+
+/// Makes a copy of anything but a directory. Returns its bytes without holes. After an error no part of it is left.
+pub(super) fn make((source, found): Found, target: &Path) -> io::Result<u64> {
+    let filled = if found.is_file() {
+        content(&*open(source)?, &*system().open(target, Purpose::Create)?)
+    } else if found.is_symlink() {
+        Ok(system().symlink(&system().read_link(source)?, target).map(|()| 0)?)
+    } else {
+        Ok(system().mknod(target, found).map(|()| 0)?)
+    };
+    let made = filled.and_then(|bytes| attributes::copy((source, found), target).map(|()| bytes));
+    made.inspect_err(|_| {
+        // Under its own name the trash would keep the part as the file's last version.
+        let part = target.with_file_name(format!("{UNFINISHED}-{}-part", found.ino));
+        let is_moved = system().rename(target, &part, true).is_ok();
+        drop(system().remove(if is_moved { &part } else { target }, false));
+    })
+}
+
+/// Gives a file the source's content in place, as `cp` does. It gets those attributes that the caller may set.
+pub(super) fn overwrite(source: Found, target: &Path) -> io::Result<u64> {
+    let bytes = content(&*open(source.0)?, &*system().open(target, Purpose::Overwrite)?)?;
+    match attributes::copy(source, target) {
+        Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
+        _ => Ok(bytes),
+    }
+}
+
+/// Gives an empty file the bytes and holes of another one. Returns the number of these bytes.
+fn content(from: &dyn OpenFile, to: &dyn OpenFile) -> io::Result<u64> {
+    let found = from.stat()?;
+    let (size, mut at, mut bytes) = (found.size, 0, 0);
+    // Each search is a request to the mount. A clone keeps holes anyway, and a copy fills only those below a block.
+    let is_dense = found.blocks * 512 >= size;
+    while at < size {
+        let Some(start) = (if is_dense { Some(at) } else { from.next_data(at)? }) else { break };
+        let end = if is_dense { size } else { from.next_hole(start)? };
+        match from.copy_to(to, start, end.saturating_sub(start).min(1 << 30))? {
+            0 => break,
+            done => (at, bytes) = (start + done, bytes + done),
+        }
+    }
+    if at < size {
+        to.set_len(size)?;
+    }
+    Ok(bytes)
+}
+
+/// Removes a name with all below it, but nothing of another mount.
+pub(super) fn remove(top: &Path, device: u64) -> io::Result<()> {
+    let mut left = vec![(top.to_owned(), false)];
+    while let Some((path, is_emptied)) = left.pop() {
+        let at = short(&path)?;
+        match present(&at)? {
+            Some(found) if found.dev != device => {
+                return Err(io::Error::other(format!("{} is a mount point", path.display())));
+            }
+            Some(found) if found.is_dir() && !is_emptied => {
+                open_to_owner((&at, &found), 0o700)?;
+                left.push((path.clone(), true));
+                left.extend(names(&at)?.into_iter().map(|name| (path.join(name), false)));
+            }
+            Some(found) => system().remove(&at, found.is_dir())?,
+            None => {}
+        }
+    }
+    Ok(())
+}
