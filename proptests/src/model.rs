@@ -557,6 +557,12 @@ impl ModelFs {
 
     // ---- xattrs ----
 
+    /// From rules 15 on, ctime rises even if `now` does not.
+    fn change_xattrs(&mut self, ino: Ino, change: impl FnOnce(&mut Node)) -> Outcome {
+        self.node_mut(ino)?.ctime += i64::from(self.rules >= 15);
+        self.change(ino, change)
+    }
+
     fn setxattr(&mut self, ino: Ino, name: &[u8], value: &[u8], flags: u32) -> Outcome {
         if flags > 2 {
             return Err(Errno::EINVAL);
@@ -576,7 +582,7 @@ impl ModelFs {
         if !exists && node.xattrs.len() >= XATTRS_MAX {
             return Err(Errno::ENOSPC);
         }
-        self.change(ino, |node| drop(node.xattrs.insert(name.to_vec(), value.to_vec())))?;
+        self.change_xattrs(ino, |node| drop(node.xattrs.insert(name.to_vec(), value.to_vec())))?;
         Ok(FsOut::Unit)
     }
 
@@ -591,7 +597,7 @@ impl ModelFs {
         if !self.node(ino)?.xattrs.contains_key(name) {
             return Err(Errno::ENODATA);
         }
-        self.change(ino, |node| drop(node.xattrs.remove(name)))?;
+        self.change_xattrs(ino, |node| drop(node.xattrs.remove(name)))?;
         Ok(FsOut::Unit)
     }
 }

@@ -43,5 +43,7 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_read_waits_for_the_report_of_a_moved_disk", "everything", 171, Mark("read waits for a chunk that its servers deny")),
     ("a_read_may_need_more_pages_of_extents_than_it_has_attempts", "everything", 19, Bug("PAGE_OF_EXTENTS_IS_ATTEMPT")),
     ("chunks_that_cannot_move_starve_no_others", "everything", 5, Bug("MOVER_STARVES_LATER_CHUNKS")),
+    ("diff_finds_an_attribute_that_was_set_while_the_clock_was_behind", "everything", 301, Bug("XATTR_KEEPS_CTIME")),
+    ("bytes_that_are_committed_late_are_converted_too", "everything", 304, Bug("LATE_BYTES_STAY_UNCONVERTED")),
     ("a_failed_write_during_a_refresh_cuts_no_record_off", "descriptors", 869_544_784, Mark("truncation meets a raise")),
 ];

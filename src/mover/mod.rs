@@ -194,7 +194,7 @@ impl Mover<'_> {
             }
             tokio::task::yield_now().await;
         }
-        // A mount may commit bytes in the old class a while after the request.
+        // Under the rules of 0.3.0 a mount's late commit in the old class does not renew the request.
         if began.since(self.asked.since) > self.link.limits().compact_after * 2 {
             self.converted = asked;
         }

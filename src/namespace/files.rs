@@ -199,6 +199,11 @@ impl State<'_> {
             }
             self.place(inode, piece)?;
         }
+        // The mover may have ended its search for this file's bytes while the mount still had these.
+        let is_late = inode.row.converts && chunks.values().any(|it| it.class != inode.attr.class);
+        if guard!(LATE_BYTES_STAY_UNCONVERTED, is_late && self.has(Feature::LateConversion)) {
+            self.counters.conversions += 1;
+        }
         for (id, chunk) in chunks {
             let id = ChunkId(id);
             if chunk.state() == ChunkState::Open {

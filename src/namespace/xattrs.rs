@@ -52,7 +52,7 @@ impl State<'_> {
         self.put_row::<Xattrs>(self.scope(&inode), &key, new)?;
         inode.row.xattrs += u32::from(old.is_none());
         inode.row.xattr_bytes = inode.row.xattr_bytes + added - freed;
-        self.at.touch(&mut inode.attr);
+        self.at.touch_unseen(&mut inode.attr);
         let attr = Some(self.save(inode)?);
         Ok(OpResult { attr, ..OpResult::default() })
     }
@@ -61,7 +61,7 @@ impl State<'_> {
         vet_xattr_name(&op.name)?;
         let mut inode = self.unheld(op.inode)?;
         refuse_if(!self.drop_xattr(&mut inode, &op.name)?, Errno::ENODATA)?;
-        self.at.touch(&mut inode.attr);
+        self.at.touch_unseen(&mut inode.attr);
         let attr = Some(self.save(inode)?);
         Ok(OpResult { attr, ..OpResult::default() })
     }

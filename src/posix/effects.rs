@@ -47,6 +47,13 @@ impl Moment {
         attr.ctime_ns
     }
 
+    /// [`Moment::touch`] for a change that stat(2) shows only by ctime, on which `diff` and backup programs rely.
+    pub(crate) fn touch_unseen(self, attr: &mut Attr) {
+        let rises = guard!(XATTR_KEEPS_CTIME, Feature::RisingCtime.is_in(self.rules));
+        attr.ctime_ns = attr.ctime_ns.saturating_add(rises.into());
+        self.touch(attr);
+    }
+
     /// Sets the times for new content: other bytes of a file, or other names in a directory.
     fn renew(self, attr: &mut Attr) {
         if !Feature::Times.is_in(self.rules) {

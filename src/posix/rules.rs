@@ -67,6 +67,10 @@ pub enum Feature {
     PrivateTrash,
     /// Extended attributes count in quotas, and the leader can take any name out of the trash.
     Room,
+    /// Each change of an extended attribute or ACL raises ctime, even if the clocks are behind.
+    RisingCtime,
+    /// A commit of bytes in another class renews the file's request for conversion.
+    LateConversion,
 }
 
 impl Feature {
@@ -79,7 +83,7 @@ impl Feature {
             | Upkeep | Moves | Birth | Whiteouts | Clones | Acls | History | Quotas | Rewrites => {
                 RULES_0_3
             }
-            PrivateTrash | Room => RULES_0_4,
+            PrivateTrash | Room | RisingCtime | LateConversion => RULES_0_4,
         }
     }
 

@@ -19,7 +19,9 @@ pub(super) fn version(found: &Stat) -> Version {
 
 /// Whether these are the attributes of one inode, in snapshots or now, which has not changed between them.
 pub(super) fn is_unchanged(one: &Stat, other: &Stat) -> bool {
-    version(one) == version(other)
+    // While the clocks are behind a file's ctime, only a change that stat(2) would not show otherwise raises it.
+    let shown = |it: &Stat| (version(it), it.mtime_ns, it.mode, it.uid, it.gid);
+    shown(one) == shown(other)
 }
 
 /// Whether two inodes have the same content and attributes, except for the entries of directories.

@@ -41,7 +41,7 @@ impl State<'_> {
             attr.has_acl = attr.has_acl.map(|_| kept.is_some());
             inode.row.acl = value;
         }
-        self.at.touch(attr);
+        self.at.touch_unseen(attr);
         Ok(OpResult { attr: Some(self.save(inode)?), ..OpResult::default() })
     }
 

@@ -41,6 +41,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "a read fails if its range has more pages of extents than it has attempts";
     MOVER_STARVES_LATER_CHUNKS in [everything 100]:
         "the mover always notes the same chunks, although their bytes cannot move";
+    LATE_BYTES_STAY_UNCONVERTED in [everything 1000]:
+        "bytes that a mount commits long after the request for conversion stay in the old class";
+    XATTR_KEEPS_CTIME in [everything 1000]:
+        "a new extended attribute leaves ctime as it is while the clocks are behind, so `diff` misses it";
     UNDO_KEEPS_NEWER_NAMES in [everything 100]:
         "`undo --to --delete` leaves the names that the snapshot lacks";
     UNDO_TAKES_OLDER_VERSION in [everything 100]:
