@@ -28,7 +28,7 @@ pub(super) fn is_unchanged(one: &Stat, other: &Stat) -> bool {
 pub(super) fn is_equal((one, was): Found, (other, is): Found) -> io::Result<bool> {
     // The mtime of a directory tells only what its entries tell.
     let shown = |it: &Stat| {
-        let content = (!it.is_dir()).then(|| (it.size, it.mtime_ns));
+        let content = (!it.is_dir()).then_some((it.size, it.mtime_ns));
         (it.mode, it.uid, it.gid, it.rdev, content)
     };
     Ok(is_unchanged(was, is)

@@ -1,4 +1,5 @@
-//! `clone`, `undo` and `diff`. They work through a mount, with the caller's rights.
+//! `clone`, `undo` and `diff`. They work through a mount, with the caller's rights, and block. Their system calls are those of
+//! `seam::paths`, so the simulator runs them too.
 
 mod attributes;
 pub mod clone;
@@ -32,7 +33,7 @@ impl Fail {
     }
 }
 
-/// A time in nanoseconds since 1970 as [`moment_ns`] reads it, to the second.
+/// A time in nanoseconds since 1970 as the commands read it, to the second.
 pub fn date(ns: i64) -> String {
     let at = time::UtcDateTime::from_unix_timestamp_nanos(ns.into())
         .unwrap_or(time::UtcDateTime::UNIX_EPOCH);

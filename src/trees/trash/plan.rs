@@ -164,7 +164,7 @@ fn keep_later(all: &mut Removals, name: OsString, mut later: Removed) {
 
 /// Tells a file from its other versions, but not from a copy that an undo has made.
 fn version(found: &Stat) -> Option<(u64, i64)> {
-    (!found.is_dir()).then(|| (found.size, found.mtime_ns))
+    (!found.is_dir()).then_some((found.size, found.mtime_ns))
 }
 
 /// A removal that may be taken back.
