@@ -63,10 +63,16 @@ fn chunkservers_and_masters_sync_before_fsync_returns() {
     let majority = MASTERS / 2 + 1;
     for round in 0..3u8 {
         let path = mount.path(&format!("file{round}"));
-        let mut file = File::create(&path).unwrap();
-        let before = quiet(&cluster);
-        file.write_all(&[round; DATA_BYTES]).unwrap();
-        assert_eq!(Synced::now(&cluster), before, "synced before the fsync");
+        // The masters may log something of their own at any time, such as a pin, but hardly at the same moment twice.
+        let written = (0..2).find_map(|_| {
+            let mut file = File::create(&path).unwrap();
+            let before = quiet(&cluster);
+            file.write_all(&[round; DATA_BYTES]).unwrap();
+            let now = Synced::now(&cluster);
+            assert_eq!(now.chunks, before.chunks, "synced before the fsync");
+            (now == before).then_some((file, before))
+        });
+        let (file, before) = written.expect("the masters synced before the fsync");
         file.sync_all().unwrap();
         let (logs, chunks) = Synced::now(&cluster).since(&before);
         assert!(chunks >= COPIES, "{chunks} chunkservers synced a new file");
