@@ -146,14 +146,21 @@ const PASSES: [(&str, Pass); 8] = [
     ("plainer strikes", plainer_strikes),
 ];
 
-/// Whether two failures count as the same: they have the same kind and oracle, and if they are panics, the same message
-/// up to its first number.
+/// Whether two failures count as the same: they have the same kind and oracle, name the same errno or none, and if they are
+/// panics, have the same message up to its first number.
 fn is_same(a: &Failure, b: &Failure) -> bool {
     let head = |failure: &Failure| {
         let text = if failure.by_panic() { failure.message.as_str() } else { "" };
         text.split(|c: char| c.is_ascii_digit()).next().unwrap_or("").to_owned()
     };
-    a.kind == b.kind && a.oracle == b.oracle && head(a) == head(b)
+    // In a world with too few servers calls fail, which the same oracle may report.
+    let errno = |failure: &Failure| {
+        let mut words = failure.message.lines().next()?.split(|c: char| !c.is_alphanumeric());
+        let is_errno =
+            |word: &&str| word.starts_with('E') && word.bytes().all(|it| it.is_ascii_uppercase());
+        words.find(is_errno).map(str::to_owned)
+    };
+    a.kind == b.kind && a.oracle == b.oracle && head(a) == head(b) && errno(a) == errno(b)
 }
 
 fn fewer_frames(search: &Search<'_>, plan: Plan) -> Plan {
@@ -383,6 +390,7 @@ mod tests {
         };
         assert!(is_same(&failure("O3", "one"), &failure("O3", "two")));
         assert!(!is_same(&failure("O3", "one"), &failure("O4", "one")));
+        assert!(!is_same(&failure("O3", "it is wrong"), &failure("O3", "it gives ENOSPC, but")));
         assert!(is_same(&failure("panic", "index 3 of 4"), &failure("panic", "index 9 of 1")));
         assert!(!is_same(&failure("panic", "index 3"), &failure("panic", "key 3")));
     }
