@@ -93,6 +93,8 @@ pub trait OpenFile: Any {
     fn copy_to(&self, target: &dyn OpenFile, at: u64, len: u64) -> io::Result<u64>;
     /// ftruncate(2).
     fn set_len(&self, len: u64) -> io::Result<()>;
+    /// close(2), which reports a write-back that has failed. Dropping the file loses that error.
+    fn close(self: Box<Self>) -> io::Result<()>;
 }
 
 /// The system calls with paths.

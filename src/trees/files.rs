@@ -14,7 +14,7 @@ pub(super) fn open(path: &Path) -> io::Result<Box<dyn OpenFile>> {
 /// Makes a copy of anything but a directory. Returns its bytes without holes. After an error no part of it is left.
 pub(super) fn make((source, found): Found, target: &Path) -> io::Result<u64> {
     let filled = if found.is_file() {
-        content(&*open(source)?, &*system().open(target, Purpose::Create)?)
+        content(&*open(source)?, system().open(target, Purpose::Create)?)
     } else if found.is_symlink() {
         Ok(system().symlink(&system().read_link(source)?, target).map(|()| 0)?)
     } else {
@@ -31,7 +31,7 @@ pub(super) fn make((source, found): Found, target: &Path) -> io::Result<u64> {
 
 /// Gives a file the source's content in place, as `cp` does. It gets those attributes that the caller may set.
 pub(super) fn overwrite(source: Found, target: &Path) -> io::Result<u64> {
-    let bytes = content(&*open(source.0)?, &*system().open(target, Purpose::Overwrite)?)?;
+    let bytes = content(&*open(source.0)?, system().open(target, Purpose::Overwrite)?)?;
     match attributes::copy(source, target) {
         Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
         _ => Ok(bytes),
@@ -39,7 +39,7 @@ pub(super) fn overwrite(source: Found, target: &Path) -> io::Result<u64> {
 }
 
 /// Gives an empty file the bytes and holes of another one. Returns the number of these bytes.
-fn content(from: &dyn OpenFile, to: &dyn OpenFile) -> io::Result<u64> {
+fn content(from: &dyn OpenFile, to: Box<dyn OpenFile>) -> io::Result<u64> {
     let found = from.stat()?;
     let (size, mut at, mut bytes) = (found.size, 0, 0);
     // Each search is a request to the mount. A clone keeps holes anyway, and a copy fills only those below a block.
@@ -47,7 +47,7 @@ fn content(from: &dyn OpenFile, to: &dyn OpenFile) -> io::Result<u64> {
     while at < size {
         let Some(start) = (if is_dense { Some(at) } else { from.next_data(at)? }) else { break };
         let end = if is_dense { size } else { from.next_hole(start)? };
-        match from.copy_to(to, start, end.saturating_sub(start).min(1 << 30))? {
+        match from.copy_to(&*to, start, end.saturating_sub(start).min(1 << 30))? {
             0 => break,
             done => (at, bytes) = (start + done, bytes + done),
         }
@@ -55,7 +55,7 @@ fn content(from: &dyn OpenFile, to: &dyn OpenFile) -> io::Result<u64> {
     if at < size {
         to.set_len(size)?;
     }
-    Ok(bytes)
+    if crate::guard!(COPY_IGNORES_CLOSE, true) { to.close().map(|()| bytes) } else { Ok(bytes) }
 }
 
 /// Removes a name with all below it, but nothing of another mount.

@@ -210,6 +210,11 @@ impl OpenFile for Open {
         let fd = self.0;
         call(move |shell| Box::pin(shell.process.ftruncate(fd, len)))
     }
+
+    fn close(self: Box<Self>) -> io::Result<()> {
+        let fd = std::mem::ManuallyDrop::new(*self).0;
+        call(move |shell| Box::pin(shell.process.close(fd)))
+    }
 }
 
 /// The system calls of root. Paths begin at the root of the mount, and have no links or `..` in them.

@@ -13,7 +13,7 @@ use std::any::Any;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, IntoRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -107,6 +107,12 @@ impl OpenFile for File {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         File::set_len(self, len)
+    }
+
+    fn close(self: Box<Self>) -> io::Result<()> {
+        // SAFETY: the file has given up its descriptor, which is closed only here.
+        let is_closed = unsafe { libc::close(self.into_raw_fd()) } == 0;
+        if is_closed { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 }
 
