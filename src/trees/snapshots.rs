@@ -5,7 +5,7 @@ use super::copy::{self, Existing, Job};
 use super::paths::{self, dirs_on_mount, look, past_of, present, short};
 use super::{Report, What, files, journals};
 use crate::posix::{SNAPSHOT_BEFORE, SNAPSHOTS_DIR, trash};
-use crate::seam::paths::{Entered, system};
+use crate::seam::paths::{Entered, Stat, system};
 use crate::trees::Fail;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -113,14 +113,17 @@ pub fn undo(typed: &Path, snapshot: &str, asked: Asked) -> Result<Report, Fail> 
     let past = then(&path, snapshot)?;
     let source = &past.path;
     let (mut pairs, mut newer) = (vec![(source.clone(), path.clone())], Vec::new());
-    let file = |path: &Path| look(path).ok().flatten().filter(|found| found.is_file());
-    for side in
-        path.file_name().filter(|_| file(source).is_some()).into_iter().flat_map(journals::sides_of)
-    {
+    let file = |at: &Path| match look(at) {
+        Err(error) if error.kind() != io::ErrorKind::InvalidFilename => {
+            Err(Fail::new(format!("cannot undo {}: {error}", typed.display())))
+        }
+        found => Ok(found.unwrap_or(None).filter(Stat::is_file)),
+    };
+    for side in file(source)?.and(path.file_name()).into_iter().flat_map(journals::sides_of) {
         let (was, is) = (source.with_file_name(&side), path.with_file_name(&side));
-        match file(&was) {
+        match file(&was)? {
             Some(_) => pairs.push((was, is)),
-            None => newer.extend(file(&is).map(|found| (is, found.dev))),
+            None => newer.extend(file(&is)?.map(|found| (is, found.dev))),
         }
     }
     let existing = if asked.deletes { Existing::Deleted } else { Existing::Replaced };
@@ -158,17 +161,22 @@ pub fn diff(
     let now = system().real(path);
     let then = |word| then(&now, &snapshot_at(&now, word)?);
     let tops = [then(from)?, to.map_or(Ok(Entered::plain(now.clone())), then)?];
-    let (mut left, mut failures) = (vec![(path.to_owned(), tops)], Vec::new());
-    while let Some((shown, both)) = left.pop() {
-        match compare(&both[0].path, (&both[1].path, to.is_none()), |change| report(change, &shown))
-        {
-            Ok(names) if names.is_empty() => {}
-            Ok(names) => {
+    let (mut left, mut failures) = (vec![(path.to_owned(), tops, [true; 2])], Vec::new());
+    while let Some((shown, both, listed)) = left.pop() {
+        // A snapshot that is deleted meanwhile seems to lack every name, so only its listings say which ones it lacks.
+        let found = |nth: usize| match &both[nth].path {
+            at if nth == 1 && to.is_none() => present(at),
+            at if crate::guard!(DIFF_OUTLIVES_SNAPSHOT, listed[nth]) => paths::stat(at).map(Some),
+            at => look(at),
+        };
+        match compare(&both, &found, |change| report(change, &shown)) {
+            Ok(None) => {}
+            Ok(Some(names)) => {
                 let both = both.map(Entered::descend);
-                let inside = |name: OsString| {
-                    (shown.join(&name), both.each_ref().map(|dir| dir.below(name.as_ref())))
-                };
-                left.extend(names.into_iter().rev().map(inside));
+                left.extend((&names[0] | &names[1]).into_iter().rev().map(|name| {
+                    let inside = both.each_ref().map(|dir| dir.below(name.as_ref()));
+                    (shown.join(&name), inside, names.each_ref().map(|all| all.contains(&name)))
+                }));
             }
             Err(error) => {
                 failures.push(Fail::new(format!("cannot compare {}: {error}", shown.display())))
@@ -178,31 +186,25 @@ pub fn diff(
     Ok(failures)
 }
 
-/// Reports how one name has changed. Returns the names in it, if it is a directory at both times.
+/// Reports how one name has changed. Returns the old and the new names in it, if it is a directory at both times.
 fn compare(
-    old: &Path,
-    (new, is_present): (&Path, bool),
+    [old, new]: &[Entered; 2],
+    found: &dyn Fn(usize) -> io::Result<Option<Stat>>,
     changed: impl FnOnce(Change),
-) -> io::Result<BTreeSet<OsString>> {
-    let change = match (look(old)?, if is_present { present(new)? } else { look(new)? }) {
+) -> io::Result<Option<[BTreeSet<OsString>; 2]>> {
+    match (found(0)?, found(1)?) {
         (Some(was), Some(is)) if was.dev == is.dev => {
             let (old, new) = (short(old)?, short(new)?);
             if !is_equal((&old, &was), (&new, &is))? {
                 changed(Change::Changed);
             }
-            let are_dirs = was.is_dir() && is.is_dir();
-            return Ok(if are_dirs {
-                &paths::names(&old)? | &paths::names(&new)?
-            } else {
-                BTreeSet::new()
-            });
+            if was.is_dir() && is.is_dir() {
+                return Ok(Some([paths::names(&old)?, paths::names(&new)?]));
+            }
         }
-        (Some(_), None) => Some(Change::Removed),
-        (None, Some(_)) => Some(Change::Added),
-        _ => None,
-    };
-    if let Some(change) = change {
-        changed(change);
+        (Some(_), None) => changed(Change::Removed),
+        (None, Some(_)) => changed(Change::Added),
+        _ => {}
     }
-    Ok(BTreeSet::new())
+    Ok(None)
 }

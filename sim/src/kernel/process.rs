@@ -192,6 +192,8 @@ impl Process {
         let read = loop {
             match self.readdir(fd, 100).await {
                 Ok(page) if !page.is_empty() => all.extend(page),
+                // As readdir(3) does, for a directory that was removed.
+                Err(Errno::ENOENT) => break Ok(Vec::new()),
                 end => break end,
             }
         };

@@ -130,7 +130,11 @@ impl Frontend {
         self.listings.drop_overtaken(call).await;
         let listed =
             self.client.list(dir, offset, crate::shrunk!(ENTRIES), call.lists_attrs()).await;
-        let mut entries = listed.map_err(|error| self.failed(call, error))?;
+        let mut entries = listed.map_err(|error| match self.failed(call, error) {
+            // readdir(3) takes ENOENT for the end of the listing.
+            Errno::ENOENT if self.client.never_empties(call.ino) => Errno::EIO,
+            other => other,
+        })?;
         for entry in &mut entries {
             self.files.make_way(entry.attr.as_mut()).await;
         }

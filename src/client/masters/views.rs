@@ -9,7 +9,7 @@ use crate::client::masters::caller::Person;
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::{self, Attr, query::Query, query_result::Result as Found};
-use crate::posix::rights::Guarded;
+use crate::posix::{rights::Guarded, trash};
 use crate::seam::Mutex;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -88,6 +88,11 @@ impl Views {
     /// Whether this is a directory `.snapshots`.
     pub fn lists_snapshots(&self, id: InodeId) -> bool {
         id.is_past() && self.past(id).is_ok_and(|past| past.snapshot == 0)
+    }
+
+    /// Whether the inode lies in a snapshot, and so loses no name until all of that is deleted.
+    pub fn is_in_snapshot(&self, id: InodeId) -> bool {
+        id.is_past() && self.past(id).is_ok_and(|it| ![0, trash::SNAPSHOT].contains(&it.snapshot))
     }
 
     /// The closed directories above the top of a view; `None` until the masters have answered a lookup of it.

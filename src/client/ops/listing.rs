@@ -217,13 +217,19 @@ impl Client {
                 let last = last_cookie(from, &page).unwrap_or(u64::MAX);
                 Ok(Bounds { parent: InodeId(page.parent), last })
             }
-            Err(Errno::ESTALE) => {
+            Err(Errno::ESTALE) if !self.never_empties(ino) => {
                 // The directory was removed. If it may still be in use here, it is listed as empty.
                 self.loader.getattr_fresh(ino).await?;
                 Ok(Bounds { parent: ino, last: 0 })
             }
             Err(errno) => Err(errno),
         }
+    }
+
+    /// Whether a listing must fail when the directory is gone. A program that restores from a deleted snapshot would take a
+    /// short listing for the truth, and remove the other names from its target.
+    pub(in crate::client) fn never_empties(&self, dir: InodeId) -> bool {
+        crate::guard!(DELETED_SNAPSHOT_LISTS_EMPTY, self.queries.views.is_in_snapshot(dir))
     }
 
     /// Whether the cached names of the directory have not expired.
