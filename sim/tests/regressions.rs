@@ -45,5 +45,10 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("chunks_that_cannot_move_starve_no_others", "everything", 5, Bug("MOVER_STARVES_LATER_CHUNKS")),
     ("diff_finds_an_attribute_that_was_set_while_the_clock_was_behind", "everything", 301, Bug("XATTR_KEEPS_CTIME")),
     ("bytes_that_are_committed_late_are_converted_too", "everything", 304, Bug("LATE_BYTES_STAY_UNCONVERTED")),
+    ("clone_reports_what_a_quota_refuses_at_close", "everything", 602, Bug("COPY_IGNORES_CLOSE")),
+    ("a_deleted_snapshot_does_not_list_as_empty", "everything", 632, Bug("DELETED_SNAPSHOT_LISTS_EMPTY")),
+    ("diff_fails_when_its_snapshot_is_deleted", "everything", 420, Bug("DIFF_OUTLIVES_SNAPSHOT")),
+    ("a_repeated_rebuild_takes_no_second_disk", "everything", 545, Bug("REPEAT_TAKES_SECOND_DISK")),
+    ("the_model_knows_a_session_that_the_next_mount_has_ended", "everything", 548, Mark("session opened again by nonce")),
     ("a_failed_write_during_a_refresh_cuts_no_record_off", "descriptors", 869_544_784, Mark("truncation meets a raise")),
 ];

@@ -241,15 +241,14 @@ async fn delete(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal
     // From here on no late append or rebuild can create the replica again.
     shared.writers.iter().for_each(|writer| writer.store().disown(id));
     shared.paused.give_up(id).await;
-    match shared.writer_of(id) {
-        Some(writer) => writer.delete(id).await?,
-        // A failed create or an earlier delete may have removed the replica's file without syncing the directory, and a
-        // power loss would bring the file back. So every disk syncs the directories of such removals. A disk that is
-        // out of use cannot do that: the delete fails, and the leader repeats it.
-        None => {
-            for writer in &shared.writers {
-                writer.delete(id).await?;
-            }
+    // A failed create or an earlier delete may have removed the replica's file without syncing the directory, and a
+    // power loss would bring the file back. So every disk syncs the directories of such removals. A disk that is
+    // out of use cannot do that: the delete fails, and the leader repeats it.
+    let is_absent = shared.writer_of(id).is_none();
+    for writer in &shared.writers {
+        // Up to 0.3.0 a repeated rebuild could leave the replica on two disks.
+        if is_absent || writer.store().status(id).is_some() {
+            writer.delete(id).await?;
         }
     }
     Ok(Outgoing::new::<calls::Delete>(&pb::DeleteReply {}))

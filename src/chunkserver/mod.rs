@@ -25,8 +25,7 @@ use crate::ids::{Incarnation, ServerId, Uuid};
 use crate::latency::{Histogram, Latency};
 use crate::limits::Limits;
 use crate::pb;
-use crate::seam::{self, BoxFuture, Disk, rng, work::JoinHandle};
-use crate::seam::{Mutex, MutexGuard};
+use crate::seam::{self, BoxFuture, Disk, Mutex, rng, work::JoinHandle};
 use crate::store::{
     ADOPT_FLAG, Append, Assembled, Claimed, DiskError, ReplicaId, Store, StoreError, Writer, adopt,
     assemble,
@@ -118,7 +117,7 @@ struct Shared {
     incarnation: Incarnation,
     uuid: Uuid,
     writers: Vec<Arc<Writer>>,
-    /// Disks of the replicas whose first append is under way: a second append must go to the same disk.
+    /// Disks of the replicas whose first append or rebuild is beginning.
     placing: Mutex<BTreeMap<ReplicaId, usize>>,
     pool: Arc<Pool>,
     terms: Terms,
@@ -441,10 +440,6 @@ impl Shared {
         self.writer_of(id).ok_or(StoreError::NoSuchReplica(id))
     }
 
-    fn lock_placing(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, usize>> {
-        self.placing.lock()
-    }
-
     /// Appends to the disk that has the replica, or creates the replica on a disk with room. `memory` is the request's
     /// share of the server's memory, which is freed when the bytes are in the queue of the disk.
     async fn append(&self, append: Append, sync: bool, memory: &Memory) -> Result<u64, StoreError> {
@@ -452,22 +447,28 @@ impl Shared {
         if let Some(writer) = self.writer_of(id) {
             return append_to(writer, append, sync, memory).await;
         }
-        let (disk, first) = {
-            let mut placing = self.lock_placing();
-            // Another thread may have created the replica since this one looked for it.
-            match placing.get(&id).copied().or_else(|| self.disk_of(id)) {
-                Some(disk) => (disk, false),
-                None if !append.creates() => return Err(StoreError::NoSuchReplica(id)),
-                None => {
-                    let disk = self.disk_with_room(id.len_max())?;
-                    placing.insert(id, disk);
-                    (disk, true)
-                }
-            }
-        };
-        // This removes the entry of `placing` even if the future is dropped while it waits.
-        let _placed = first.then(|| Placed { shared: self, id });
-        append_to(&self.writers[disk], append, sync, memory).await
+        let (writer, _placed) = self.place(id, append.creates().then(|| id.len_max()))?;
+        append_to(writer, append, sync, memory).await
+    }
+
+    /// The disk that has the replica or is getting it, so that a repeated request puts none on a second disk. Otherwise a disk
+    /// with room for `new_bytes`, which counts as getting the replica while the [`Placed`] lives.
+    fn place(
+        &self,
+        id: ReplicaId,
+        new_bytes: Option<u64>,
+    ) -> Result<(&Arc<Writer>, Option<Placed<'_>>), StoreError> {
+        let mut placing = self.placing.lock();
+        // A build ends only after its replica is listed, so the builds are searched first.
+        let builds = self.writers.iter().position(|writer| writer.store().is_building(id));
+        let coming = placing.get(&id).copied().or(builds);
+        let coming = coming.filter(|_| crate::guard!(REPEAT_TAKES_SECOND_DISK, true));
+        if let Some(disk) = coming.or_else(|| self.disk_of(id)) {
+            return Ok((&self.writers[disk], None));
+        }
+        let disk = self.disk_with_room(new_bytes.ok_or(StoreError::NoSuchReplica(id))?)?;
+        placing.insert(id, disk);
+        Ok((&self.writers[disk], Some(Placed { shared: self, id })))
     }
 
     /// A disk for a new replica, chosen at random, weighted by free space. The choice is among the disks that answer
@@ -541,7 +542,7 @@ async fn append_to(
     writer.append(admitted, sync).await
 }
 
-/// Keeps the disk of a new replica in `placing` while its first append is under way.
+/// Keeps the disk of a new replica in `placing` until that disk knows it, or the request is dropped.
 struct Placed<'a> {
     shared: &'a Shared,
     id: ReplicaId,
@@ -549,6 +550,6 @@ struct Placed<'a> {
 
 impl Drop for Placed<'_> {
     fn drop(&mut self) {
-        self.shared.lock_placing().remove(&self.id);
+        self.shared.placing.lock().remove(&self.id);
     }
 }

@@ -174,17 +174,10 @@ impl Rebuild<'_> {
             mark!("chunkserver: rebuild goes on where it stopped");
             return Ok(build);
         }
-        let store = match self.shared.writer_of(self.target) {
-            Some(writer) => writer.store().clone(),
-            None => {
-                let disk = self.shared.disk_with_room(self.length)?;
-                self.shared.writers[disk].store().clone()
-            }
-        };
         let (target, length) = (self.target, self.length);
-        let begun: Result<Build, StoreError> =
-            seam::blocking(move || store.build(target, length)).await;
-        Ok(begun?)
+        let (writer, _placed) = self.shared.place(target, Some(length))?;
+        let store = writer.store().clone();
+        Ok(seam::blocking(move || store.build(target, length)).await?)
     }
 
     /// Returns the length of the finished replica; `None` if the rebuild rests.

@@ -49,6 +49,11 @@ impl Store {
         Ok(Build { store: self.clone(), id, file, crcs: Vec::new(), finished: false })
     }
 
+    /// Whether a [`Build`] of this replica exists.
+    pub fn is_building(&self, id: ReplicaId) -> bool {
+        self.lock_building().contains_key(&id)
+    }
+
     fn end_build(&self, id: ReplicaId) {
         self.lock_building().remove(&id);
     }

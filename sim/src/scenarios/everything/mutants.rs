@@ -51,4 +51,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "of several files that had one name, `undo` brings the first one back";
     CLONE_SPLITS_HARD_LINKS in [everything 20]:
         "`clone` makes a file of its own for each name of a file";
+    COPY_IGNORES_CLOSE in [everything 1000]:
+        "`clone` and `undo` report success although a quota has refused a file's bytes at its close";
+    DELETED_SNAPSHOT_LISTS_EMPTY in [everything 1000]:
+        "a directory of a snapshot lists as empty once the snapshot is deleted";
+    DIFF_OUTLIVES_SNAPSHOT in [everything 1000]:
+        "`diff` reports names as added when their snapshot is deleted meanwhile";
 };

@@ -114,9 +114,11 @@ impl Tenant {
         self.mount.close(source).await?;
         match cloned {
             Ok(at) if !stays() => self.void(at).await,
-            Err(Trouble::Failed(Errno::ENOENT | Errno::ESTALE | Errno::EIO)) if !stays() => {
+            Err(Trouble::Failed(Errno::ENOENT | Errno::ESTALE | Errno::EIO))
+                if !stays() && self.call.starts_with("clone") =>
+            {
                 let target = self.home.files.iter().position(|own| own.ino == self.subject);
-                self.void(target.expect("only the clone fails so")).await
+                self.void(target.expect("the target is an own file")).await
             }
             other => other.map(drop),
         }

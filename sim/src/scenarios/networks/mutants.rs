@@ -9,4 +9,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a writer keeps a chunk whose server holds it up";
     BUSY_DISKS_HIDE_STOPPED_SERVER in [slow_server 8]:
         "a writer waits for a stopped server four times as long as for a busy disk";
+    REPEAT_TAKES_SECOND_DISK in [doubled_frames 4, everything 1000]:
+        "a repeated first append or rebuild puts its replica on a second disk of the server";
 };
