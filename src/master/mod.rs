@@ -38,7 +38,6 @@ use crate::admission::{Admission, Keeper, Keeping, NotAdmitted, Process};
 use crate::ids::{NodeId, Term, Uuid};
 use crate::latency::Latency;
 use crate::limits::Limits;
-use crate::namespace::Namespace;
 use crate::pb;
 use crate::raft::{Done, FatalHook, Observe, ProposeError, RaftConfig, RaftNode};
 use crate::seam::{self, BoxFuture, Disk, Mono, Mutex, MutexGuard};
@@ -119,7 +118,7 @@ pub struct Master {
 
 /// What the master's tasks share.
 pub(crate) struct Shared {
-    pub(crate) raft: Arc<RaftNode<Namespace>>,
+    pub(crate) raft: Arc<RaftNode>,
     pub(crate) pool: Arc<Pool>,
     pub(crate) limits: Arc<Limits>,
     pub(crate) cluster: Uuid,
@@ -388,7 +387,7 @@ impl Master {
     }
 
     /// The Raft node, for administration and simulations.
-    pub fn raft(&self) -> &Arc<RaftNode<Namespace>> {
+    pub fn raft(&self) -> &Arc<RaftNode> {
         &self.shared.raft
     }
 
@@ -486,7 +485,7 @@ async fn take_address(
 fn noting_damage(
     fatal: FatalHook,
     superblock: Arc<Superblock>,
-    running: Arc<OnceLock<Weak<RaftNode<Namespace>>>>,
+    running: Arc<OnceLock<Weak<RaftNode>>>,
 ) -> FatalHook {
     Arc::new(move |why| {
         let raft = running.get().and_then(Weak::upgrade);

@@ -5,7 +5,7 @@ use super::ProposeError;
 use super::clocks::Clocks;
 use super::following::Following;
 use super::log::Log;
-use super::machine::{Machine, Shared};
+use super::machine::Shared;
 use super::members::Member;
 use super::network::Peers;
 use super::propose::{Done, Waiting};
@@ -33,13 +33,13 @@ pub const PROPOSE_DEADLINE: Duration = Duration::from_secs(10);
 pub type FatalHook = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// What the tasks of a node share.
-pub struct Core<M> {
+pub struct Core {
     pub node: NodeId,
     pub cluster: Uuid,
     pub incarnation: Uuid,
     pub limits: Arc<Limits>,
     pub raft: Raft<Types>,
-    pub shared: Arc<Shared<M>>,
+    pub shared: Arc<Shared>,
     pub log: Log,
     /// Followers that are being sent a snapshot. The log keeps the entries that they need next.
     pub held: Held,
@@ -68,7 +68,7 @@ pub struct Core<M> {
     pub stopping: AtomicBool,
 }
 
-impl<M: Machine> Core<M> {
+impl Core {
     /// The leader that this node knows, and its address.
     pub fn leader(&self) -> Option<(NodeId, String)> {
         let metrics = self.raft.metrics();
@@ -230,7 +230,7 @@ impl<M: Machine> Core<M> {
 }
 
 /// Ends this node when openraft's core ends, and reports why.
-pub async fn watch<M: Machine>(core: Arc<Core<M>>) {
+pub async fn watch(core: Arc<Core>) {
     let mut metrics = core.raft.metrics();
     let why = loop {
         let changed = metrics.changed().await;
@@ -251,7 +251,7 @@ pub async fn watch<M: Machine>(core: Arc<Core<M>>) {
 
 /// The periodic work of a node: starts checkpoints, purges the log behind them, prepares log segments, watches the
 /// free space, and writes pending log records if nothing else does.
-pub async fn maintain<M: Machine>(core: Arc<Core<M>>, mut space: Space) {
+pub async fn maintain(core: Arc<Core>, mut space: Space) {
     let mut bytes_at_checkpoint = 0;
     let mut rounds_without_space = 0u32;
     space.update(core.needs()).await;

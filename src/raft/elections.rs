@@ -3,7 +3,6 @@
 
 use super::contact::is_majority;
 use super::core::Core;
-use super::machine::Machine;
 use super::types::{LogId, Master, Members, Vote, id_from_wal, id_to_pb};
 use crate::limits::Limits;
 use crate::wire::{CallError, RefusalCode, calls};
@@ -30,7 +29,7 @@ fn patience(limits: &Limits) -> Duration {
 
 /// How much longer this node waits than those of a region that is to lead: for each turn, as long as an election takes.
 /// A master whose large packets vanish lets all others go first (rule L4).
-fn deference<M: Machine>(core: &Core<M>) -> Duration {
+fn deference(core: &Core) -> Duration {
     if core.peers.reach.is_unfit() {
         return super::reach::election_time(&core.limits);
     }
@@ -39,7 +38,7 @@ fn deference<M: Machine>(core: &Core<M>) -> Duration {
 }
 
 /// Runs for the life of the node.
-pub async fn run<M: Machine>(core: Arc<Core<M>>) {
+pub async fn run(core: Arc<Core>) {
     let (limits, contact) = (&core.limits, &core.peers.contact);
     let mut waits = patience(limits);
     loop {
@@ -75,7 +74,7 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>) {
 
 /// After a handover (rule B3), the other followers keep their promise to the old leader. Among more than three voters
 /// the chosen master needs their votes. So it stands again when the promises end, which is before their patience does.
-async fn stand_again<M: Machine>(core: &Core<M>, members: &Members) {
+async fn stand_again(core: &Core, members: &Members) {
     let (limits, contact) = (&core.limits, &core.peers.contact);
     let until = seam::now() + limits.election_max;
     while seam::now() < until && !core.is_leader() {
@@ -91,7 +90,7 @@ async fn stand_again<M: Machine>(core: &Core<M>, members: &Members) {
 }
 
 /// The only voter needs no other vote. It stands unless it is still writing its own.
-async fn stand_alone<M: Machine>(core: &Core<M>) {
+async fn stand_alone(core: &Core) {
     if core.raft.metrics().borrow().state == openraft::ServerState::Follower {
         let _ = core.raft.trigger().elect().await;
     }
@@ -99,7 +98,7 @@ async fn stand_alone<M: Machine>(core: &Core<M>) {
 
 /// Sends a heartbeat to each member that openraft's own do not reach: it sends none during a long append or a
 /// snapshot, nor for a while after an error. Returns the time until the next one is due.
-fn beat<M: Machine>(core: &Core<M>, vote: Vote, members: &Members) -> Duration {
+fn beat(core: &Core, vote: Vote, members: &Members) -> Duration {
     let every = core.limits.heartbeat * 11 / 10;
     let others = members.nodes().filter(|(id, _)| **id != core.node.0);
     let next = others.map(|(id, master)| {
@@ -114,7 +113,7 @@ fn beat<M: Machine>(core: &Core<M>, vote: Vote, members: &Members) -> Duration {
 }
 
 /// Whether a majority would vote for this node. The question changes nothing on the other masters.
-async fn pre_vote<M: Machine>(core: &Core<M>, members: &Members) -> bool {
+async fn pre_vote(core: &Core, members: &Members) -> bool {
     let voters = core.other_voters();
     let others = members.nodes().filter(|(id, _)| voters.contains(id));
     let mut asked: FuturesUnordered<_> =
@@ -131,7 +130,7 @@ async fn pre_vote<M: Machine>(core: &Core<M>, members: &Members) -> bool {
 }
 
 /// Whether master `to` would vote for this node.
-async fn ask<M: Machine>(core: &Core<M>, to: u64, master: &Master) -> (u64, bool) {
+async fn ask(core: &Core, to: u64, master: &Master) -> (u64, bool) {
     let request = pb::RaftVoteRequest {
         vote: None,
         last_log: core.last_log().as_ref().map(id_to_pb),
@@ -158,7 +157,7 @@ async fn ask<M: Machine>(core: &Core<M>, to: u64, master: &Master) -> (u64, bool
     (to, would)
 }
 
-impl<M: Machine> Core<M> {
+impl Core {
     pub fn last_log(&self) -> Option<LogId> {
         self.log.with_wal(|wal| wal.last()).map(id_from_wal)
     }

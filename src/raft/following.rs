@@ -3,7 +3,6 @@
 
 use super::ProposeError;
 use super::core::Core;
-use super::machine::Machine;
 use crate::ids::LogIndex;
 use crate::seam::{self, Mono, Mutex};
 use crate::wire::calls;
@@ -63,7 +62,7 @@ impl Following {
     }
 }
 
-impl<M: Machine> Core<M> {
+impl Core {
     /// Waits until this node has applied `at_least`, and everything that was committed `age_max` before this call.
     /// Returns the age of its state. Names the leader if that takes longer than a round trip to it may.
     pub async fn follow(
@@ -97,7 +96,7 @@ impl<M: Machine> Core<M> {
 }
 
 /// Asks the leader once in each heartbeat interval, while queries come. The calls overlap where the leader is far.
-pub async fn run<M: Machine>(core: Arc<Core<M>>) {
+pub async fn run(core: Arc<Core>) {
     let mut calls = FuturesUnordered::new();
     loop {
         if seam::now() >= core.following.state.lock().asks_until {
@@ -113,7 +112,7 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>) {
     }
 }
 
-async fn ask<M: Machine>(core: &Core<M>) -> Option<()> {
+async fn ask(core: &Core) -> Option<()> {
     let (leader, _) = core.leader().filter(|(leader, _)| *leader != core.node)?;
     let member = core.members().into_iter().find(|member| member.node == leader)?;
     let request = pb::CommittedRequest {

@@ -5,7 +5,6 @@
 //! suitable master. After the handover it may stand for election again, like any other master.
 
 use super::core::Core;
-use super::machine::Machine;
 use super::propose::IN_FLIGHT_MAX;
 use super::types::{LogId, id_to_pb};
 use crate::ids::Term;
@@ -24,7 +23,7 @@ const BEHIND_MAX: u64 = 64;
 
 /// While this node leads: updates the median of the clocks, and hands over if its own clock is wrong. Runs for the
 /// life of the node.
-pub async fn run<M: Machine>(core: Arc<Core<M>>) {
+pub async fn run(core: Arc<Core>) {
     let limits = &core.limits;
     let mut rounds = Rounds::default();
     for beat in 1u64.. {
@@ -51,7 +50,7 @@ struct Rounds {
 
 impl Rounds {
     /// Does one round.
-    async fn next<M: Machine>(&mut self, core: &Core<M>) {
+    async fn next(&mut self, core: &Core) {
         self.rest = self.rest.saturating_sub(1);
         let Some(off_ms) = core.clocks.off_by().filter(|_| core.is_leader()) else {
             (self.wrong, self.warned) = (0, false);
@@ -84,7 +83,7 @@ impl Rounds {
 
 /// Tries to make one of these followers the leader. Returns whether this node's term has ended; `None` if all of them
 /// lag too far behind to try.
-pub async fn attempt<M: Machine>(core: &Core<M>, near: &[u64]) -> Option<bool> {
+pub async fn attempt(core: &Core, near: &[u64]) -> Option<bool> {
     near.iter().find_map(|id| matched(core, *id, BEHIND_MAX))?;
     let term = core.term();
     hand_over(core, near).await;
@@ -92,7 +91,7 @@ pub async fn attempt<M: Machine>(core: &Core<M>, near: &[u64]) -> Option<bool> {
 }
 
 /// The last entry that follower `node` is known to have; `None` if it lacks more than `behind_max` entries.
-fn matched<M>(core: &Core<M>, node: u64, behind_max: u64) -> Option<LogId> {
+fn matched(core: &Core, node: u64, behind_max: u64) -> Option<LogId> {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow();
     let matched = metrics.replication.as_ref()?.get(&node).copied().flatten()?;
@@ -101,7 +100,7 @@ fn matched<M>(core: &Core<M>, node: u64, behind_max: u64) -> Option<LogId> {
 
 /// Asks one of the masters `near` the median, which must have the whole log, to stand for election. Until that master
 /// leads or the attempt fails, this node adds no entries to the log.
-async fn hand_over<M: Machine>(core: &Core<M>, near: &[u64]) {
+async fn hand_over(core: &Core, near: &[u64]) {
     let (pause, poll) = (core.limits.election_min, core.limits.heartbeat / 10);
     let term = core.term();
     // With all slots taken no entry is in flight, and proposals wait.
@@ -136,12 +135,7 @@ async fn hand_over<M: Machine>(core: &Core<M>, near: &[u64]) {
 
 /// Asks follower `node` to stand for election. The call names the present term, which the election ends. So a repeated
 /// call has no effect.
-async fn ask_to_stand<M: Machine>(
-    core: &Core<M>,
-    term: Term,
-    node: u64,
-    last: LogId,
-) -> Result<(), CallError> {
+async fn ask_to_stand(core: &Core, term: Term, node: u64, last: LogId) -> Result<(), CallError> {
     let member = core.members().into_iter().find(|member| member.node.0 == node);
     let Some(member) = member else {
         return Err(CallError::NotSent("the master has left the group".to_owned()));

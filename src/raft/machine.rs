@@ -17,7 +17,7 @@ use crate::limits::Limits;
 use crate::namespace::Namespace;
 use crate::pb;
 use crate::seam::{Mutex, MutexGuard};
-use crate::tables::{Checkpoint, Db, Finished, Garbage, Read, Received, TableError, View};
+use crate::tables::{Checkpoint, Finished, Garbage, Read, Received, TableError, View};
 use crate::{mark, seam};
 use openraft::entry::EntryPayload;
 use openraft::storage::RaftStateMachine;
@@ -29,46 +29,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-
-/// Applies the commands of the log. All its state is in the tables.
-pub trait Machine: Send + 'static {
-    /// Applies the command at `index` and returns one outcome for each of its proposals, in their order. An error ends
-    /// the node.
-    fn apply(
-        &mut self,
-        term: Term,
-        index: LogIndex,
-        command: &pb::Command,
-    ) -> Result<Vec<pb::Outcome>, TableError>;
-    /// Number of the rules that commands are applied by now.
-    fn rules(&self) -> Result<u32, TableError>;
-    fn db(&self) -> &Db;
-    /// The tables, for checkpoints and snapshots.
-    fn db_mut(&mut self) -> &mut Db;
-}
-
-impl Machine for Namespace {
-    fn apply(
-        &mut self,
-        term: Term,
-        index: LogIndex,
-        command: &pb::Command,
-    ) -> Result<Vec<pb::Outcome>, TableError> {
-        Namespace::apply(self, term, index, command)
-    }
-
-    fn rules(&self) -> Result<u32, TableError> {
-        Namespace::rules(self)
-    }
-
-    fn db(&self) -> &Db {
-        Namespace::db(self)
-    }
-
-    fn db_mut(&mut self) -> &mut Db {
-        Namespace::db_mut(self)
-    }
-}
 
 /// An applied entry or installed snapshot.
 #[derive(Clone, Copy)]
@@ -113,8 +73,8 @@ pub enum SnapshotBody {
 }
 
 /// The machine and its position in the log.
-pub struct Inner<M> {
-    pub machine: M,
+pub struct Inner {
+    pub machine: Namespace,
     /// The last entry applied.
     pub last: Option<LogId>,
     /// The membership after that entry.
@@ -124,8 +84,8 @@ pub struct Inner<M> {
 }
 
 /// The state machine, shared by the tasks of the node. Its lock is never held across an await.
-pub struct Shared<M> {
-    inner: Mutex<Inner<M>>,
+pub struct Shared {
+    inner: Mutex<Inner>,
     /// Tells the log which entries it may purge.
     checkpointed: watch::Sender<Checkpointed>,
     /// Notified when a checkpoint should begin.
@@ -147,15 +107,15 @@ pub struct Shared<M> {
     overlay_bytes_checkpoint: usize,
 }
 
-impl<M: Machine> Shared<M> {
+impl Shared {
     /// Shares a machine whose tables hold the state of `checkpoint`.
     pub fn new(
-        machine: M,
+        machine: Namespace,
         checkpoint: Option<&pb::CheckpointMeta>,
         limits: &Limits,
         observe: Option<Observe>,
         work: DiskWork,
-    ) -> Result<(Arc<Shared<M>>, watch::Receiver<Checkpointed>), String> {
+    ) -> Result<(Arc<Shared>, watch::Receiver<Checkpointed>), String> {
         let durable = checkpoint.map(checkpoint_position).transpose()?;
         let (last, members) = durable.clone().unzip();
         let reached = last.map_or(0, |id| id.index + 1);
@@ -183,7 +143,7 @@ impl<M: Machine> Shared<M> {
         Ok((Arc::new(shared), watching))
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, Inner<M>> {
+    pub fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock()
     }
 
@@ -212,7 +172,7 @@ impl<M: Machine> Shared<M> {
         self.checkpointed.send_replace(None);
     }
 
-    fn observe(&self, inner: &Inner<M>, what: Taken<'_>) {
+    fn observe(&self, inner: &Inner, what: Taken<'_>) {
         if let (Some(observe), Some(last)) = (&self.observe, &inner.last) {
             let (term, index) = (Term(last.leader_id.term), LogIndex(last.index + 1));
             let leader = NodeId(last.leader_id.node_id);
@@ -271,7 +231,7 @@ impl<M: Machine> Shared<M> {
     }
 
     /// Notes that a checkpoint or a received snapshot with this last entry is durable.
-    fn set_durable(&self, inner: &mut Inner<M>, last: LogId, members: Members) {
+    fn set_durable(&self, inner: &mut Inner, last: LogId, members: Members) {
         // A checkpoint may finish after a newer snapshot has replaced the tables.
         if inner.durable.as_ref().is_none_or(|(durable, _)| durable.index < last.index) {
             inner.durable = Some((last, members));
@@ -329,8 +289,8 @@ const FULL_PAUSE: Duration = Duration::from_millis(500);
 const STOPPING: &str = "this master is shutting down";
 
 /// The handle by which openraft calls the state machine.
-pub struct Applier<M> {
-    pub shared: Arc<Shared<M>>,
+pub struct Applier {
+    pub shared: Arc<Shared>,
     pub log: Log,
 }
 
@@ -338,12 +298,12 @@ pub struct Applier<M> {
 type Begun = (Checkpoint, LogId, Members);
 
 /// Writes a checkpoint for openraft.
-pub struct Builder<M> {
-    shared: Arc<Shared<M>>,
+pub struct Builder {
+    shared: Arc<Shared>,
     begun: Option<Begun>,
 }
 
-impl<M: Machine> RaftSnapshotBuilder<Types> for Builder<M> {
+impl RaftSnapshotBuilder<Types> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
         if let Some((checkpoint, last, members)) = self.begun().await? {
             let finished = self.write(checkpoint).await?;
@@ -363,7 +323,7 @@ impl<M: Machine> RaftSnapshotBuilder<Types> for Builder<M> {
     }
 }
 
-impl<M: Machine> Builder<M> {
+impl Builder {
     /// The checkpoint to write. `None` if none could begin: openraft then gets the last durable one again. If there is
     /// no durable one yet, this waits until the disk has room.
     async fn begun(&mut self) -> Result<Option<Begun>, StorageError<u64>> {
@@ -404,7 +364,7 @@ impl<M: Machine> Builder<M> {
     }
 }
 
-impl<M: Machine> Applier<M> {
+impl Applier {
     /// Replaces the state by a received snapshot.
     async fn install(
         &self,
@@ -433,8 +393,8 @@ impl<M: Machine> Applier<M> {
     }
 }
 
-impl<M: Machine> RaftStateMachine<Types> for Applier<M> {
-    type SnapshotBuilder = Builder<M>;
+impl RaftStateMachine<Types> for Applier {
+    type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Members), StorageError<u64>> {
         let inner = self.shared.lock();
@@ -455,7 +415,7 @@ impl<M: Machine> RaftStateMachine<Types> for Applier<M> {
         results.map_err(|(at, error)| StorageIOError::apply(at, AnyError::new(&error)).into())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder<M> {
+    async fn get_snapshot_builder(&mut self) -> Builder {
         Builder { shared: self.shared.clone(), begun: self.shared.begin() }
     }
 

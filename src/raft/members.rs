@@ -7,7 +7,6 @@
 
 use super::ProposeError;
 use super::core::Core;
-use super::machine::Machine;
 use super::types::{Master, Types};
 use crate::errno::Errno;
 use crate::ids::{LogIndex, NodeId, Uuid};
@@ -49,7 +48,7 @@ pub struct Member {
     pub voter: bool,
 }
 
-impl<M: Machine> super::RaftNode<M> {
+impl super::RaftNode {
     /// The last committed entry that `node` is known to have had; 0 if this master knows of none. A leader knows what
     /// its followers have acknowledged in this term, and a follower that its leader has all committed entries.
     pub fn acknowledged_by(&self, node: NodeId) -> LogIndex {
@@ -123,8 +122,8 @@ pub async fn join(
 
 /// Registers a master in the log and adds it to the group as a learner. The same incarnation gets the same id again, or
 /// `None` if it has got its id with another key or without one.
-pub async fn add<M: Machine>(
-    core: &Core<M>,
+pub async fn add(
+    core: &Core,
     address: String,
     incarnation: Uuid,
     key: bytes::Bytes,
@@ -164,14 +163,14 @@ pub async fn add<M: Machine>(
     Ok(Some(node))
 }
 
-fn is_founded<M: Machine>(core: &Core<M>) -> Result<bool, ProposeError> {
+fn is_founded(core: &Core) -> Result<bool, ProposeError> {
     let view = core.shared.lock().machine.db().view();
     let founded = namespace::cluster(&view).map_err(|e| ProposeError::Refused(e.to_string()))?;
     Ok(founded.is_some())
 }
 
 /// Removes a master from the group. Its id is never reused.
-pub async fn remove<M: Machine>(core: &Core<M>, node: NodeId) -> Result<(), ProposeError> {
+pub async fn remove(core: &Core, node: NodeId) -> Result<(), ProposeError> {
     let members = core.members();
     let Some(member) = members.iter().find(|member| member.node == node) else {
         return Ok(());
@@ -196,11 +195,7 @@ pub async fn remove<M: Machine>(core: &Core<M>, node: NodeId) -> Result<(), Prop
 
 /// Refuses to remove the voter `without` unless a majority of the present voters answers, and also a majority of the
 /// remaining ones. Otherwise the change could neither be committed nor taken back.
-fn check_majorities<M: Machine>(
-    core: &Core<M>,
-    members: &[Member],
-    without: NodeId,
-) -> Result<(), ProposeError> {
+fn check_majorities(core: &Core, members: &[Member], without: NodeId) -> Result<(), ProposeError> {
     let before: Vec<NodeId> = members.iter().filter(|m| m.voter).map(|m| m.node).collect();
     let left: Vec<NodeId> = before.iter().copied().filter(|node| *node != without).collect();
     let within = core.limits.election_max * 3;
@@ -219,8 +214,8 @@ fn check_majorities<M: Machine>(
 }
 
 /// Makes one change of the membership at a time. Tries again while openraft is still committing an earlier one.
-async fn change<M: Machine, F: Future<Output = Changed>>(
-    core: &Core<M>,
+async fn change<F: Future<Output = Changed>>(
+    core: &Core,
     begin: impl Fn() -> F,
 ) -> Result<(), ProposeError> {
     let work = async {
@@ -246,7 +241,7 @@ async fn change<M: Machine, F: Future<Output = Changed>>(
 
 /// The periodic work of the leader: removes replaced members, completes interrupted changes of the membership, and
 /// turns learners that have caught up into voters. Runs until it is aborted.
-pub async fn run<M: Machine>(core: Arc<Core<M>>) {
+pub async fn run(core: Arc<Core>) {
     loop {
         tokio::time::sleep(core.limits.heartbeat * 2).await;
         if let Some(node) = replaced_member(&core) {
@@ -292,7 +287,7 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>) {
 
 /// On the leader: the members whose addresses in the membership must change (rule B6). A member at whose address
 /// another one has arrived loses it, because two members at one address mean that the newer replaces the older.
-fn moved_members<M: Machine>(core: &Core<M>) -> BTreeMap<u64, Master> {
+fn moved_members(core: &Core) -> BTreeMap<u64, Master> {
     if !core.is_leader() || core.is_between_memberships() {
         return BTreeMap::new();
     }
@@ -316,7 +311,7 @@ fn moved_members<M: Machine>(core: &Core<M>) -> BTreeMap<u64, Master> {
 /// The voters after `node` has become one. It takes the place of the voter at the same address, whose data is lost. If
 /// both counted as voters, even for a moment, a majority of three masters would need the new one. And the whole group
 /// would stop if its machine, which has just lost a disk, failed again.
-fn voters_with<M: Machine>(core: &Core<M>, node: NodeId) -> BTreeSet<u64> {
+fn voters_with(core: &Core, node: NodeId) -> BTreeSet<u64> {
     let config = core.raft.metrics().borrow().membership_config.clone();
     let members = config.membership();
     let address = |id: &u64| members.get_node(id).map(|master| &master.address);
@@ -328,13 +323,13 @@ fn voters_with<M: Machine>(core: &Core<M>, node: NodeId) -> BTreeSet<u64> {
 /// Whether a change of the membership was interrupted after the first of its two steps. openraft (0.9.25) takes the
 /// second step only while the caller that began the change waits for it, and that caller may have ended or given up.
 /// Until the second step every commit needs a majority of the old voters and one of the new voters.
-fn is_half_changed<M: Machine>(core: &Core<M>) -> bool {
+fn is_half_changed(core: &Core) -> bool {
     core.is_leader() && core.changing.try_lock().is_ok() && core.is_between_memberships()
 }
 
 /// A member that can be removed because a newer member has the same address: its data directory is lost. A voter is
 /// removed only when the newer member votes in its place, so that the number of voters never falls.
-fn replaced_member<M: Machine>(core: &Core<M>) -> Option<NodeId> {
+fn replaced_member(core: &Core) -> Option<NodeId> {
     if !core.is_leader() {
         return None;
     }
@@ -351,7 +346,7 @@ fn is_successor(other: &Member, member: &Member) -> bool {
 }
 
 /// On the leader: a learner that has caught up and can become a voter.
-fn learner_to_promote<M: Machine>(core: &Core<M>) -> Option<NodeId> {
+fn learner_to_promote(core: &Core) -> Option<NodeId> {
     let members = core.members();
     let waiting = waiting_learners(core, &members);
     let metrics = core.raft.metrics();
@@ -375,7 +370,7 @@ fn learner_to_promote<M: Machine>(core: &Core<M>) -> Option<NodeId> {
 }
 
 /// Observers, and the learners that wait for `mooseng master add`. One that takes the place of a voter does not wait.
-fn waiting_learners<M: Machine>(core: &Core<M>, members: &[Member]) -> Vec<NodeId> {
+fn waiting_learners(core: &Core, members: &[Member]) -> Vec<NodeId> {
     let has_identity =
         crate::guard!(UNAPPROVED_MASTER_VOTES, core.pool.trust().stage() == Stage::Member);
     let waits = |member: &&Member| {

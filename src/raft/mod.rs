@@ -37,7 +37,7 @@ mod work;
 
 pub use self::core::FatalHook;
 pub use epoch::is_of_other_restore;
-pub use machine::{Applied, Machine, Observe, Taken};
+pub use machine::{Applied, Observe, Taken};
 pub use members::{Joined, Member, join};
 pub use propose::Done;
 pub use space::RESERVE;
@@ -183,35 +183,14 @@ pub fn prepare_after(
 }
 
 /// One master's part of the group.
-pub struct RaftNode<M: Machine = Namespace> {
-    core: Arc<Core<M>>,
+pub struct RaftNode {
+    core: Arc<Core>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
-impl RaftNode<Namespace> {
-    /// [`RaftNode::start_with`] the namespace.
-    pub async fn start(
-        config: RaftConfig,
-        pool: Arc<Pool>,
-    ) -> Result<Arc<RaftNode<Namespace>>, StartError> {
-        let limits = config.limits.clone();
-        RaftNode::start_with(config, pool, |db| Namespace::new(db, limits)).await
-    }
-
-    /// Runs `look` on the namespace. It must be short, because nothing is applied meanwhile.
-    pub fn with_namespace<R>(&self, look: impl FnOnce(&Namespace) -> R) -> R {
-        self.with_machine(look)
-    }
-}
-
-impl<M: Machine> RaftNode<M> {
-    /// Opens log and tables, applies the entries that are known to be committed, and joins the group. `machine`
-    /// creates the state machine over the tables.
-    pub async fn start_with(
-        config: RaftConfig,
-        pool: Arc<Pool>,
-        machine: impl FnOnce(Db) -> M,
-    ) -> Result<Arc<RaftNode<M>>, StartError> {
+impl RaftNode {
+    /// Opens log and tables, applies the entries that are known to be committed, and joins the group.
+    pub async fn start(config: RaftConfig, pool: Arc<Pool>) -> Result<Arc<RaftNode>, StartError> {
         check_present(&config)?;
         let work = DiskWork::default();
         let space = Space::new(config.disk.clone(), &config.limits, work.clone());
@@ -222,9 +201,10 @@ impl<M: Machine> RaftNode<M> {
         if config.began_epoch {
             epoch::begin(&config, &mut wal)?;
         }
-        let observe = config.observe.clone();
+        let (machine, observe) =
+            (Namespace::new(db, config.limits.clone()), config.observe.clone());
         let (shared, checkpointed) =
-            Shared::new(machine(db), checkpoint.as_ref(), &config.limits, observe, work)
+            Shared::new(machine, checkpoint.as_ref(), &config.limits, observe, work)
                 .map_err(StartError::Identity)?;
         let at_start = (
             Term(wal.vote().map_or(0, |vote| vote.term.0)),
@@ -392,8 +372,8 @@ impl<M: Machine> RaftNode<M> {
         self.core.shared.work.run(read).await
     }
 
-    /// Runs `look` on the state machine. It must be short, because nothing is applied meanwhile.
-    pub fn with_machine<R>(&self, look: impl FnOnce(&M) -> R) -> R {
+    /// Runs `look` on the namespace. It must be short, because nothing is applied meanwhile.
+    pub fn with_namespace<R>(&self, look: impl FnOnce(&Namespace) -> R) -> R {
         look(&self.core.shared.lock().machine)
     }
 
@@ -539,14 +519,14 @@ impl<M: Machine> RaftNode<M> {
     }
 }
 
-impl<M: Machine> Drop for RaftNode<M> {
+impl Drop for RaftNode {
     fn drop(&mut self) {
         self.take_tasks().iter().for_each(JoinHandle::abort);
     }
 }
 
-fn spawn_tasks<M: Machine>(
-    core: &Arc<Core<M>>,
+fn spawn_tasks(
+    core: &Arc<Core>,
     proposal_queue: mpsc::Receiver<propose::Waiting>,
     read_queue: mpsc::Receiver<reads::Reader>,
     space: Space,
@@ -633,10 +613,10 @@ async fn check_membership(
 
 /// Whether this node led a group with other masters when it stopped. It must not go on in that term (rule C1): its last entry
 /// may have been cut off as a torn tail, although it had rotted and others have it.
-async fn has_led_others<M: Machine>(
+async fn has_led_others(
     config: &RaftConfig,
     log: &Log,
-    shared: &Arc<Shared<M>>,
+    shared: &Arc<Shared>,
 ) -> Result<bool, StartError> {
     let vote = log.with_wal(|wal| wal.vote());
     if !vote.is_some_and(|vote| vote.committed && vote.node == config.node) {
@@ -651,7 +631,7 @@ async fn has_led_others<M: Machine>(
 
 /// The error for a node whose openraft did not start because of `why`. Damage to the tables, if some was found, is the
 /// cause of that.
-fn start_error<M: Machine>(shared: &Shared<M>, why: String) -> StartError {
+fn start_error(shared: &Shared, why: String) -> StartError {
     let corruption = shared.lock().machine.db().corruption();
     corruption.map_or(StartError::Raft(why), |what| StartError::Lost(format!("{what}; {REPLACE}")))
 }

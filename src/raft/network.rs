@@ -5,10 +5,9 @@ use super::clocks::Clocks;
 use super::contact::Contact;
 use super::epoch::Epoch;
 use super::log::Log;
-use super::machine::SnapshotBody;
+use super::machine::{Shared, SnapshotBody};
 use super::purge::Held;
 use super::reach::Reach;
-use super::rules::Rules;
 use super::types::{
     Entry, LogId, Master, Types, Vote, entry_bytes, id_from_pb, id_to_pb, members_to_pb,
     opt_id_from_pb, vote_from_pb, vote_to_pb,
@@ -56,7 +55,7 @@ pub struct Peers {
     /// This node's openraft; empty until it has started.
     pub raft: OnceLock<openraft::Raft<Types>>,
     /// Tells by which rules this node applies commands.
-    pub rules: Arc<dyn Rules>,
+    pub shared: Arc<Shared>,
 }
 
 impl Peers {
@@ -66,7 +65,7 @@ impl Peers {
         term: Term,
         pool: Arc<Pool>,
         log: Log,
-        rules: Arc<dyn Rules>,
+        shared: Arc<Shared>,
     ) -> Arc<Peers> {
         Arc::new(Peers {
             contact: Contact::new(term.0),
@@ -79,7 +78,7 @@ impl Peers {
             held: Held::default(),
             clocks: Arc::new(Clocks::new(config.limits.clock_off_max)),
             raft: OnceLock::new(),
-            rules,
+            shared,
         })
     }
 
@@ -104,7 +103,7 @@ impl Peers {
 
     /// The rules that a peer must know, or this node sends it no entries and no snapshots.
     fn rules(&self) -> u32 {
-        self.rules.number()
+        self.shared.rules()
     }
 
     /// Sends one append call to the master `target` and notes its answer. Sends nothing if the peer

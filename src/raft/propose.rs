@@ -2,7 +2,6 @@
 
 use super::ProposeError;
 use super::core::{Core, PROPOSE_DEADLINE};
-use super::machine::Machine;
 use super::types::{LogCommand, Types};
 use crate::ids::{LogIndex, Term};
 use crate::pb;
@@ -31,7 +30,7 @@ pub struct Waiting {
 }
 
 /// Proposes what comes from the queue, until the queue is closed.
-pub async fn run<M: Machine>(core: Arc<Core<M>>, mut queue: mpsc::Receiver<Waiting>) {
+pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
     // The proposal for which the last entry had no room.
     let mut left_over: Option<Waiting> = None;
     loop {
@@ -91,7 +90,7 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>, mut queue: mpsc::Receiver<Waiti
 }
 
 /// The longest piece that the links to a majority carry (rule N2), bytes.
-fn piece_of_majority<M: Machine>(core: &Core<M>) -> usize {
+fn piece_of_majority(core: &Core) -> usize {
     let members = core.members();
     let others = members.iter().filter(|member| member.voter && member.node != core.node);
     let mut pieces: Vec<_> =
@@ -102,8 +101,8 @@ fn piece_of_majority<M: Machine>(core: &Core<M>) -> usize {
 
 /// Waits for the outcome of an entry; `None` if it stays unknown. openraft never answers if another leader commits the
 /// entry and this node then gets it as part of a snapshot. So the wait ends when this node no longer leads in `term`.
-async fn outcome<M: Machine, E>(
-    core: &Core<M>,
+async fn outcome<E>(
+    core: &Core,
     term: Term,
     written: impl Future<Output = Result<ClientWriteResult<Types>, E>>,
 ) -> Option<ClientWriteResult<Types>> {
@@ -122,8 +121,8 @@ async fn outcome<M: Machine, E>(
 }
 
 /// Answers the proposals of an entry.
-fn answer<M: Machine>(
-    core: &Core<M>,
+fn answer(
+    core: &Core,
     result: Option<ClientWriteResult<Types>>,
     answers: Vec<oneshot::Sender<Result<Done, ProposeError>>>,
 ) {

@@ -9,7 +9,6 @@
 //! module decides instead.
 
 use super::core::Core;
-use super::machine::Machine;
 use super::types::{LogId, Master};
 use crate::mark;
 use crate::seam::Mutex;
@@ -58,7 +57,7 @@ impl Held {
 }
 
 /// Purges the entries that the checkpoint covers and no follower needs.
-pub async fn purge<M: Machine>(core: &Core<M>) {
+pub async fn purge(core: &Core) {
     let Some((upto, too_few)) = target(core) else { return };
     // `wal` counts entries from 1, openraft from 0.
     let purged = core.log.with_wal(|wal| wal.purged());
@@ -70,7 +69,7 @@ pub async fn purge<M: Machine>(core: &Core<M>) {
 
 /// The last entry to purge (openraft's index), and a number of entries that are too few for a purge. Each purge costs a
 /// record and a sync, and while a follower catches up, more entries can be purged all the time.
-fn target<M: Machine>(core: &Core<M>) -> Option<(u64, u64)> {
+fn target(core: &Core) -> Option<(u64, u64)> {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow();
     let kept = core.limits.log_entries_kept;

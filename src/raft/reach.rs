@@ -4,7 +4,6 @@
 
 use super::contact::is_majority;
 use super::core::Core;
-use super::machine::Machine;
 use crate::limits::Limits;
 use crate::seam::{self, Mono, Mutex};
 use bytes::Bytes;
@@ -75,7 +74,7 @@ enum Passing {
 
 /// Runs for the life of the node. Pings the other voters while this node leads, and after it has given way until large
 /// packets pass again.
-pub async fn run<M: Machine>(core: Arc<Core<M>>) {
+pub async fn run(core: Arc<Core>) {
     let reach = &core.peers.reach;
     // By master: since when only small packets pass, and whether the log says so.
     let mut doubts: BTreeMap<u64, (Mono, bool)> = BTreeMap::new();
@@ -125,7 +124,7 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>) {
 }
 
 /// Pings all other voters.
-async fn survey<M: Machine>(core: &Core<M>) -> BTreeMap<u64, Passing> {
+async fn survey(core: &Core) -> BTreeMap<u64, Passing> {
     let deadline = core.limits.append_deadline;
     let mut others = core.members();
     others.retain(|member| member.voter && member.node != core.node);

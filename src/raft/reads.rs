@@ -7,7 +7,6 @@
 use super::ProposeError;
 use super::core::Core;
 use super::following::AGE_MAX;
-use super::machine::Machine;
 use super::types::{Members, Vote};
 use crate::ids::{LogIndex, Term};
 use crate::{guard, mark, maybe, seam};
@@ -25,7 +24,7 @@ const AGE_STEPS: u32 = 10;
 /// A read that waits for a round, as the place where its answer goes.
 pub type Reader = oneshot::Sender<Result<Term, ProposeError>>;
 
-impl<M: Machine> Core<M> {
+impl Core {
     /// The vote and the members, while this node leads as far as it knows.
     pub fn leadership(&self) -> Option<(Vote, Arc<Members>)> {
         let metrics = self.raft.metrics();
@@ -104,7 +103,7 @@ impl<M: Machine> Core<M> {
 }
 
 /// Answers reads until the queue is closed. A round counts only for the reads that were waiting when it began.
-pub async fn run<M: Machine>(core: Arc<Core<M>>, mut queue: mpsc::Receiver<Reader>) {
+pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Reader>) {
     let mut rounds = FuturesUnordered::new();
     loop {
         let mut readers = Vec::new();
@@ -135,7 +134,7 @@ pub async fn run<M: Machine>(core: Arc<Core<M>>, mut queue: mpsc::Receiver<Reade
 }
 
 /// Waits until a majority has answered appends that were sent from now on; `None` if this node does not lead.
-async fn round<M: Machine>(core: &Core<M>) -> Option<Term> {
+async fn round(core: &Core) -> Option<Term> {
     let (began, (vote, members)) = (seam::now(), core.leadership()?);
     for id in members.voter_ids().filter(|id| *id != core.node.0) {
         core.peers.beat(vote, id, members.membership().get_node(&id)?);

@@ -5,7 +5,7 @@
 //! snapshot and keeps its state, and the leader sends a newer snapshot later.
 
 use super::core::Core;
-use super::machine::{Machine, Shared, SnapshotBody, checkpoint_meta, describe};
+use super::machine::{Shared, SnapshotBody, checkpoint_meta, describe};
 use super::types::{
     Entry, LogId, Members, Types, Vote, entry_from_bytes, id_to_pb, membership_from_pb,
     opt_id_from_pb, vote_from_pb, vote_to_pb,
@@ -111,7 +111,7 @@ macro_rules! envelope {
     };
 }
 
-impl<M: Machine> Core<M> {
+impl Core {
     /// Answers a call of [`calls::RaftPreVote`], [`calls::RaftVote`], [`calls::RaftAppend`], [`calls::RaftSnapshot`],
     /// [`calls::StandForElection`], [`calls::Committed`], [`calls::Join`] or [`calls::Leader`].
     pub async fn handle(&self, peer: &Peer, request: Incoming) -> Result<Outgoing, Refusal> {
@@ -422,9 +422,9 @@ fn entries(
 
 /// Makes a complete snapshot durable, and only then passes it to openraft. After an error during the installation
 /// openraft would end the node, even if the disk was full only for a moment.
-async fn install_received<M: Machine>(
+async fn install_received(
     raft: Raft<Types>,
-    shared: Arc<Shared<M>>,
+    shared: Arc<Shared>,
     vote: Vote,
     (last, members): (LogId, Members),
     install: Box<Install>,

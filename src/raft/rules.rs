@@ -6,7 +6,6 @@
 //! no entries and no snapshots, and their votes and entries are refused.
 
 use super::core::Core;
-use super::machine::{Machine, Shared};
 use crate::mark;
 use crate::pb;
 use crate::posix::vet_released;
@@ -17,20 +16,9 @@ use std::sync::atomic::Ordering;
 /// Heartbeat intervals from one check of the group by its leader to the next.
 const HEARTBEATS_PER_CHECK: u32 = 10;
 
-/// Tells by which rules a node applies commands. Hides the type of its state machine.
-pub trait Rules: Send + Sync {
-    fn number(&self) -> u32;
-}
-
-impl<M: Machine> Rules for Shared<M> {
-    fn number(&self) -> u32 {
-        self.rules()
-    }
-}
-
 /// While this node leads, raises the number as soon as all members allow it. Ends when the group follows the highest
 /// rules that this program knows.
-pub async fn raise<M: Machine>(core: Arc<Core<M>>) {
+pub async fn raise(core: Arc<Core>) {
     loop {
         let wanted = if core.is_leader() { known_by_all(&core).await } else { 0 };
         let raises = wanted > core.shared.rules();
@@ -51,7 +39,7 @@ pub async fn raise<M: Machine>(core: Arc<Core<M>>) {
 }
 
 /// The highest number that every member knows. A member that does not answer, or is of no release, knows none.
-async fn known_by_all<M: Machine>(core: &Core<M>) -> u32 {
+async fn known_by_all(core: &Core) -> u32 {
     let mut known = core.limits.rules_known;
     for member in core.members() {
         if member.node == core.node || known == 0 {
