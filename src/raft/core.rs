@@ -34,38 +34,38 @@ pub type FatalHook = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// What the tasks of a node share.
 pub struct Core {
-    pub node: NodeId,
-    pub cluster: Uuid,
-    pub incarnation: Uuid,
-    pub limits: Arc<Limits>,
-    pub raft: Raft<Types>,
-    pub shared: Arc<Shared>,
-    pub log: Log,
+    pub(super) node: NodeId,
+    pub(super) cluster: Uuid,
+    pub(super) incarnation: Uuid,
+    pub(super) limits: Arc<Limits>,
+    pub(super) raft: Raft<Types>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) log: Log,
     /// Followers that are being sent a snapshot. The log keeps the entries that they need next.
-    pub held: Held,
+    pub(super) held: Held,
     /// Connections to the other masters.
-    pub pool: Arc<Pool>,
+    pub(super) pool: Arc<Pool>,
     /// Sends appends, and knows their answers.
-    pub peers: Arc<Peers>,
+    pub(super) peers: Arc<Peers>,
     /// Wall clocks of the other masters.
-    pub clocks: Arc<Clocks>,
+    pub(super) clocks: Arc<Clocks>,
     /// What the leader has confirmed to this node.
-    pub following: Following,
+    pub(super) following: Following,
     /// How many regions may elect a leader before this node stands.
-    pub turn: AtomicU32,
+    pub(super) turn: AtomicU32,
     /// One permit for each entry that may be in flight.
-    pub slots: Arc<Semaphore>,
-    pub receiving: Mutex<Receiving>,
+    pub(super) slots: Arc<Semaphore>,
+    pub(super) receiving: Mutex<Receiving>,
     /// Locked while this node changes the membership.
-    pub changing: Mutex<()>,
-    pub proposals: mpsc::Sender<Waiting>,
-    pub reads: mpsc::Sender<Reader>,
-    pub fatal: FatalHook,
+    pub(super) changing: Mutex<()>,
+    pub(super) proposals: mpsc::Sender<Waiting>,
+    pub(super) reads: mpsc::Sender<Reader>,
+    pub(super) fatal: FatalHook,
     /// Term of the saved vote and last entry of the log, as this process found them at its start.
-    pub at_start: (Term, LogIndex),
+    pub(super) at_start: (Term, LogIndex),
     /// State of the disk's free space.
-    pub space: Arc<SpaceState>,
-    pub stopping: AtomicBool,
+    pub(super) space: Arc<SpaceState>,
+    pub(super) stopping: AtomicBool,
 }
 
 impl Core {
@@ -80,7 +80,7 @@ impl Core {
 
     /// The refusal of a proposal or read by a node that does not lead. It names the leader if another node is known
     /// to lead.
-    pub fn not_leader(&self) -> ProposeError {
+    pub(super) fn not_leader(&self) -> ProposeError {
         let other = self.leader().filter(|(node, _)| *node != self.node);
         ProposeError::NotLeader(other.map(|(_, address)| address))
     }
@@ -100,20 +100,21 @@ impl Core {
     }
 
     /// Number of voters in the current membership.
-    pub fn voters(&self) -> usize {
+    pub(super) fn voters(&self) -> usize {
         self.raft.metrics().borrow().membership_config.membership().voter_ids().count()
     }
 
-    pub fn voter_ids(&self) -> Vec<u64> {
+    pub(super) fn voter_ids(&self) -> Vec<u64> {
         self.raft.metrics().borrow().membership_config.membership().voter_ids().collect()
     }
 
     /// Ids of the voters other than this node.
-    pub fn other_voters(&self) -> Vec<u64> {
+    pub(super) fn other_voters(&self) -> Vec<u64> {
         self.voter_ids().into_iter().filter(|id| *id != self.node.0).collect()
     }
 
-    /// Whether a change of the membership is under way.
+    /// Whether a change of the membership is under way. Until it ends, a commit needs a majority of the old voters and
+    /// one of the new voters.
     pub fn is_between_memberships(&self) -> bool {
         let config = self.raft.metrics().borrow().membership_config.clone();
         config.membership().get_joint_config().len() > 1
@@ -147,7 +148,8 @@ impl Core {
         LogIndex(config.log_id().map_or(0, |id| id.index + 1))
     }
 
-    /// Proposes a command and waits until it is applied.
+    /// Proposes a command and waits until this node has applied it. Returns term and index of its log entry, and its
+    /// outcome.
     pub async fn propose(&self, proposal: pb::Proposal) -> Result<Done, ProposeError> {
         if !self.is_leader() {
             return Err(self.not_leader());
@@ -171,14 +173,14 @@ impl Core {
     /// A leader of a new term has applied all of them when it applies the first entry of its own term. But openraft
     /// lets an only master continue in its old term without such an entry. Then the whole log that the node had
     /// at its start must be applied.
-    pub fn is_replaying(&self) -> bool {
+    pub(super) fn is_replaying(&self) -> bool {
         let (term, last) = self.at_start;
         self.term() == term && self.applied() < last
     }
 
     /// Whether a second entry in flight pays: there are other voters, and a majority is near. openraft sends one append
     /// at a time, so with a far majority the second entry only makes proposals wait for one more round trip.
-    pub fn overlaps_entries(&self) -> bool {
+    pub(super) fn overlaps_entries(&self) -> bool {
         let is_near = |id| {
             self.peers.contact.round_trip(id).is_none_or(|time| {
                 !crate::guard!(TWO_IN_FLIGHT_TO_FAR_MAJORITY, time > self.limits.heartbeat / 10)
@@ -189,7 +191,7 @@ impl Core {
     }
 
     /// The disk space that log and tables need.
-    pub fn needs(&self) -> SpaceNeeds {
+    pub(super) fn needs(&self) -> SpaceNeeds {
         let log_is_low = self.log_is_low();
         let inner = self.shared.lock();
         let db = inner.machine.db();
@@ -206,7 +208,7 @@ impl Core {
     /// While space is low, the leader proposes only commands that free space. The second reason does not hold them
     /// back as long as the log has another segment: on a disk without room for any checkpoint they are the only way
     /// to make room.
-    pub async fn wait_for_room(&self) {
+    pub(super) async fn wait_for_room(&self) {
         loop {
             let finished = self.shared.finished.notified();
             let full = self.shared.overlay_bytes() >= self.limits.overlay_bytes_max;

@@ -158,12 +158,12 @@ async fn ask(core: &Core, to: u64, master: &Master) -> (u64, bool) {
 }
 
 impl Core {
-    pub fn last_log(&self) -> Option<LogId> {
+    pub(super) fn last_log(&self) -> Option<LogId> {
         self.log.with_wal(|wal| wal.last()).map(id_from_wal)
     }
 
     /// The answer to the pre-vote of a master whose log ends at `last`.
-    pub fn would_vote(&self, last: Option<LogId>) -> bool {
+    pub(super) fn would_vote(&self, last: Option<LogId>) -> bool {
         let contact = &self.peers.contact;
         let lately = seam::now() - self.limits.election_max;
         let is_followed = self
@@ -174,7 +174,7 @@ impl Core {
 
     /// Whether the request for this vote may go to openraft, which lets a leader vote at any time. A leader counts
     /// itself in the majority of its lease, so it votes only after it has given that up.
-    pub fn may_vote(&self, candidate: Vote) -> bool {
+    pub(super) fn may_vote(&self, candidate: Vote) -> bool {
         if self.lease().is_some() {
             mark!("raft: a leader with a lease refuses a vote");
             return false;

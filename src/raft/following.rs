@@ -63,8 +63,9 @@ impl Following {
 }
 
 impl Core {
-    /// Waits until this node has applied `at_least`, and everything that was committed `age_max` before this call.
-    /// Returns the age of its state. Names the leader if that takes longer than a round trip to it may.
+    /// Waits until this node has applied `at_least`, and everything that was committed `age_max` before this call (rule
+    /// L3). Returns the age of a view that is taken afterwards: at most `age_max`, and at most 1 s.
+    /// Names the leader if that takes longer than a round trip to it may.
     pub async fn follow(
         &self,
         at_least: LogIndex,

@@ -272,39 +272,6 @@ impl RaftNode {
         entered
     }
 
-    /// Proposes a command and waits until this node has applied it. Returns term and index of its log entry, and its
-    /// outcome.
-    pub async fn propose(&self, proposal: pb::Proposal) -> Result<Done, ProposeError> {
-        self.core.propose(proposal).await
-    }
-
-    /// Makes sure that this node still leads after this call began (rule L1), and waits until it has applied
-    /// everything that was acknowledged before the call. A [`RaftNode::view`] taken afterwards answers linearizable
-    /// reads.
-    pub async fn read_index(&self) -> Result<(Term, LogIndex), ProposeError> {
-        self.core.read_index().await
-    }
-
-    /// Waits until this node has applied `at_least`, and everything that was committed `age_max` before this call (rule
-    /// L3). Returns the age of a [`RaftNode::view`] that is taken afterwards: at most `age_max`, and at most 1 s.
-    pub async fn follow(
-        &self,
-        at_least: LogIndex,
-        age_max: std::time::Duration,
-    ) -> Result<std::time::Duration, ProposeError> {
-        self.core.follow(at_least, age_max).await
-    }
-
-    /// The term and the age of a [`RaftNode::view`], if this node leads without a lease, has applied `at_least`, and a
-    /// majority has followed it within `age_max` (rule L3).
-    pub fn without_lease(
-        &self,
-        at_least: LogIndex,
-        age_max: std::time::Duration,
-    ) -> Option<(Term, std::time::Duration)> {
-        self.core.without_lease(at_least, age_max)
-    }
-
     /// A request of this peer takes long to arrive. If the peer leads, its heartbeats wait behind these bytes, and this
     /// node must not take it for dead.
     pub fn arriving(&self, peer: &Peer) {
@@ -336,11 +303,6 @@ impl RaftNode {
     /// wrong, or its log too short.
     pub async fn hand_over(&self, to: NodeId) -> Option<bool> {
         handover::attempt(&self.core, &self.core.clocks.near(&[to.0])).await
-    }
-
-    /// The term in which this node has a lease now, and answers reads without asking the others.
-    pub fn lease(&self) -> Option<Term> {
-        self.core.lease()
     }
 
     /// On the leader: the usual time of a heartbeat to another master and back.
@@ -381,29 +343,9 @@ impl RaftNode {
         self.core.node
     }
 
-    /// The last entry applied; 0 before the first.
-    pub fn applied(&self) -> LogIndex {
-        self.core.applied()
-    }
-
-    /// The leader that this node knows, and its address.
-    pub fn leader(&self) -> Option<(NodeId, String)> {
-        self.core.leader()
-    }
-
-    /// The answer to the call Leader, without a region.
-    pub fn leader_reply(&self) -> pb::LeaderReply {
-        self.core.leader_reply()
-    }
-
     /// Damage that was found in the table file.
     pub fn corruption(&self) -> Option<String> {
         self.core.shared.lock().machine.db().corruption()
-    }
-
-    /// Whether this node leads, as far as it knows.
-    pub fn is_leader(&self) -> bool {
-        self.core.is_leader()
     }
 
     /// Whether no leader has called this node for this time, or no majority has answered it as the leader.
@@ -436,30 +378,6 @@ impl RaftNode {
     /// Whether the rules that commands are applied by have the feature.
     pub fn has(&self, feature: crate::posix::Feature) -> bool {
         feature.is_in(self.rules())
-    }
-
-    pub fn term(&self) -> Term {
-        self.core.term()
-    }
-
-    pub fn members(&self) -> Vec<Member> {
-        self.core.members()
-    }
-
-    /// Whether a change of the membership is under way. Until it ends, a commit needs a majority of the old voters and
-    /// one of the new voters.
-    pub fn is_between_memberships(&self) -> bool {
-        self.core.is_between_memberships()
-    }
-
-    /// Least number of masters that must store an entry before it is committed.
-    pub fn quorum(&self) -> usize {
-        self.core.quorum()
-    }
-
-    /// The log index from which the current membership applies.
-    pub fn members_since(&self) -> LogIndex {
-        self.core.members_since()
     }
 
     /// Removes a master from the group. Leader only.
@@ -516,6 +434,15 @@ impl RaftNode {
 
     fn take_tasks(&self) -> Vec<JoinHandle<()>> {
         std::mem::take(&mut *self.tasks.lock())
+    }
+}
+
+/// The node offers the public methods of its core.
+impl std::ops::Deref for RaftNode {
+    type Target = Core;
+
+    fn deref(&self) -> &Core {
+        &self.core
     }
 }
 

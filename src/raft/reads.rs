@@ -26,7 +26,7 @@ pub type Reader = oneshot::Sender<Result<Term, ProposeError>>;
 
 impl Core {
     /// The vote and the members, while this node leads as far as it knows.
-    pub fn leadership(&self) -> Option<(Vote, Arc<Members>)> {
+    pub(super) fn leadership(&self) -> Option<(Vote, Arc<Members>)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let is_own = metrics.vote.committed && metrics.vote.leader_id.node_id == self.node.0;
@@ -34,7 +34,7 @@ impl Core {
             .then(|| (metrics.vote, metrics.membership_config.clone()))
     }
 
-    /// The term in which this node has a lease now.
+    /// The term in which this node has a lease now, and answers reads without asking the others.
     pub fn lease(&self) -> Option<Term> {
         let (vote, members) = self
             .leadership()
@@ -49,7 +49,9 @@ impl Core {
         (is_own && !self.is_replaying()).then_some(LogIndex(last.index + 1))
     }
 
-    /// Makes sure that this node leads after this call began. Returns the term, and the last entry applied.
+    /// Makes sure that this node still leads after this call began (rule L1), and waits until it has applied
+    /// everything that was acknowledged before the call. A view taken afterwards answers linearizable reads.
+    /// Returns the term, and the last entry applied.
     pub async fn read_index(&self) -> Result<(Term, LogIndex), ProposeError> {
         // A follower may apply an entry before the leader does, and show it to a client.
         let announced = LogIndex(self.peers.contact.announced());
@@ -78,7 +80,8 @@ impl Core {
     }
 
     /// The term and the age of the state of a leader whose majority is so far that it has no lease just now (rule L3).
-    /// `None` if it has one, or if [`Core::read_index`] is needed.
+    /// `None` if it has one, or if [`Core::read_index`] is needed: the leader has not applied `at_least`, or no
+    /// majority has followed it within `age_max`.
     pub fn without_lease(&self, at_least: LogIndex, age_max: Duration) -> Option<(Term, Duration)> {
         let (vote, members) =
             self.leadership().filter(|_| self.limits.leader_lease && self.lease().is_none())?;

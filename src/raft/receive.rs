@@ -114,7 +114,7 @@ macro_rules! envelope {
 impl Core {
     /// Answers a call of [`calls::RaftPreVote`], [`calls::RaftVote`], [`calls::RaftAppend`], [`calls::RaftSnapshot`],
     /// [`calls::StandForElection`], [`calls::Committed`], [`calls::Join`] or [`calls::Leader`].
-    pub async fn handle(&self, peer: &Peer, request: Incoming) -> Result<Outgoing, Refusal> {
+    pub(super) async fn handle(&self, peer: &Peer, request: Incoming) -> Result<Outgoing, Refusal> {
         match request.method {
             calls::RaftVote::METHOD | calls::RaftPreVote::METHOD => {
                 self.handle_vote(peer, &request).await
@@ -298,7 +298,7 @@ impl Core {
     }
 
     /// Called while the node stops. Afterwards no received snapshot writes or removes files.
-    pub async fn stop_receiving(&self) {
+    pub(super) async fn stop_receiving(&self) {
         let mut receiving = self.receiving.lock().await;
         let _ = receiving.finish().await;
         *receiving = Receiving::default();
@@ -376,6 +376,7 @@ impl Core {
         Ok(Outgoing::new::<calls::Join>(&reply))
     }
 
+    /// The answer to the call Leader, without a region.
     pub fn leader_reply(&self) -> pb::LeaderReply {
         let (leader, address) = self.leader().unzip();
         let masters = self.members().into_iter().map(|member| pb::RaftNode {
