@@ -1,10 +1,9 @@
 //! Which replicas move so that the servers of a region are equally full (rule U4).
 
 use super::regions::{Regions, servers_of};
-use super::repair::{Repair, other_shards};
-use crate::ids::{ReplicaKey, ServerId};
+use super::repair::{Bad, Repair};
+use crate::ids::ServerId;
 use crate::pb;
-use std::collections::BTreeSet;
 
 /// How full a server is, or several together; bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,11 +39,11 @@ impl Regions<'_> {
     /// failure domains, or if the server cannot take `length` bytes of it.
     pub fn shift(
         &self,
-        (chunk, bad): (&pb::Chunk, &BTreeSet<ReplicaKey>),
+        (chunk, bad): (&pb::Chunk, &Bad),
         (moved, length): (&pb::Replica, u64),
         target: ServerId,
     ) -> Option<Repair> {
-        let others = other_shards(chunk, self.servers, bad, moved.shard);
+        let others = self.shards(chunk, bad).others(moved.shard);
         let shared = |server| self.domains.shared(server, &others);
         let crowds = shared(target) > shared(ServerId(moved.server));
         let fits = self.servers.get(&target)?.candidate(target).can_take(length)

@@ -3,14 +3,11 @@
 
 use super::choose::choose_one;
 use super::regions::{Regions, servers_of};
-use super::repair::{Repair, distinct, good_stored, is_good, plan, settled_shards, sources};
+use super::repair::{Bad, Repair, distinct, is_good, plan};
 use crate::erasure::Layout;
 use crate::guard;
-use crate::ids::{Generation, ReplicaKey, ServerId};
+use crate::ids::{Generation, ServerId};
 use crate::pb::{self, ChunkState, Replica, ServerState};
-use std::collections::BTreeSet;
-
-type Bad = BTreeSet<ReplicaKey>;
 
 fn data_shards(chunk: &pb::Chunk) -> usize {
     chunk.layout.unwrap_or_default().data as usize
@@ -43,7 +40,7 @@ impl Regions<'_> {
         };
         self.policy.copies.iter().map(String::as_str).filter(move |region| {
             let there =
-                good_stored(chunk, self.servers, bad).filter(|one| self.region_of(one) == *region);
+                self.shards(chunk, bad).good_stored().filter(|one| self.region_of(one) == *region);
             has_bytes && distinct(chunk, there) < data_shards(chunk)
         })
     }
@@ -94,8 +91,8 @@ impl Regions<'_> {
 
     /// The step for a chunk whose repair finds no server but those of its copies. The set comes first.
     pub(super) fn make_way(&self, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Option<Repair> {
-        sources(chunk, self.servers, bad)?;
-        let settled = settled_shards(chunk, self.servers, bad);
+        self.shards(chunk, bad).sources()?;
+        let settled = self.shards(chunk, bad).settled();
         let is_heir = |copy: &&Replica| {
             !settled.contains(&copy.shard) && self.stays(copy, bad) && self.answers(copy)
         };
@@ -143,7 +140,7 @@ impl Regions<'_> {
         let length = Layout::try_from(&chunk.layout?).ok()?.shard_len(chunk.committed_len);
         let candidates = self.candidates(|server| self.region(server) == region);
         let target = choose_one(&candidates, &beside, length, seed).ok()?;
-        let sources = self.nearest(chunk, sources(chunk, self.servers, bad)?, target);
+        let sources = self.nearest(chunk, self.shards(chunk, bad).sources()?, target);
         Some(Repair::Copy { shard, old: old.map(|old| Generation(old.r#gen)), target, sources })
     }
 }

@@ -3,12 +3,12 @@
 
 use super::choose::{Candidate, NoRoom, choose, choose_one};
 use super::domains::Domains;
-use super::repair::{Repair, ServerView, beside, distinct, other_shards, plan, sources};
+use super::repair::{Bad, Repair, ServerView, Shards, distinct, plan};
 use crate::erasure::Layout;
 use crate::guard;
-use crate::ids::{Generation, ReplicaKey, ServerId};
+use crate::ids::{Generation, ServerId};
 use crate::pb::{self, Policy, region_of};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The policy of a class, applied to the servers of the cluster.
 pub struct Regions<'a> {
@@ -25,6 +25,10 @@ pub(super) fn servers_of<'a>(replicas: impl IntoIterator<Item = &'a pb::Replica>
 }
 
 impl Regions<'_> {
+    pub(super) fn shards<'a>(&'a self, chunk: &'a pb::Chunk, bad: &'a Bad) -> Shards<'a> {
+        Shards { chunk, servers: self.servers, bad }
+    }
+
     pub(super) fn region(&self, server: ServerId) -> &str {
         self.servers.get(&server).map_or("", |view| region_of(&view.labels))
     }
@@ -131,7 +135,7 @@ impl Regions<'_> {
 
     /// [`plan`] with a target that fits the policy. A chunk that has all its shards moves one that is misplaced, then
     /// gets its copies, and then spreads over failure domains.
-    pub fn plan(&self, chunk: &pb::Chunk, bad: &BTreeSet<ReplicaKey>, seed: u64) -> Repair {
+    pub fn plan(&self, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Repair {
         if let Some(copy) = self.heir(chunk, bad) {
             return Repair::Promote(copy);
         }
@@ -145,7 +149,7 @@ impl Regions<'_> {
         }
     }
 
-    fn plan_set(&self, chunk: &pb::Chunk, bad: &BTreeSet<ReplicaKey>, seed: u64) -> Repair {
+    fn plan_set(&self, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Repair {
         let step = plan(chunk, self.servers, bad, seed);
         if self.servers.values().all(|view| region_of(&view.labels).is_empty()) {
             return step;
@@ -167,7 +171,7 @@ impl Regions<'_> {
         }
     }
 
-    fn move_one(&self, chunk: &pb::Chunk, bad: &BTreeSet<ReplicaKey>, seed: u64) -> Option<Repair> {
+    fn move_one(&self, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Option<Repair> {
         let data = chunk.layout?.data;
         let from = self.misplaced(&servers_of(&chunk.replicas), data)?;
         let moved = chunk.replicas.iter().find(|replica| replica.server == from.get())?;
@@ -175,7 +179,7 @@ impl Regions<'_> {
     }
 
     /// The move that spreads a crowded chunk best, of those that servers can take now.
-    fn spread(&self, chunk: &pb::Chunk, bad: &BTreeSet<ReplicaKey>, seed: u64) -> Option<Repair> {
+    fn spread(&self, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Option<Repair> {
         if chunk.state() == pb::ChunkState::Deleting {
             return None;
         }
@@ -184,7 +188,7 @@ impl Regions<'_> {
             self.servers.get(&server).is_some_and(|it| it.candidate(server).can_take(length))
         };
         let moved = self.domains.crowded(chunk, can_take)?;
-        let others = other_shards(chunk, self.servers, bad, moved.shard);
+        let others = self.shards(chunk, bad).others(moved.shard);
         let (from, taken) = (ServerId(moved.server), servers_of(chunk.stored()));
         // A shard that shares its server may leave its region, if no server there can take it.
         let target = [false, true].into_iter().find_map(|anywhere| {
@@ -198,13 +202,7 @@ impl Regions<'_> {
 
     /// The step that takes a replica or copy off a disk that is being drained. It goes to another disk of its server if
     /// one has room, which keeps the chunk's failure domains, and otherwise to another server.
-    pub fn vacate(
-        &self,
-        chunk: &pb::Chunk,
-        bad: &BTreeSet<ReplicaKey>,
-        moved: &pb::Replica,
-        seed: u64,
-    ) -> Repair {
+    pub fn vacate(&self, chunk: &pb::Chunk, bad: &Bad, moved: &pb::Replica, seed: u64) -> Repair {
         match chunk.state() {
             pb::ChunkState::Open => return Repair::Seal,
             pb::ChunkState::Sealed => {}
@@ -221,7 +219,7 @@ impl Regions<'_> {
         let taken = servers_of(chunk.stored());
         let near =
             self.candidates(|it| self.region(it) == self.region(own) && !taken.contains(&it));
-        let others = other_shards(chunk, self.servers, bad, moved.shard);
+        let others = self.shards(chunk, bad).others(moved.shard);
         let target =
             if has_room { Some(own) } else { choose_one(&near, &others, length, seed).ok() };
         target.and_then(|target| self.moving(chunk, bad, moved, target)).unwrap_or(Repair::Blocked)
@@ -230,14 +228,14 @@ impl Regions<'_> {
     pub(super) fn moving(
         &self,
         chunk: &pb::Chunk,
-        bad: &BTreeSet<ReplicaKey>,
+        bad: &Bad,
         moved: &pb::Replica,
         target: ServerId,
     ) -> Option<Repair> {
         if chunk.state() == pb::ChunkState::Open {
             return Some(Repair::SealInTime);
         }
-        let sources = self.nearest(chunk, sources(chunk, self.servers, bad)?, target);
+        let sources = self.nearest(chunk, self.shards(chunk, bad).sources()?, target);
         let old = Some(Generation(moved.r#gen));
         if chunk.copies.contains(moved) {
             return Some(Repair::Copy { shard: moved.shard, old, target, sources });
@@ -247,22 +245,16 @@ impl Regions<'_> {
 
     /// A server for this shard that fits the policy. Without a home the shard stays in its region, or else joins the
     /// first.
-    fn target(
-        &self,
-        chunk: &pb::Chunk,
-        bad: &BTreeSet<ReplicaKey>,
-        shard: u32,
-        seed: u64,
-    ) -> Option<ServerId> {
+    fn target(&self, chunk: &pb::Chunk, bad: &Bad, shard: u32, seed: u64) -> Option<ServerId> {
         let layout = chunk.layout?;
         let length = Layout::try_from(&layout).ok()?.shard_len(chunk.committed_len);
-        let placed = other_shards(chunk, self.servers, bad, shard);
+        let placed = self.shards(chunk, bad).others(shard);
         let before = chunk
             .replicas
             .iter()
             .find(|replica| replica.shard == shard)
             .or(chunk.replicas.first())?;
-        let avoid = beside(chunk, self.servers, bad, shard);
+        let avoid = self.shards(chunk, bad).beside(shard);
         self.next(
             (&placed, &avoid),
             self.region(ServerId(before.server)),

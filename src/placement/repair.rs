@@ -7,6 +7,9 @@ use crate::ids::{Generation, ReplicaKey, ServerId};
 use crate::pb;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The replicas of a chunk that were found damaged or too short and are not replaced yet.
+pub(super) type Bad = BTreeSet<ReplicaKey>;
+
 /// A chunkserver as repair sees it.
 #[derive(Clone, Debug)]
 pub struct ServerView {
@@ -92,17 +95,13 @@ pub enum Repair {
     Blocked,
 }
 
-/// How much redundancy a chunk has. `bad` names its replicas that were found damaged or too short and are not replaced
-/// yet.
-pub fn health(
-    chunk: &pb::Chunk,
-    servers: &BTreeMap<ServerId, ServerView>,
-    bad: &BTreeSet<ReplicaKey>,
-) -> Health {
+/// How much redundancy a chunk has.
+pub fn health(chunk: &pb::Chunk, servers: &BTreeMap<ServerId, ServerView>, bad: &Bad) -> Health {
+    let shards = Shards { chunk, servers, bad };
     let layout = chunk.layout.unwrap_or_default();
     let width = layout.data + layout.parity;
-    let good = distinct(chunk, good_stored(chunk, servers, bad));
-    let settled = settled_shards(chunk, servers, bad);
+    let good = distinct(chunk, shards.good_stored());
+    let settled = shards.settled();
     let count = |shards: usize| u32::try_from(shards).unwrap_or(u32::MAX);
     Health {
         spare: count(good).cast_signed() - layout.data.cast_signed(),
@@ -122,28 +121,29 @@ pub fn distinct<'a>(chunk: &pb::Chunk, replicas: impl Iterator<Item = &'a pb::Re
 pub fn plan(
     chunk: &pb::Chunk,
     servers: &BTreeMap<ServerId, ServerView>,
-    bad: &BTreeSet<ReplicaKey>,
+    bad: &Bad,
     seed: u64,
 ) -> Repair {
     if chunk.state() == pb::ChunkState::Deleting || health(chunk, servers, bad).missing == 0 {
         return Repair::Nothing;
     }
+    let shards = Shards { chunk, servers, bad };
     let open = chunk.state() == pb::ChunkState::Open;
-    let lost = settled_shards(chunk, servers, bad).len() < chunk.replicas.len();
+    let lost = shards.settled().len() < chunk.replicas.len();
     if open && lost {
         return Repair::Seal;
     }
     let layout = chunk.layout.unwrap_or_default();
-    let Some(sources) = sources(chunk, servers, bad) else { return Repair::Blocked };
+    let Some(sources) = shards.sources() else { return Repair::Blocked };
     let length = Layout::try_from(&layout).map_or(0, |l| l.shard_len(chunk.committed_len));
     // The first missing shard that some server can take. Which servers can take a shard differs from shard to shard.
-    let placed = missing_shards(chunk, servers, bad).into_iter().find_map(|shard| {
-        let taken = beside(chunk, servers, bad, shard);
+    let placed = shards.missing().into_iter().find_map(|shard| {
+        let taken = shards.beside(shard);
         let all = servers.iter().map(|(server, view)| view.candidate(*server));
         let candidates: Vec<Candidate> = all
             .map(|one| Candidate { alive: one.alive && !taken.contains(&one.server), ..one })
             .collect();
-        choose_one(&candidates, &other_shards(chunk, servers, bad, shard), length, seed)
+        choose_one(&candidates, &shards.others(shard), length, seed)
             .ok()
             .map(|target| (shard, target))
     });
@@ -155,98 +155,79 @@ pub fn plan(
     Repair::Rebuild { shard, old, target, sources }
 }
 
-/// Good replicas and copies on servers that answer; `None` if they do not suffice to read the chunk.
-pub(super) fn sources(
-    chunk: &pb::Chunk,
-    servers: &BTreeMap<ServerId, ServerView>,
-    bad: &BTreeSet<ReplicaKey>,
-) -> Option<Vec<pb::Replica>> {
-    let answers = |replica: &&pb::Replica| servers[&ServerId(replica.server)].alive;
-    let found: Vec<pb::Replica> =
-        good_stored(chunk, servers, bad).filter(answers).copied().collect();
-    (distinct(chunk, found.iter()) >= chunk.layout?.data as usize).then_some(found)
+/// The shards of a chunk, with the facts that decide which of their replicas are good.
+#[derive(Clone, Copy)]
+pub(super) struct Shards<'a> {
+    pub chunk: &'a pb::Chunk,
+    pub servers: &'a BTreeMap<ServerId, ServerView>,
+    pub bad: &'a Bad,
 }
 
-/// Servers that cannot take this shard, because a server holds at most one shard of a chunk: those with a copy or a
-/// replica of another shard, and those with a good replica of this one. A server whose replica of this shard is bad can take the
-/// new one, which replaces the bad one.
-pub(super) fn beside(
-    chunk: &pb::Chunk,
-    servers: &BTreeMap<ServerId, ServerView>,
-    bad: &BTreeSet<ReplicaKey>,
-    shard: u32,
-) -> Vec<ServerId> {
-    let others = chunk.replicas.iter().filter(|r| r.shard != shard);
-    let good = good_replicas(chunk, servers, bad);
-    others.chain(good).chain(&chunk.copies).map(|r| ServerId(r.server)).collect()
-}
+impl<'a> Shards<'a> {
+    /// Good replicas and copies on servers that answer; `None` if they do not suffice to read the chunk.
+    pub fn sources(self) -> Option<Vec<pb::Replica>> {
+        let answers = |replica: &&pb::Replica| self.servers[&ServerId(replica.server)].alive;
+        let found: Vec<pb::Replica> = self.good_stored().filter(answers).copied().collect();
+        (distinct(self.chunk, found.iter()) >= self.chunk.layout?.data as usize).then_some(found)
+    }
 
-/// The servers with good replicas of the other shards, whose failure domains this shard should avoid.
-pub(super) fn other_shards(
-    chunk: &pb::Chunk,
-    servers: &BTreeMap<ServerId, ServerView>,
-    bad: &BTreeSet<ReplicaKey>,
-    shard: u32,
-) -> Vec<ServerId> {
-    let others = good_replicas(chunk, servers, bad).filter(|replica| replica.shard != shard);
-    others.map(|replica| ServerId(replica.server)).collect()
-}
+    /// Servers that cannot take this shard, because a server holds at most one shard of a chunk: those with a copy or a
+    /// replica of another shard, and those with a good replica of this one. A server whose replica of this shard is bad can take the
+    /// new one, which replaces the bad one.
+    pub fn beside(self, shard: u32) -> Vec<ServerId> {
+        let others = self.chunk.replicas.iter().filter(|r| r.shard != shard);
+        let good = self.good_replicas();
+        others.chain(good).chain(&self.chunk.copies).map(|r| ServerId(r.server)).collect()
+    }
 
-pub(super) fn good_replicas<'a>(
-    chunk: &'a pb::Chunk,
-    servers: &'a BTreeMap<ServerId, ServerView>,
-    bad: &'a BTreeSet<ReplicaKey>,
-) -> impl Iterator<Item = &'a pb::Replica> {
-    chunk.replicas.iter().filter(move |replica| is_good(replica, servers, bad))
-}
+    /// The servers with good replicas of the other shards, whose failure domains this shard should avoid.
+    pub fn others(self, shard: u32) -> Vec<ServerId> {
+        let others = self.good_replicas().filter(|replica| replica.shard != shard);
+        others.map(|replica| ServerId(replica.server)).collect()
+    }
 
-/// The good replicas and copies.
-pub(super) fn good_stored<'a>(
-    chunk: &'a pb::Chunk,
-    servers: &'a BTreeMap<ServerId, ServerView>,
-    bad: &'a BTreeSet<ReplicaKey>,
-) -> impl Iterator<Item = &'a pb::Replica> {
-    chunk.stored().filter(move |replica| is_good(replica, servers, bad))
+    fn good_replicas(self) -> impl Iterator<Item = &'a pb::Replica> {
+        self.chunk.replicas.iter().filter(move |replica| is_good(replica, self.servers, self.bad))
+    }
+
+    /// The good replicas and copies.
+    pub fn good_stored(self) -> impl Iterator<Item = &'a pb::Replica> {
+        self.chunk.stored().filter(move |replica| is_good(replica, self.servers, self.bad))
+    }
+
+    /// Shards with a good replica on an active server: they need neither be rebuilt nor moved.
+    pub fn settled(self) -> BTreeSet<u32> {
+        let settled = self
+            .good_replicas()
+            .filter(|r| self.servers[&ServerId(r.server)].state == pb::ServerState::Active);
+        settled.map(|r| r.shard).collect()
+    }
+
+    /// Shards without a good replica on an active server. Those without any good replica come first. The others are good
+    /// but on draining servers, so they only have to move.
+    fn missing(self) -> Vec<u32> {
+        let layout = self.chunk.layout.unwrap_or_default();
+        let settled = self.settled();
+        let draining: BTreeSet<u32> = self
+            .good_replicas()
+            .map(|r| r.shard)
+            .filter(|shard| !settled.contains(shard))
+            .collect();
+        let width = layout.data + layout.parity;
+        let lost = (0..width).filter(|s| !settled.contains(s) && !draining.contains(s));
+        lost.chain(draining.iter().copied()).collect()
+    }
 }
 
 pub(super) fn is_good(
     replica: &pb::Replica,
     servers: &BTreeMap<ServerId, ServerView>,
-    bad: &BTreeSet<ReplicaKey>,
+    bad: &Bad,
 ) -> bool {
     servers.get(&ServerId(replica.server)).is_some_and(|server| {
         let lost = !server.counts() || bad.contains(&replica.key());
         !guard!(DEAD_REPLICAS_COUNTED, lost)
     })
-}
-
-/// Shards with a good replica on an active server: they need neither be rebuilt nor moved.
-pub(super) fn settled_shards(
-    chunk: &pb::Chunk,
-    servers: &BTreeMap<ServerId, ServerView>,
-    bad: &BTreeSet<ReplicaKey>,
-) -> BTreeSet<u32> {
-    let settled = good_replicas(chunk, servers, bad)
-        .filter(|r| servers[&ServerId(r.server)].state == pb::ServerState::Active);
-    settled.map(|r| r.shard).collect()
-}
-
-/// Shards without a good replica on an active server. Those without any good replica come first. The others are good
-/// but on draining servers, so they only have to move.
-fn missing_shards(
-    chunk: &pb::Chunk,
-    servers: &BTreeMap<ServerId, ServerView>,
-    bad: &BTreeSet<ReplicaKey>,
-) -> Vec<u32> {
-    let layout = chunk.layout.unwrap_or_default();
-    let settled = settled_shards(chunk, servers, bad);
-    let draining: BTreeSet<u32> = good_replicas(chunk, servers, bad)
-        .map(|r| r.shard)
-        .filter(|shard| !settled.contains(shard))
-        .collect();
-    let width = layout.data + layout.parity;
-    let lost = (0..width).filter(|s| !settled.contains(s) && !draining.contains(s));
-    lost.chain(draining.iter().copied()).collect()
 }
 
 #[cfg(test)]
