@@ -280,7 +280,7 @@ impl Fetcher {
         let mut unreadable_since = None;
         loop {
             let info = self.info(chunk, fresh, until).await?;
-            let bad = match self.replicas.blocks(chunk, &info, low, high).await {
+            let bad = match self.replicas.blocks(&info, low, high).await {
                 Ok(pieces) => return Ok(pieces),
                 Err(bad) => bad,
             };

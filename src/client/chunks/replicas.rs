@@ -51,6 +51,7 @@ pub(super) enum Bad {
 /// A chunk's layout and where its replicas are.
 #[derive(Debug)]
 pub(super) struct Info {
+    chunk: ChunkId,
     layout: Layout,
     sites: Vec<Site>,
     /// Servers that the masters reported as not alive.
@@ -70,7 +71,8 @@ impl Info {
         let dead = dead.map(|server| ServerId(server.server)).collect();
         let pb::Chunk { id, committed_len, opened_ns, .. } = *chunk;
         let sites = sites(info, chunk.stored());
-        Some((ChunkId(id), Arc::new(Info { layout, sites, dead, committed_len, opened_ns })))
+        let chunk = ChunkId(id);
+        Some((chunk, Arc::new(Info { chunk, layout, sites, dead, committed_len, opened_ns })))
     }
 }
 
@@ -104,14 +106,6 @@ pub struct Replicas {
     pub counts: Counts,
 }
 
-/// One replica of a chunk.
-#[derive(Clone, Copy)]
-struct Stored<'a> {
-    chunk: ChunkId,
-    layout: Layout,
-    site: &'a Site,
-}
-
 impl Replicas {
     pub(super) fn new(masters: Arc<Masters>) -> Replicas {
         Replicas {
@@ -134,37 +128,35 @@ impl Replicas {
     /// Reads and verifies the whole blocks `[low, high)`. Returns them in their order, each part with its offset.
     pub(super) async fn blocks(
         &self,
-        chunk: ChunkId,
         info: &Info,
         low: u64,
         high: u64,
     ) -> Result<Vec<(u64, Bytes)>, Bad> {
         if info.layout.is_copies() {
-            self.copy(chunk, info, low, high - low).await.map(|data| vec![(low, data)])
+            self.copy(info, low, high - low).await.map(|data| vec![(low, data)])
         } else {
-            self.striped(chunk, info, low, high).await
+            self.striped(info, low, high).await
         }
     }
 
     /// Reads blocks of a chunk of copies from the first replica that has them.
-    async fn copy(&self, chunk: ChunkId, info: &Info, off: u64, len: u64) -> Result<Bytes, Bad> {
-        let order = self.order(chunk, info);
+    async fn copy(&self, info: &Info, off: u64, len: u64) -> Result<Bytes, Bad> {
+        let order = self.order(info);
         let Some((first, rest)) = order.split_first() else { return Err(Bad::Silent) };
-        let others = || self.any_of(chunk, info, rest, (off, len));
-        self.hedged(chunk, info, first, (off, len), others).await
+        let others = || self.any_of(info, rest, (off, len));
+        self.hedged(info, first, (off, len), others).await
     }
 
     /// Reads from these replicas in turn until one has the blocks.
     async fn any_of(
         &self,
-        chunk: ChunkId,
         info: &Info,
         sites: &[&Site],
         (off, len): (u64, u64),
     ) -> Result<Bytes, Bad> {
         let mut worst = Bad::Gone;
         for site in sites {
-            match self.read(Stored { chunk, layout: info.layout, site }, off, len).await {
+            match self.read(info, site, off, len).await {
                 Ok(data) => return Ok(data),
                 Err(bad) => worst = worse(worst, bad),
             }
@@ -175,15 +167,13 @@ impl Replicas {
     /// Reads from one replica. Begins `otherwise` if that fails, or beside it if it takes long. The first bytes count.
     async fn hedged<F: Future<Output = Result<Bytes, Bad>>>(
         &self,
-        chunk: ChunkId,
         info: &Info,
         site: &Site,
         (off, len): (u64, u64),
         otherwise: impl FnOnce() -> F,
     ) -> Result<Bytes, Bad> {
         let began = seam::now();
-        let mut first =
-            std::pin::pin!(self.read(Stored { chunk, layout: info.layout, site }, off, len));
+        let mut first = std::pin::pin!(self.read(info, site, off, len));
         // The boxes keep the future of every read small.
         let _probe = tokio::select! {
             biased;
@@ -257,7 +247,7 @@ impl Replicas {
 
     /// Replicas in the order in which to ask them. Slow and dead servers come last, and far ones before them. Which of
     /// the others is first depends on the chunk, so that the load is spread.
-    fn order<'a>(&self, chunk: ChunkId, info: &'a Info) -> Vec<&'a Site> {
+    fn order<'a>(&self, info: &'a Info) -> Vec<&'a Site> {
         let now = seam::now();
         let mut slow = self.slow.lock();
         slow.retain(|_, until| now < *until);
@@ -269,7 +259,7 @@ impl Replicas {
             .enumerate()
             .map(|(i, site)| {
                 let last = slow.contains_key(&site.server) || info.dead.contains(&site.server);
-                (last, (i + count - chunk.get() as usize % count) % count, site)
+                (last, (i + count - info.chunk.get() as usize % count) % count, site)
             })
             .collect();
         order.sort_by_key(|(last, turn, site)| (*last, *site.region != *region, *turn));
@@ -280,12 +270,12 @@ impl Replicas {
     }
 
     /// Reads blocks from one replica and verifies them: with one call, or piece by piece if the link is too slow.
-    async fn read(&self, from: Stored<'_>, offset: u64, len: u64) -> Result<Bytes, Bad> {
-        if len <= self.piece_of(from.site) {
-            return self.read_piece(from, offset, len).await;
+    async fn read(&self, info: &Info, site: &Site, offset: u64, len: u64) -> Result<Bytes, Bad> {
+        if len <= self.piece_of(site) {
+            return self.read_piece(info, site, offset, len).await;
         }
         // The box keeps the future of every read small.
-        Box::pin(self.read_in_pieces(from, offset, len)).await
+        Box::pin(self.read_in_pieces(info, site, offset, len)).await
     }
 
     /// Most bytes that one call should ask of this replica.
@@ -295,8 +285,14 @@ impl Replicas {
         piece
     }
 
-    async fn read_in_pieces(&self, from: Stored<'_>, offset: u64, len: u64) -> Result<Bytes, Bad> {
-        let failed_until = || self.slow.lock().get(&from.site.server).copied();
+    async fn read_in_pieces(
+        &self,
+        info: &Info,
+        site: &Site,
+        offset: u64,
+        len: u64,
+    ) -> Result<Bytes, Bad> {
+        let failed_until = || self.slow.lock().get(&site.server).copied();
         let (mut all, failed_before) = (Vec::with_capacity(len as usize), failed_until());
         while (all.len() as u64) < len {
             let _turn = self.pieces.acquire().await;
@@ -305,15 +301,21 @@ impl Replicas {
                 return Err(Bad::Silent);
             }
             let done = all.len() as u64;
-            let piece = self.piece_of(from.site).min(len - done);
-            all.extend_from_slice(&self.read_piece(from, offset + done, piece).await?);
+            let piece = self.piece_of(site).min(len - done);
+            all.extend_from_slice(&self.read_piece(info, site, offset + done, piece).await?);
         }
         Ok(all.into())
     }
 
     /// Reads blocks from one replica with one call, and verifies them.
-    async fn read_piece(&self, from: Stored<'_>, offset: u64, len: u64) -> Result<Bytes, Bad> {
-        let Stored { chunk, layout, site } = from;
+    async fn read_piece(
+        &self,
+        info: &Info,
+        site: &Site,
+        offset: u64,
+        len: u64,
+    ) -> Result<Bytes, Bad> {
+        let Info { chunk, layout, .. } = *info;
         let request = pb::ReadRequest {
             replica: Some(site.replica),
             offset,
@@ -398,20 +400,14 @@ impl Replicas {
     // ---- k+m ----
 
     /// Reads blocks of a chunk of k+m shards: the needed range of each data shard, all at once.
-    async fn striped(
-        &self,
-        chunk: ChunkId,
-        info: &Info,
-        low: u64,
-        high: u64,
-    ) -> Result<Vec<(u64, Bytes)>, Bad> {
+    async fn striped(&self, info: &Info, low: u64, high: u64) -> Result<Vec<(u64, Bytes)>, Bad> {
         let mut wanted: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
         for piece in info.layout.pieces(low, high - low) {
             let range = wanted.entry(piece.shard).or_insert((piece.shard_off, 0));
             range.1 = piece.shard_off + piece.len;
         }
         let reads = wanted.iter().map(|(shard, (from, to))| async move {
-            (*shard, self.shard(chunk, info, *shard, *from, to - from).await)
+            (*shard, self.shard(info, *shard, *from, to - from).await)
         });
         let mut shards = BTreeMap::new();
         for (shard, data) in join_all(reads).await {
@@ -425,14 +421,7 @@ impl Replicas {
     }
 
     /// Reads a range of one data shard, or computes it from k others.
-    async fn shard(
-        &self,
-        chunk: ChunkId,
-        info: &Info,
-        shard: usize,
-        off: u64,
-        len: u64,
-    ) -> Result<Bytes, Bad> {
+    async fn shard(&self, info: &Info, shard: usize, off: u64, len: u64) -> Result<Bytes, Bad> {
         let holds = |site: &&Site| site.replica.shard as usize == shard;
         let is_doubtful = |site: &&Site| self.is_slow(site) || info.dead.contains(&site.server);
         // The servers of the shard and of its copies, nearest first.
@@ -444,16 +433,16 @@ impl Replicas {
         let (doubtful, good): (Vec<&Site>, Vec<&Site>) = holders.into_iter().partition(is_doubtful);
         let range = (off, len);
         let otherwise = || async {
-            let copies = self.any_of(chunk, info, good.get(1..).unwrap_or_default(), range).await;
+            let copies = self.any_of(info, good.get(1..).unwrap_or_default(), range).await;
             let Err(first) = copies else { return copies };
-            let computed = self.degraded(chunk, info, shard, range).await;
+            let computed = self.degraded(info, shard, range).await;
             let Err(second) = computed else { return computed };
             // Fewer than k other shards could be read, so the servers are asked that were passed over as slow or dead.
-            let last = self.any_of(chunk, info, &doubtful, range).await;
+            let last = self.any_of(info, &doubtful, range).await;
             last.map_err(|third| worse(worse(first, second), third))
         };
         match good.first() {
-            Some(site) => self.hedged(chunk, info, site, range, otherwise).await,
+            Some(site) => self.hedged(info, site, range, otherwise).await,
             None => Box::pin(otherwise()).await,
         }
     }
@@ -461,7 +450,6 @@ impl Replicas {
     /// Computes a range of a data shard from k others.
     async fn degraded(
         &self,
-        chunk: ChunkId,
         info: &Info,
         shard: usize,
         (off, len): (u64, u64),
@@ -470,7 +458,7 @@ impl Replicas {
         let mut worst = Bad::Gone;
         let k = info.layout.data();
         let mut sources: Vec<(usize, Bytes)> = Vec::new();
-        let mut others = self.order(chunk, info);
+        let mut others = self.order(info);
         while sources.len() < k {
             let mut known: BTreeSet<usize> = sources.iter().map(|(other, _)| *other).collect();
             known.insert(shard);
@@ -480,7 +468,7 @@ impl Replicas {
                 return Err(worst);
             }
             let reads = next.iter().map(|site| async move {
-                let data = self.read(Stored { chunk, layout: info.layout, site }, off, len).await;
+                let data = self.read(info, site, off, len).await;
                 (site.replica.shard as usize, data)
             });
             for (other, data) in join_all(reads).await {
