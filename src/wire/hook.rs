@@ -4,7 +4,10 @@
 use super::frame::Kind;
 use super::{Identity, RefusalCode};
 use bytes::Bytes;
+use std::net::IpAddr;
 use std::time::Duration;
+#[cfg(feature = "sim")]
+use std::{cell::RefCell, sync::Arc};
 
 /// What happens to a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,138 +50,105 @@ pub struct FrameInfo<'a> {
     pub payload: &'a [Bytes],
 }
 
-#[cfg(feature = "sim")]
-pub use active::{Hook, install, uninstall};
-#[cfg(feature = "sim")]
-pub(super) use active::{
-    distance, has_ports, on_dial_error, on_eof, on_recv, on_send, polls_allowed, through_ports,
-};
-
-#[cfg(feature = "sim")]
-mod active {
-    use super::{FrameInfo, Verdict};
-    use crate::wire::Identity;
-    use std::cell::RefCell;
-    use std::net::IpAddr;
-    use std::sync::Arc;
-    use std::time::Duration;
-
-    /// Implemented by the simulation.
-    pub trait Hook: Send + Sync + 'static {
-        /// A frame is about to be written to the socket.
-        fn on_send(&self, frame: &FrameInfo) -> Verdict;
-        /// A whole frame has been read from the socket.
-        fn on_recv(&self, frame: &FrameInfo) -> Verdict;
-        /// The peer closed or broke the connection. With `Some`, this end notices it only after that time, as if the
-        /// peer's machine had lost power.
-        fn on_eof(&self, _local: &Identity, _remote: &Identity) -> Option<Duration> {
-            None
-        }
-        /// A dial failed. With `Some`, the caller learns of it only after that time, as if the address did not answer
-        /// at all.
-        fn on_dial_error(&self, _local: &Identity, _address: &str) -> Option<Duration> {
-            None
-        }
-        /// How long these bytes from a machine of another region are under way; `None` if the machine is near.
-        fn distance(&self, _from: IpAddr, _bytes: usize) -> Option<Duration> {
-            None
-        }
-        /// Whether machines have ports that may be slow or drop large packets.
-        fn has_ports(&self) -> bool {
-            false
-        }
-        /// How long a packet takes through the ports of two machines; `None` if one of them drops it.
-        fn through_ports(&self, _from: IpAddr, _to: IpAddr, _bytes: usize) -> Option<Duration> {
-            Some(Duration::ZERO)
-        }
-        /// How many times the request's handler may be polled before it is dropped; `None` does not limit it.
-        fn polls_allowed(&self, _request: &FrameInfo) -> Option<u32> {
-            None
-        }
+/// Implemented by the simulation.
+pub trait Hook: Send + Sync + 'static {
+    /// A frame is about to be written to the socket.
+    fn on_send(&self, frame: &FrameInfo) -> Verdict;
+    /// A whole frame has been read from the socket.
+    fn on_recv(&self, frame: &FrameInfo) -> Verdict;
+    /// The peer closed or broke the connection. With `Some`, this end notices it only after that time, as if the
+    /// peer's machine had lost power.
+    fn on_eof(&self, _local: &Identity, _remote: &Identity) -> Option<Duration> {
+        None
     }
-
-    thread_local! {
-        static HOOK: RefCell<Option<Arc<dyn Hook>>> = const { RefCell::new(None) };
+    /// A dial failed. With `Some`, the caller learns of it only after that time, as if the address did not answer
+    /// at all.
+    fn on_dial_error(&self, _local: &Identity, _address: &str) -> Option<Duration> {
+        None
     }
-
-    /// Installs the hook of the calling thread, in place of an earlier one. A simulation has only one thread.
-    pub fn install(hook: Box<dyn Hook>) {
-        HOOK.with(|slot| *slot.borrow_mut() = Some(hook.into()));
+    /// How long these bytes from a machine of another region are under way; `None` if the machine is near.
+    fn distance(&self, _from: IpAddr, _bytes: usize) -> Option<Duration> {
+        None
     }
-
-    /// Removes the hook.
-    pub fn uninstall() {
-        HOOK.with(|slot| *slot.borrow_mut() = None);
+    /// Whether machines have ports that may be slow or drop large packets.
+    fn has_ports(&self) -> bool {
+        false
     }
-
-    fn hook() -> Option<Arc<dyn Hook>> {
-        HOOK.with(|slot| slot.borrow().clone())
+    /// How long a packet takes through the ports of two machines; `None` if one of them drops it.
+    fn through_ports(&self, _from: IpAddr, _to: IpAddr, _bytes: usize) -> Option<Duration> {
+        Some(Duration::ZERO)
     }
-
-    pub fn on_send(frame: &FrameInfo) -> Verdict {
-        hook().map_or(Verdict::Deliver, |hook| hook.on_send(frame))
-    }
-
-    pub fn on_recv(frame: &FrameInfo) -> Verdict {
-        hook().map_or(Verdict::Deliver, |hook| hook.on_recv(frame))
-    }
-
-    pub fn on_eof(local: &Identity, remote: &Identity) -> Option<Duration> {
-        hook().and_then(|hook| hook.on_eof(local, remote))
-    }
-
-    pub fn on_dial_error(local: &Identity, address: &str) -> Option<Duration> {
-        hook().and_then(|hook| hook.on_dial_error(local, address))
-    }
-
-    pub fn distance(from: IpAddr, bytes: usize) -> Option<Duration> {
-        hook().and_then(|hook| hook.distance(from, bytes))
-    }
-
-    pub fn has_ports() -> bool {
-        hook().is_some_and(|hook| hook.has_ports())
-    }
-
-    pub fn through_ports(from: IpAddr, to: IpAddr, bytes: usize) -> Option<Duration> {
-        hook().map_or(Some(Duration::ZERO), |hook| hook.through_ports(from, to, bytes))
-    }
-
-    pub fn polls_allowed(request: &FrameInfo) -> Option<u32> {
-        hook().and_then(|hook| hook.polls_allowed(request))
+    /// How many times the request's handler may be polled before it is dropped; `None` does not limit it.
+    fn polls_allowed(&self, _request: &FrameInfo) -> Option<u32> {
+        None
     }
 }
 
+#[cfg(feature = "sim")]
+thread_local! {
+    static HOOK: RefCell<Option<Arc<dyn Hook>>> = const { RefCell::new(None) };
+}
+
+/// Installs the hook of the calling thread, in place of an earlier one. A simulation has only one thread.
+#[cfg(feature = "sim")]
+pub fn install(hook: Box<dyn Hook>) {
+    HOOK.with(|slot| *slot.borrow_mut() = Some(hook.into()));
+}
+
+/// Removes the hook.
+#[cfg(feature = "sim")]
+pub fn uninstall() {
+    HOOK.with(|slot| *slot.borrow_mut() = None);
+}
+
+#[cfg(feature = "sim")]
+fn hook() -> Option<Arc<dyn Hook>> {
+    HOOK.with(|slot| slot.borrow().clone())
+}
+
+/// A real program has no hook, so the compiler removes the calls below and their arguments.
 #[cfg(not(feature = "sim"))]
-pub(super) use absent::{on_dial_error, on_eof, on_recv, on_send, polls_allowed};
+#[inline(always)]
+fn hook() -> Option<&'static dyn Hook> {
+    None
+}
 
-#[cfg(not(feature = "sim"))]
-mod absent {
-    use super::{FrameInfo, Verdict};
-    use crate::wire::Identity;
-    use std::time::Duration;
+#[inline(always)]
+pub(super) fn on_send(frame: &FrameInfo) -> Verdict {
+    hook().map_or(Verdict::Deliver, |hook| hook.on_send(frame))
+}
 
-    #[inline(always)]
-    pub fn on_send(_: &FrameInfo) -> Verdict {
-        Verdict::Deliver
-    }
+#[inline(always)]
+pub(super) fn on_recv(frame: &FrameInfo) -> Verdict {
+    hook().map_or(Verdict::Deliver, |hook| hook.on_recv(frame))
+}
 
-    #[inline(always)]
-    pub fn on_recv(_: &FrameInfo) -> Verdict {
-        Verdict::Deliver
-    }
+#[inline(always)]
+pub(super) fn on_eof(local: &Identity, remote: &Identity) -> Option<Duration> {
+    hook().and_then(|hook| hook.on_eof(local, remote))
+}
 
-    #[inline(always)]
-    pub fn on_eof(_: &Identity, _: &Identity) -> Option<Duration> {
-        None
-    }
+#[inline(always)]
+pub(super) fn on_dial_error(local: &Identity, address: &str) -> Option<Duration> {
+    hook().and_then(|hook| hook.on_dial_error(local, address))
+}
 
-    #[inline(always)]
-    pub fn on_dial_error(_: &Identity, _: &str) -> Option<Duration> {
-        None
-    }
+#[inline(always)]
+pub(super) fn polls_allowed(request: &FrameInfo) -> Option<u32> {
+    hook().and_then(|hook| hook.polls_allowed(request))
+}
 
-    #[inline(always)]
-    pub fn polls_allowed(_: &FrameInfo) -> Option<u32> {
-        None
-    }
+#[cfg(feature = "sim")]
+pub(super) fn distance(from: IpAddr, bytes: usize) -> Option<Duration> {
+    hook().and_then(|hook| hook.distance(from, bytes))
+}
+
+#[cfg(feature = "sim")]
+pub(super) fn has_ports() -> bool {
+    hook().is_some_and(|hook| hook.has_ports())
+}
+
+#[cfg(feature = "sim")]
+pub(super) fn through_ports(from: IpAddr, to: IpAddr, bytes: usize) -> Option<Duration> {
+    hook().map_or(Some(Duration::ZERO), |hook| hook.through_ports(from, to, bytes))
 }
