@@ -180,16 +180,10 @@ impl Conn {
         let id = request.id;
         let answer = self.expect(id)?;
         let verdict = hook::on_send(&FrameInfo {
-            kind: request.kind,
             method: request.method,
-            is_request: true,
-            request_id: id,
-            from: self.local,
-            to: Some(self.peer.identity),
-            remote: &self.peer.address,
-            refusal: None,
             body: &request.head[frame::HEADER_BYTES..],
             payload: &request.payload,
+            ..self.bare(request.kind, id)
         });
         let mut out = OutFrame { id, head: request.head, payload: request.payload };
         if self.peer.packs {
@@ -212,6 +206,11 @@ impl Conn {
             Verdict::Cut => self.fail("cut"),
         }
         Ok(Waiting { conn: self, id, answer, done: false, asked: false, _permit: permit })
+    }
+
+    /// A frame of this connection without method and content, for the hooks.
+    fn bare(&self, kind: Kind, id: u64) -> FrameInfo<'_> {
+        FrameInfo::bare(kind, id, [self.local, self.peer.identity], &self.peer.address)
     }
 
     /// Where the answer to the frame `id` will arrive. `NotSent` if the connection is dead.
@@ -566,16 +565,11 @@ impl Task {
             message: String::from_utf8_lossy(&frame.body).into_owned(),
         });
         let verdict = hook::on_recv(&FrameInfo {
-            kind: frame.kind,
             method: frame.method,
-            is_request: false,
-            request_id: frame.id,
-            from: self.conn.peer.identity,
-            to: Some(self.conn.local),
-            remote: &self.conn.peer.address,
             refusal: refusal.as_ref().map(|refusal| refusal.code),
             body: &frame.body,
             payload: std::slice::from_ref(&frame.payload),
+            ..self.conn.bare(frame.kind, frame.id)
         });
         if frame.id == 0 {
             // Id 0 refuses the whole connection.
@@ -633,19 +627,7 @@ impl Task {
     }
 
     fn ping(&self, id: u64) {
-        let verdict = hook::on_send(&FrameInfo {
-            kind: Kind::Ping,
-            method: 0,
-            is_request: true,
-            request_id: id,
-            from: self.conn.local,
-            to: Some(self.conn.peer.identity),
-            remote: &self.conn.peer.address,
-            refusal: None,
-            body: &[],
-            payload: &[],
-        });
-        match verdict {
+        match hook::on_send(&self.conn.bare(Kind::Ping, id)) {
             Verdict::Drop => {}
             Verdict::Cut => self.conn.fail("cut"),
             Verdict::Deliver | Verdict::Duplicate | Verdict::Delay(_) => {

@@ -50,6 +50,26 @@ pub struct FrameInfo<'a> {
     pub payload: &'a [Bytes],
 }
 
+impl FrameInfo<'_> {
+    /// A frame without method and content between two ends, the dialler first. Its kind decides the direction.
+    pub(super) fn bare(kind: Kind, id: u64, ends: [Identity; 2], remote: &str) -> FrameInfo<'_> {
+        let is_request = matches!(kind, Kind::Request | Kind::Ping);
+        let [from, to] = if is_request { ends } else { [ends[1], ends[0]] };
+        FrameInfo {
+            kind,
+            method: 0,
+            is_request,
+            request_id: id,
+            from,
+            to: Some(to),
+            remote,
+            refusal: None,
+            body: &[],
+            payload: &[],
+        }
+    }
+}
+
 /// Implemented by the simulation.
 pub trait Hook: Send + Sync + 'static {
     /// A frame is about to be written to the socket.

@@ -399,16 +399,10 @@ impl Serving {
 
     fn info<'a>(&'a self, frame: &'a Frame) -> FrameInfo<'a> {
         FrameInfo {
-            kind: frame.kind,
             method: frame.method,
-            is_request: true,
-            request_id: frame.id,
-            from: self.peer.identity,
-            to: Some(self.me),
-            remote: &self.peer.address,
-            refusal: None,
             body: &frame.body,
             payload: std::slice::from_ref(&frame.payload),
+            ..self.bare(frame.kind, frame.id)
         }
     }
 
@@ -499,16 +493,11 @@ impl Serving {
             }
         };
         let verdict = hook::on_send(&FrameInfo {
-            kind: if code.is_some() { Kind::Refusal } else { Kind::Reply },
             method,
-            is_request: false,
-            request_id: id,
-            from: self.me,
-            to: Some(self.peer.identity),
-            remote: &self.peer.address,
             refusal: code,
             body: &head[frame::HEADER_BYTES..],
             payload: &payload,
+            ..self.bare(if code.is_some() { Kind::Refusal } else { Kind::Reply }, id)
         });
         if self.calls.is_empty() && crate::fault!("wire: connection closed after a reply") {
             self.silent_until = Some(Box::pin(tokio::time::sleep(Duration::ZERO)));
@@ -539,7 +528,7 @@ impl Serving {
 
     /// Answers a ping. Its payload goes back, unless it is long.
     fn pong(&mut self, id: u64, payload: Bytes) -> Result<(), String> {
-        if hook::on_recv(&self.beat(Kind::Ping, id)) == Verdict::Drop {
+        if hook::on_recv(&self.bare(Kind::Ping, id)) == Verdict::Drop {
             return Ok(());
         }
         let echo = (1..=LONG_BYTES).contains(&payload.len()).then_some(payload);
@@ -548,7 +537,7 @@ impl Serving {
 
     /// Sends a pong.
     fn sign_of_life(&mut self, head: Head, payload: Vec<Bytes>) -> Result<(), String> {
-        let verdict = match hook::on_send(&self.beat(Kind::Pong, head.id)) {
+        let verdict = match hook::on_send(&self.bare(Kind::Pong, head.id)) {
             Verdict::Duplicate | Verdict::Delay(_) => Verdict::Deliver,
             verdict => verdict,
         };
@@ -556,22 +545,9 @@ impl Serving {
         self.send(verdict, OutFrame { id: 0, head, payload })
     }
 
-    /// Describes a ping that has arrived, or a pong that is being sent, to the simulation.
-    fn beat(&self, kind: Kind, id: u64) -> FrameInfo<'_> {
-        let is_request = kind == Kind::Ping;
-        let (me, peer) = (self.me, self.peer.identity);
-        FrameInfo {
-            kind,
-            method: 0,
-            is_request,
-            request_id: id,
-            from: if is_request { peer } else { me },
-            to: Some(if is_request { me } else { peer }),
-            remote: &self.peer.address,
-            refusal: None,
-            body: &[],
-            payload: &[],
-        }
+    /// A frame of this connection without method and content, for the hooks.
+    fn bare(&self, kind: Kind, id: u64) -> FrameInfo<'_> {
+        FrameInfo::bare(kind, id, [self.peer.identity, self.me], &self.peer.address)
     }
 }
 
