@@ -154,7 +154,9 @@ impl Greeter<'_> {
         let verdict = same_cluster(&self.me, who)
             .and_then(|()| expect.check(who))
             .and_then(|()| self.check_proof(&peer));
-        self.conclude(verdict, peer.identity, true).await?;
+        if let Err(refusal) = verdict {
+            return Err(self.refuse(refusal, Some(peer.identity), true).await);
+        }
         Ok(peer)
     }
 
@@ -172,7 +174,9 @@ impl Greeter<'_> {
             .and_then(|()| expect.check(&self.me))
             .and_then(|()| self.check_proof(&peer))
             .and_then(|()| admit(&who));
-        self.conclude(verdict, who, false).await?;
+        if let Err(refusal) = verdict {
+            return Err(self.refuse(refusal, Some(who), false).await);
+        }
         self.send(Kind::Hello, 0, &own.encode_to_vec(), Some(who), false).await?;
         Ok(peer)
     }
@@ -225,22 +229,12 @@ impl Greeter<'_> {
         Err(Refusal::new(RefusalCode::Unproven, why))
     }
 
-    /// If `verdict` is a refusal, sends it to the peer and returns it as an error.
-    async fn conclude(
-        &mut self,
-        verdict: Result<(), Refusal>,
-        peer: Identity,
-        dialling: bool,
-    ) -> Result<(), HelloError> {
-        let Err(refusal) = verdict else { return Ok(()) };
-        self.refuse(&refusal, Some(peer), dialling).await;
-        Err(HelloError::ByUs(refusal))
-    }
-
-    async fn refuse(&mut self, refusal: &Refusal, peer: Option<Identity>, dialling: bool) {
-        let message = refusal.message.as_bytes();
+    /// Sends the refusal to the peer, and returns it as an error.
+    async fn refuse(&mut self, why: Refusal, peer: Option<Identity>, dialling: bool) -> HelloError {
+        let message = why.message.as_bytes();
         // The connection ends in any case. If the refusal does not arrive, the peer only misses the reason.
-        let _ = self.send(Kind::Refusal, refusal.code as u16, message, peer, dialling).await;
+        let _ = self.send(Kind::Refusal, why.code as u16, message, peer, dialling).await;
+        HelloError::ByUs(why)
     }
 
     async fn send(
@@ -284,15 +278,11 @@ impl Greeter<'_> {
             }
             if frame.kind != Kind::Hello {
                 let refusal = Refusal::new(RefusalCode::BadRequest, "no hello before other frames");
-                self.refuse(&refusal, None, !is_request).await;
-                return Err(HelloError::ByUs(refusal));
+                return Err(self.refuse(refusal, None, !is_request).await);
             }
             let parsed = match parse(&frame.body) {
                 Ok(parsed) => parsed,
-                Err(refusal) => {
-                    self.refuse(&refusal, None, !is_request).await;
-                    return Err(HelloError::ByUs(refusal));
-                }
+                Err(refusal) => return Err(self.refuse(refusal, None, !is_request).await),
             };
             let verdict = hook::on_recv(&FrameInfo {
                 kind: frame.kind,
@@ -324,8 +314,7 @@ impl Greeter<'_> {
                         _ => RefusalCode::BadRequest,
                     };
                     let refusal = Refusal::new(code, error.to_string());
-                    self.refuse(&refusal, None, !is_request).await;
-                    return Err(HelloError::ByUs(refusal));
+                    return Err(self.refuse(refusal, None, !is_request).await);
                 }
             }
             if self.link.stream.read_buf(&mut self.decoder.target()).await? == 0 {
