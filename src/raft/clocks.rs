@@ -4,8 +4,8 @@
 //! followers, so that a new leader can judge its own clock at once. Readings are kept for a while: this node's
 //! monotonic clock tells how much later it is now. So a change of its own wall clock shows in the next comparison.
 
+use crate::seam::Mutex;
 use crate::seam::{self, Mono};
-use crate::seam::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -68,10 +68,6 @@ impl Clocks {
         Clocks { state: Mutex::default(), limit_ms: millis(limit).unsigned_abs() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Notes the clock that master `node` named in its answer to a call. The call was sent at `sent`. 0 means that
     /// the answer names no clock.
     pub fn note_answer(&self, node: u64, wall_ms: u64, sent: Mono) {
@@ -80,19 +76,19 @@ impl Clocks {
         let Ok(wall_ms) = i64::try_from(wall_ms) else { return };
         if wall_ms > 0 && took <= ROUND_TRIP_MAX {
             let wall_ms = wall_ms.saturating_add(millis(took / 2));
-            self.state().peers.insert(node, Reading { wall_ms, at });
+            self.state.lock().peers.insert(node, Reading { wall_ms, at });
         }
     }
 
     /// Whether master `node` last answered at most `within` ago.
     pub fn has_answered(&self, node: u64, within: Duration) -> bool {
-        self.state().peers.get(&node).is_some_and(|read| seam::now().since(read.at) <= within)
+        self.state.lock().peers.get(&node).is_some_and(|read| seam::now().since(read.at) <= within)
     }
 
     /// On a follower: notes the median that the leader sent. 0 means that the leader does not know it.
     pub fn note_median(&self, median_ms: u64) {
         let at = seam::now();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(wall_ms) = i64::try_from(median_ms).ok().filter(|ms| *ms > 0) {
             state.median = Some(Reading { wall_ms, at });
         }
@@ -102,7 +98,7 @@ impl Clocks {
     /// near none of the clocks is ignored, for example the mean of two clocks that are an hour apart.
     pub fn update_median(&self, me: u64, voters: &[u64]) {
         let (at, own) = (seam::now(), wall_ms().cast_signed());
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let read =
             |id: &u64| if *id == me { Some(own) } else { state.peers.get(id)?.wall_ms_at(at) };
         let clocks: Vec<i64> = voters.iter().filter_map(read).collect();
@@ -119,13 +115,13 @@ impl Clocks {
     }
 
     fn median(&self) -> Option<i64> {
-        self.state().median?.wall_ms_at(seam::now())
+        self.state.lock().median?.wall_ms_at(seam::now())
     }
 
     /// The median that the leader sends to its followers; 0 if it is unknown. Also 0 if only the leader's own clock
     /// is near it, because such a median does not show that the followers' clocks are wrong.
     pub fn median_ms(&self) -> u64 {
-        if !self.state().others_near {
+        if !self.state.lock().others_near {
             return 0;
         }
         self.median().map_or(0, i64::cast_unsigned)
@@ -150,7 +146,7 @@ impl Clocks {
     /// The other masters whose clocks are near the median, nearest first.
     pub fn near(&self, voters: &[u64]) -> Vec<u64> {
         let Some(median) = self.median() else { return Vec::new() };
-        let (now, state) = (seam::now(), self.state());
+        let (now, state) = (seam::now(), self.state.lock());
         let apart = |id: &u64| Some(state.peers.get(id)?.wall_ms_at(now)?.abs_diff(median));
         let known = voters.iter().filter_map(|id| Some((apart(id)?, *id)));
         let mut near: Vec<(u64, u64)> =

@@ -2,7 +2,6 @@
 
 use super::Store;
 use crate::mark;
-use crate::seam::MutexGuard;
 use crate::seam::{self, Mono};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,17 +39,13 @@ pub struct Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        self.store.lock_calls().begun.remove(&self.number);
+        self.store.calls.lock().begun.remove(&self.number);
     }
 }
 
 impl Store {
-    fn lock_calls(&self) -> MutexGuard<'_, Calls> {
-        self.calls.lock()
-    }
-
     fn begin(self: &Arc<Store>, number: impl FnOnce(&mut Calls) -> u64) -> Call {
-        let mut calls = self.lock_calls();
+        let mut calls = self.calls.lock();
         let number = number(&mut calls);
         calls.begun.insert(number, seam::now());
         Call { store: self.clone(), number }
@@ -64,7 +59,7 @@ impl Store {
     /// The writer begins the next step of its batch, so the disk has answered the last one. The time is measured anew
     /// from here: a batch may take long as a whole, a single step may not.
     pub(super) fn begin_step(&self) {
-        if let Some(begun) = self.lock_calls().begun.get_mut(&BATCH) {
+        if let Some(begun) = self.calls.lock().begun.get_mut(&BATCH) {
             *begun = seam::now();
         }
     }
@@ -79,7 +74,7 @@ impl Store {
 
     /// Whether the disk has kept a call waiting for longer than usual.
     pub fn lags(&self) -> bool {
-        self.lock_calls().longest() > LAG
+        self.calls.lock().longest() > LAG
     }
 
     /// Whether the disk counts as failed because it does not answer.
@@ -91,7 +86,7 @@ impl Store {
     /// again. The masters then need a new report, because they count its replicas as lost.
     pub fn watch(&self) -> bool {
         let hangs = {
-            let mut calls = self.lock_calls();
+            let mut calls = self.calls.lock();
             let overdue = calls.longest() > self.limits().disk_silence_max;
             // After a pause of the whole process every call looks overdue, although the disk is about to answer. So
             // the disk counts as hanging only after two overdue checks in a row.

@@ -4,7 +4,7 @@
 use super::{Append, Blocks, ReplicaId, Store, StoreError};
 use crate::pb::Hole;
 use crate::seam;
-use crate::seam::{Mutex, MutexGuard};
+use crate::seam::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -196,14 +196,14 @@ impl Writer {
 
     /// Number of requests that wait.
     pub fn pending(&self) -> usize {
-        self.lock().waiting.len()
+        self.queue.lock().waiting.len()
     }
 
     /// Refuses new work, waits for the batch under way, and makes everything durable.
     pub async fn close(self: &Arc<Writer>) {
         let mut idle = self.idle.subscribe();
-        self.lock().closed = true;
-        while self.lock().running {
+        self.queue.lock().closed = true;
+        while self.queue.lock().running {
             if idle.changed().await.is_err() {
                 break;
             }
@@ -215,15 +215,11 @@ impl Writer {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock()
-    }
-
     async fn submit(self: &Arc<Writer>, job: Job) -> Answer {
         let limits = self.store.limits();
         let (answer, answered) = oneshot::channel();
         let idle = {
-            let mut queue = self.lock();
+            let mut queue = self.queue.lock();
             if queue.closed {
                 return Err(StoreError::Closed);
             }
@@ -269,7 +265,7 @@ impl Writer {
 
     /// The next batch: all requests that wait now. `None` if there are none; the queue is idle then.
     fn take(&self) -> Option<VecDeque<Pending>> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         let rest = if queue.waiting.len() > 1 && crate::fault!("store: batch cut short") {
             queue.waiting.split_off(1)
         } else {

@@ -25,8 +25,8 @@ use super::layout::*;
 use crate::codec::{self, kind};
 use crate::limits::BLOCK_BYTES;
 use crate::pb;
+use crate::seam::Mutex;
 use crate::seam::{self, DiskFile};
-use crate::seam::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -122,7 +122,7 @@ impl Blocks {
 
     /// Bytes of all written blocks: the disk space of the file.
     pub(super) fn written_bytes(&self) -> u64 {
-        self.state().written * BLOCK
+        self.state.lock().written * BLOCK
     }
 
     /// Stops all writes, because another file replaces this one. Readers continue.
@@ -137,7 +137,7 @@ impl Blocks {
 
     /// Whether a transaction found the disk full, so that it could not be committed.
     pub(super) fn is_spoiled(&self) -> bool {
-        self.state().set_aside.is_some()
+        self.state.lock().set_aside.is_some()
     }
 
     /// Handles the outcome of a write to the file. `false` if the disk is full: the transaction is now spoiled.
@@ -145,7 +145,7 @@ impl Blocks {
         match outcome {
             Err(error) if self.is_tolerated(&error) => {
                 crate::mark!("table file spoiled by a full disk");
-                self.state().set_aside.get_or_insert_default();
+                self.state.lock().set_aside.get_or_insert_default();
                 Ok(false)
             }
             outcome => self.fault.note(outcome).map(|()| true),
@@ -163,7 +163,7 @@ impl Blocks {
         if self.is_spoiled() {
             return Ok(());
         }
-        let (generation, slots, blocks) = self.state().take_dirty(self.id);
+        let (generation, slots, blocks) = self.state.lock().take_dirty(self.id);
         // The root slot last. Its space is allocated already, so a full disk stops the sync at an earlier slot, before
         // the root changes.
         for (place, copy, slot) in slots.iter().rev() {
@@ -172,7 +172,7 @@ impl Blocks {
             }
         }
         self.fault.note(self.file.sync_data())?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.durable_blocks = blocks;
         for (place, copy, _) in slots {
             state.current.insert(place, copy);
@@ -184,7 +184,7 @@ impl Blocks {
     /// Brings the second slots up to date, durably, so that a damaged slot can be replaced by its twin.
     pub(super) fn complete_pairs(&self) -> io::Result<()> {
         self.fault.check()?;
-        let twins = self.state().take_unpaired(self.id);
+        let twins = self.state.lock().take_unpaired(self.id);
         if twins.is_empty() || self.is_spoiled() {
             return Ok(());
         }
@@ -193,7 +193,7 @@ impl Blocks {
                 Err(error) if self.is_tolerated(&error) => {
                     // The commit is durable all the same. The next transaction writes the second slot.
                     crate::mark!("table slot without a twin on a full disk");
-                    self.state().dirty.insert(*place);
+                    self.state.lock().dirty.insert(*place);
                 }
                 outcome => self.fault.note(outcome)?,
             }
@@ -201,13 +201,9 @@ impl Blocks {
         self.fault.note(self.file.sync_data())
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Reads all slots. Pairs whose slots differ become dirty, so that the next sync writes them again.
     fn load(&self) -> io::Result<()> {
-        let last = group_of(self.state().crcs.len() as u64 - 1);
+        let last = group_of(self.state.lock().crcs.len() as u64 - 1);
         let places = (0..=last).map(Place::Group).chain([Place::Root]);
         let mut pair = vec![0; 2 * BLOCK_BYTES];
         for place in places {
@@ -228,7 +224,7 @@ impl Blocks {
         if place == Place::Root && generation == 0 {
             return Err(self.fault.corrupt("it has no header".to_owned()));
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let (blocks, least) = (state.crcs.len() as u64, State::least_blocks(payload));
         if place == Place::Root && blocks < least {
             let detail = format!("cut to {blocks} blocks of {least}");
@@ -251,7 +247,7 @@ impl Blocks {
         while !rest.is_empty() {
             let run = (run_of(block) * BLOCK).min(rest.len() as u64);
             let (now, later) = rest.split_at_mut(run as usize);
-            if !self.state().read_set_aside(block, now) {
+            if !self.state.lock().read_set_aside(block, now) {
                 self.fault.note(self.file.read_exact_at(block_offset(block), now))?;
                 self.verify(block, now)?;
             }
@@ -262,7 +258,7 @@ impl Blocks {
 
     fn verify(&self, first: u64, data: &[u8]) -> io::Result<()> {
         let count = data.len() / BLOCK_BYTES;
-        let expected = self.state().crcs[first as usize..][..count].to_vec();
+        let expected = self.state.lock().crcs[first as usize..][..count].to_vec();
         for ((data, expected), block) in data.chunks(BLOCK_BYTES).zip(expected).zip(first..) {
             if expected != block_crc(self.id, block, data) {
                 crate::mark!("table block refused");
@@ -277,7 +273,7 @@ impl Blocks {
     fn write_blocks(&self, first: u64, data: &[u8]) -> io::Result<()> {
         let crcs = data.chunks(BLOCK_BYTES).zip(first..);
         let crcs: Vec<u32> = crcs.map(|(data, block)| block_crc(self.id, block, data)).collect();
-        self.state().set_crcs(first, &crcs);
+        self.state.lock().set_crcs(first, &crcs);
         let (mut block, mut rest) = (first, data);
         while !rest.is_empty() {
             let run = (run_of(block) * BLOCK).min(rest.len() as u64);
@@ -285,7 +281,7 @@ impl Blocks {
             if self.is_spoiled()
                 || !self.note_write(self.file.write_at(block_offset(block), now))?
             {
-                self.state().set_aside(block, now);
+                self.state.lock().set_aside(block, now);
             }
             (block, rest) = (block + run / BLOCK, later);
         }
@@ -304,7 +300,7 @@ impl Blocks {
     fn check_range(&self, offset: u64, len: usize) -> io::Result<()> {
         self.fault.check()?;
         let end = offset.saturating_add(len as u64);
-        if end > self.state().crcs.len() as u64 * BLOCK {
+        if end > self.state.lock().crcs.len() as u64 * BLOCK {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let in_header = end <= LEAST_AT as u64;
@@ -329,13 +325,13 @@ fn read_head(block: &[u8]) -> Result<u64, String> {
 
 impl redb::StorageBackend for Blocks {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.state().crcs.len() as u64 * BLOCK)
+        Ok(self.state.lock().crcs.len() as u64 * BLOCK)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.check_range(offset, out.len())?;
         if offset < BLOCK {
-            out.copy_from_slice(&self.state().header[offset as usize..][..out.len()]);
+            out.copy_from_slice(&self.state.lock().header[offset as usize..][..out.len()]);
             return Ok(());
         }
         self.read_blocks(offset / BLOCK, out)
@@ -347,7 +343,7 @@ impl redb::StorageBackend for Blocks {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "not whole blocks"));
         }
         // Before the file becomes shorter, the root must no longer require the old length.
-        if self.state().resize(len / BLOCK) {
+        if self.state.lock().resize(len / BLOCK) {
             self.sync()?;
         }
         if !self.is_spoiled() {
@@ -364,7 +360,7 @@ impl redb::StorageBackend for Blocks {
         self.check_writable()?;
         self.check_range(offset, data.len())?;
         if offset < BLOCK {
-            self.state().set_header(offset as usize, data);
+            self.state.lock().set_header(offset as usize, data);
             return Ok(());
         }
         self.write_blocks(offset / BLOCK, data)

@@ -16,7 +16,7 @@ use super::view::{Level, View};
 use crate::limits::{BLOCK_BYTES, Limits};
 use crate::pb;
 use crate::seam::Disk;
-use crate::seam::{Mutex, MutexGuard};
+use crate::seam::Mutex;
 use std::io;
 use std::sync::{Arc, Weak};
 
@@ -79,13 +79,9 @@ impl Files {
         Store::create(&*self.disk, &self.temporary(suffix), self.cache_bytes)
     }
 
-    fn installing(&self) -> MutexGuard<'_, bool> {
-        self.installing.lock()
-    }
-
     /// Reserves the temporary file for one snapshot.
     pub(super) fn begin_install(self: &Arc<Files>) -> Result<InstallLock, TableError> {
-        let mut installing = self.installing();
+        let mut installing = self.installing.lock();
         if *installing {
             crate::mark!("snapshot refused while another one is being installed");
             return Err(TableError::Snapshot("another one is being installed"));
@@ -108,11 +104,6 @@ impl Files {
         let shown = self.shown.lock().clone();
         let others = shown.iter().filter_map(Weak::upgrade);
         others.filter(|other| !Arc::ptr_eq(other, base) && other.is_same_file(base)).collect()
-    }
-
-    /// Runs `work` while nothing else changes the table file. `work` may raise the epoch.
-    pub(super) fn exclusively<R>(&self, work: impl FnOnce(&mut u64) -> R) -> R {
-        work(&mut self.epoch.lock())
     }
 
     /// Replaces the table file by a temporary file, which must be durable. After a crash there is one or the other.
@@ -184,18 +175,16 @@ impl InstallLock {
     /// Replaces the table file by the temporary file, which must be durable. Returns the new epoch and the rows.
     pub(super) fn publish(self, store: &Arc<Store>) -> Result<(u64, Arc<Base>), TableError> {
         let base = self.0.show(store)?;
-        let epoch = self.0.exclusively(|epoch| {
-            self.0.publish("install")?;
-            *epoch += 1;
-            Ok(*epoch)
-        })?;
-        Ok((epoch, base))
+        let mut epoch = self.0.epoch.lock();
+        self.0.publish("install")?;
+        *epoch += 1;
+        Ok((*epoch, base))
     }
 }
 
 impl Drop for InstallLock {
     fn drop(&mut self) {
-        let mut installing = self.0.installing();
+        let mut installing = self.0.installing.lock();
         // After `publish` no file has this name. If a removal fails, the next start removes the file.
         let _ = self.0.disk.remove(&self.0.temporary("install"));
         *installing = false;
@@ -236,15 +225,14 @@ impl Checkpoint {
     /// ([`TableError::is_full`]), nothing has changed, readers continue, and the call can be repeated.
     pub fn write(&mut self) -> Result<Finished, TableError> {
         let files = self.files.clone();
-        files.exclusively(|epoch| {
-            let shown = if *epoch == self.epoch {
-                Some(self.write_alone()?)
-            } else {
-                crate::mark!("checkpoint void after install");
-                None
-            };
-            Ok(Finished { epoch: self.epoch, shown, frozen: self.frozen.clone() })
-        })
+        let epoch = files.epoch.lock();
+        let shown = if *epoch == self.epoch {
+            Some(self.write_alone()?)
+        } else {
+            crate::mark!("checkpoint void after install");
+            None
+        };
+        Ok(Finished { epoch: self.epoch, shown, frozen: self.frozen.clone() })
     }
 
     /// Writes the changed rows to the table file, or all rows to a new one.

@@ -5,7 +5,7 @@ use super::Cache;
 use super::inode::{Inode, InodeState};
 use crate::errno::Errno;
 use crate::ids::{InodeId, NthSession};
-use crate::seam::{Mutex, MutexGuard};
+use crate::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -63,18 +63,14 @@ impl Dirty {
         }
     }
 
-    fn map(&self) -> MutexGuard<'_, BTreeMap<InodeId, Arc<Inode>>> {
-        self.inodes.lock()
-    }
-
     /// The inode has dirty bytes from now on.
     pub fn add(&self, inode: &Arc<Inode>) {
-        self.map().insert(inode.id, inode.clone());
+        self.inodes.lock().insert(inode.id, inode.clone());
     }
 
     /// Removes an inode from the list of dirty ones if it has no dirty bytes any more.
     pub fn remove(&self, inode: &Inode) {
-        let mut map = self.map();
+        let mut map = self.inodes.lock();
         let still = inode.lock().file.as_ref().is_some_and(|file| file.is_dirty());
         if !still {
             map.remove(&inode.id);
@@ -83,7 +79,7 @@ impl Dirty {
 
     /// Inodes with dirty bytes.
     pub fn all(&self) -> Vec<Arc<Inode>> {
-        self.map().values().cloned().collect()
+        self.inodes.lock().values().cloned().collect()
     }
 }
 

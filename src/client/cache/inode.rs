@@ -222,25 +222,21 @@ impl Table {
         Table { inodes: Mutex::default(), inodes_max }
     }
 
-    fn inodes(&self) -> MutexGuard<'_, Inodes> {
-        self.inodes.lock()
-    }
-
     /// The inode, if it is cached.
     pub fn get(&self, id: InodeId) -> Option<Arc<Inode>> {
-        let inode = self.inodes().map.get(&id).cloned()?;
+        let inode = self.inodes.lock().map.get(&id).cloned()?;
         inode.used.store(true, Ordering::Relaxed);
         Some(inode)
     }
 
     /// [`Table::get`] for a look that does not count as a use of the inode.
     pub fn peek(&self, id: InodeId) -> Option<Arc<Inode>> {
-        self.inodes().map.get(&id).cloned()
+        self.inodes.lock().map.get(&id).cloned()
     }
 
     /// The inode, which is added to the cache if it is not there.
     pub fn get_or_new(&self, id: InodeId) -> Arc<Inode> {
-        let mut inodes = self.inodes();
+        let mut inodes = self.inodes.lock();
         if let Some(inode) = inodes.map.get(&id) {
             inode.used.store(true, Ordering::Relaxed);
             return inode.clone();
@@ -255,12 +251,12 @@ impl Table {
 
     /// All cached inodes.
     pub fn all(&self) -> Vec<Arc<Inode>> {
-        self.inodes().map.values().cloned().collect()
+        self.inodes.lock().map.values().cloned().collect()
     }
 
     /// Number of cached inodes.
     pub fn len(&self) -> usize {
-        self.inodes().map.len()
+        self.inodes.lock().map.len()
     }
 }
 

@@ -11,7 +11,7 @@ use super::inode::Inode;
 use super::truncated_tail::APPLIED_AFTER;
 use super::validity::Reliance;
 use crate::ids::{InodeId, NthSession};
-use crate::seam::{Mono, Mutex, MutexGuard};
+use crate::seam::{Mono, Mutex};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -183,10 +183,6 @@ impl Leases {
         }
     }
 
-    fn held(&self) -> MutexGuard<'_, VecDeque<Arc<Inode>>> {
-        self.held.lock()
-    }
-
     // ---- sessions ----
 
     /// The leases of the current session.
@@ -226,7 +222,7 @@ impl Leases {
 
     /// The client holds this inode from now on.
     pub fn add(&self, inode: Arc<Inode>) {
-        self.held().push_back(inode);
+        self.held.lock().push_back(inode);
         if self.count.fetch_add(1, Ordering::Relaxed) == 0 {
             self.began.notify_one();
         }
@@ -241,11 +237,11 @@ impl Leases {
     /// an inode.
     pub fn sweep(&self, mut stays: impl FnMut(&Arc<Inode>) -> bool) {
         let _alone = self.sweeping.lock();
-        let mut all = std::mem::take(&mut *self.held());
+        let mut all = std::mem::take(&mut *self.held.lock());
         let before = all.len();
         all.retain(&mut stays);
         self.count.fetch_sub(before - all.len(), Ordering::Relaxed);
-        let mut held = self.held();
+        let mut held = self.held.lock();
         all.append(&mut held);
         *held = all;
     }

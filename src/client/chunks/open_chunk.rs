@@ -9,7 +9,7 @@ use crate::erasure::Layout;
 use crate::ids::{ChunkId, Generation, NthSession, ServerId};
 use crate::limits::{Backoff, CHUNK_BYTES_MAX, Limits};
 use crate::pb;
-use crate::seam::{Mutex, MutexGuard};
+use crate::seam::Mutex;
 use crate::wire::{Call, CallError, Pool, RefusalCode, calls};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -143,18 +143,14 @@ impl OpenChunk {
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Where the next append begins.
     pub fn len(&self) -> u64 {
-        self.state().len
+        self.state.lock().len
     }
 
     /// Bytes that still fit.
     pub fn room(&self) -> u64 {
-        let state = self.state();
+        let state = self.state.lock();
         if state.failed || state.full { 0 } else { self.capacity.saturating_sub(state.len) }
     }
 
@@ -167,7 +163,7 @@ impl OpenChunk {
     /// failure to the masters, even if a failed sync has given the chunk up before, because a sync reports nothing.
     pub fn fail(&self) -> bool {
         let first = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.failed = true;
             !std::mem::replace(&mut state.reported, true)
         };
@@ -177,24 +173,24 @@ impl OpenChunk {
 
     /// The chunk takes no more appends.
     pub fn retire(&self) {
-        self.state().full = true;
+        self.state.lock().full = true;
     }
 
     /// Counts a placement that a commit will refer to.
     pub fn begin_placement(&self) {
-        self.state().placements += 1;
+        self.state.lock().placements += 1;
     }
 
     /// A placement was committed, or its bytes will be placed elsewhere.
     pub fn end_placement(&self) {
-        self.state().placements -= 1;
+        self.state.lock().placements -= 1;
     }
 
     /// Whether the client must seal the chunk now, because it is full and no placement waits for its commit. Returns
     /// `true` only once.
     pub fn begin_seal(&self) -> bool {
         let full = self.room() < self.layout.stripe_bytes();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let done = full && !state.failed && state.placements == 0 && !state.sealing;
         state.sealing |= done;
         done
@@ -240,7 +236,7 @@ impl OpenChunk {
         let replies = replies.map_err(left)?;
         let want = self.layout.shard_len(end);
         let (mut bad, mut full, mut sealed) = (Vec::new(), Vec::new(), false);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for (i, reply) in replies.into_iter().enumerate() {
             let server = self.sites[i].server;
             match reply {
@@ -304,7 +300,7 @@ impl OpenChunk {
             let mut changed = std::pin::pin!(changed);
             changed.as_mut().enable();
             {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 if state.failed {
                     return Err(ChunkFailed::default());
                 }
@@ -320,7 +316,7 @@ impl OpenChunk {
         };
         let outcome = self.sync_all((pool, waits), deadline, target).await;
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.syncing = false;
             match outcome {
                 Ok(()) => state.durable = state.durable.max(target),
@@ -338,7 +334,7 @@ impl OpenChunk {
         target: u64,
     ) -> Result<(), ChunkFailed> {
         let incarnations: Vec<u64> =
-            self.state().incarnations.iter().map(|known| known.unwrap_or(0)).collect();
+            self.state.lock().incarnations.iter().map(|known| known.unwrap_or(0)).collect();
         let up_to = self.layout.shard_len(target);
         let calls = self.sites.iter().zip(incarnations).map(|(site, incarnation)| {
             let request = pb::SyncRequest {

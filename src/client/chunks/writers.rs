@@ -21,7 +21,7 @@ use crate::errno::Errno;
 use crate::ids::{NthSession, ServerId};
 use crate::limits::Limits;
 use crate::pb;
-use crate::seam::{self, Mono, Mutex, MutexGuard};
+use crate::seam::{self, Mono, Mutex};
 use crate::wire::{Direction, FIRST_PIECE_BYTES, calls};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -78,15 +78,11 @@ struct JobState {
 }
 
 impl Job {
-    fn state(&self) -> MutexGuard<'_, JobState> {
-        self.state.lock()
-    }
-
     /// Ends the job with an error. Returns its placements, which the caller must release.
     #[must_use]
     fn fail(&self, errno: Errno) -> Vec<Placed> {
         let (done, placed) = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             (state.done.take(), std::mem::take(&mut state.placed))
         };
         if let Some(done) = done {
@@ -97,12 +93,12 @@ impl Job {
 
     /// Records that no server has room for a chunk now. Returns since when that has been so.
     fn no_room_since(&self, now: Mono) -> Mono {
-        *self.state().no_room_since.get_or_insert(now)
+        *self.state.lock().no_room_since.get_or_insert(now)
     }
 
     /// Whether the job has ended, or its caller is gone.
     fn is_over(&self) -> bool {
-        self.state().done.as_ref().is_none_or(oneshot::Sender::is_closed)
+        self.state.lock().done.as_ref().is_none_or(oneshot::Sender::is_closed)
     }
 }
 
@@ -205,10 +201,6 @@ impl Writers {
         })
     }
 
-    fn groups(&self) -> MutexGuard<'_, BTreeMap<Key, Group>> {
-        self.groups.lock()
-    }
-
     /// Most dirty bytes of the mount now. On a slow link they are fewer than the limit.
     pub fn dirty_bytes_max(&self) -> usize {
         self.limits.dirty_bytes_max.min(self.dirty_allowed.load(Ordering::Relaxed))
@@ -262,7 +254,7 @@ impl Writers {
 
     fn queue(self: &Arc<Writers>, key: Key, segments: impl Iterator<Item = Segment>) {
         let idle = {
-            let mut groups = self.groups();
+            let mut groups = self.groups.lock();
             let group = groups.entry(key).or_default();
             group.lanes.resize_with(LANES, Lane::default);
             group.waiting.extend(segments);
@@ -306,7 +298,7 @@ impl Writers {
 
     /// Marks the lane as idle if the queue is empty, and returns whether that is so.
     fn stop_if_idle(&self, key: Key, lane: usize) -> bool {
-        let mut groups = self.groups();
+        let mut groups = self.groups.lock();
         let group = groups.entry(key).or_default();
         group.waiting.retain(|segment| !segment.job.is_over());
         let idle = group.waiting.is_empty();
@@ -366,7 +358,7 @@ impl Writers {
         let most = (most / stripe * stripe).max(stripe);
         let limit = most.min(chunk.room() / stripe * stripe);
         let start = chunk.len();
-        let mut groups = self.groups();
+        let mut groups = self.groups.lock();
         let waiting = &mut groups.entry(key).or_default().waiting;
         let mut taken: Vec<Taken> = Vec::new();
         let (shards, len);
@@ -395,16 +387,16 @@ impl Writers {
             len = all.len();
             shards = stripes(codec, chunk.id, start / stripe, all);
         }
-        let sync = taken.iter().any(|part| part.job.sync && part.job.state().queued == 0);
+        let sync = taken.iter().any(|part| part.job.sync && part.job.state.lock().queued == 0);
         (taken, shards, len, sync)
     }
 
     /// Puts the bytes of a failed append back at the front of the queue.
     fn put_back(self: &Arc<Writers>, key: Key, taken: Vec<Taken>) {
-        let mut groups = self.groups();
+        let mut groups = self.groups.lock();
         let waiting = &mut groups.entry(key).or_default().waiting;
         for part in taken.into_iter().rev() {
-            part.job.state().queued += part.rope.len();
+            part.job.state.lock().queued += part.rope.len();
             waiting.push_front(Segment { job: part.job, off: part.off, rope: part.rope });
         }
     }
@@ -429,7 +421,7 @@ impl Writers {
         };
         let mut given_up: Vec<Placed> = Vec::new();
         {
-            let mut groups = self.groups();
+            let mut groups = self.groups.lock();
             groups.entry(key).or_default().waiting.retain(|segment| {
                 let since = segment.job.since;
                 let refused = if full { segment.job.no_room_since(now) } else { since };
@@ -459,7 +451,7 @@ impl Writers {
     /// The lane's chunk, or a new one if it has none with room.
     async fn chunk(self: &Arc<Self>, key: Key, lane: usize) -> Result<Arc<OpenChunk>, OpenError> {
         let current = self.session.current();
-        let known = self.groups().entry(key).or_default().lanes[lane].chunk.clone();
+        let known = self.groups.lock().entry(key).or_default().lanes[lane].chunk.clone();
         if let Some(chunk) = known
             && chunk.session == current.nth
             && chunk.room() >= key.layout.stripe_bytes()
@@ -468,14 +460,14 @@ impl Writers {
         }
         self.retire_idle();
         let chunk = self.open(key, lane, current).await?;
-        self.groups().entry(key).or_default().lanes[lane].chunk = Some(chunk.clone());
+        self.groups.lock().entry(key).or_default().lanes[lane].chunk = Some(chunk.clone());
         Ok(chunk)
     }
 
     /// Seals the oldest chunks of idle lanes while half of the open chunks that a session may have are in use. A mount
     /// that writes into many volumes would otherwise get no more.
     fn retire_idle(&self) {
-        let mut groups = self.groups();
+        let mut groups = self.groups.lock();
         let mut lanes: Vec<&mut Lane> = groups
             .values_mut()
             .flat_map(|group| &mut group.lanes)
@@ -492,7 +484,7 @@ impl Writers {
 
     /// Seals the chunks whose time is over, or `all`, so that the masters can copy them to other regions (rule R3).
     pub fn retire_due(&self, all: bool) {
-        let (now, mut groups) = (seam::now(), self.groups());
+        let (now, mut groups) = (seam::now(), self.groups.lock());
         let is_due = |chunk: &mut Arc<OpenChunk>| all || chunk.seal_at.is_some_and(|at| at <= now);
         let lanes = groups.values_mut().flat_map(|group| &mut group.lanes);
         let due: Vec<_> = lanes.filter_map(|lane| lane.chunk.take_if(is_due)).collect();
@@ -510,7 +502,7 @@ impl Writers {
     /// The number of the lane's request for a chunk. A request whose outcome is unknown is repeated with its number,
     /// so that the masters open one chunk for all attempts: a session may have only a limited number of open chunks.
     fn request_number(&self, key: Key, lane: usize) -> u64 {
-        let mut groups = self.groups();
+        let mut groups = self.groups.lock();
         let lane = &mut groups.entry(key).or_default().lanes[lane];
         let next = || self.requests.fetch_add(1, Ordering::Relaxed) + 1;
         *lane.request.get_or_insert_with(next)
@@ -557,7 +549,7 @@ impl Writers {
         // The masters have carried the request out. Its chunk may be deleted since (ENOENT), or the request forgotten
         // (EPROTO); the next attempt needs a new number.
         if [0, Errno::ENOENT.get(), Errno::EPROTO.get()].contains(&reply.errno) {
-            self.groups().entry(key).or_default().lanes[lane].request = None;
+            self.groups.lock().entry(key).or_default().lanes[lane].request = None;
         }
         Errno::check(reply.errno).map_err(OpenError::Errno)?;
         let info = reply.chunk.as_ref().inspect(|info| self.masters.learn_servers(info));
@@ -677,7 +669,7 @@ impl Writers {
     /// All servers of the chunk have acknowledged a part of a job. Ends the job if it was the last one.
     fn acknowledged(&self, part: Taken, chunk: &Arc<OpenChunk>) {
         let len = part.rope.len();
-        let mut state = part.job.state();
+        let mut state = part.job.state.lock();
         if state.done.is_none() {
             return;
         }
@@ -739,7 +731,7 @@ impl Group {
 fn take_front(waiting: &mut VecDeque<Segment>, len: u64, at: u64, taken: &mut Vec<Taken>) {
     let segment = waiting.front_mut().expect("the caller has checked that a segment waits");
     let rope = segment.rope.split_to(len);
-    segment.job.state().queued -= len;
+    segment.job.state.lock().queued -= len;
     taken.push(Taken { job: segment.job.clone(), off: segment.off, rope, at });
     segment.off += len;
     if segment.rope.is_empty() {
@@ -776,7 +768,7 @@ mod tests {
             let rope: Rope = [Bytes::from(vec![7; LEN])].into_iter().collect();
             let writers = &client.writers;
             {
-                let mut groups = writers.groups();
+                let mut groups = writers.groups.lock();
                 let group = groups.entry(key).or_default();
                 group.lanes.resize_with(LANES, Lane::default);
                 group.waiting.push_back(Segment { job, off: 0, rope });

@@ -10,7 +10,7 @@ use crate::client::chunks::readahead::ReadAhead;
 use crate::client::types::{Handle, Manner};
 use crate::errno::Errno;
 use crate::ids::NthSession;
-use crate::seam::{Mono, Mutex, MutexGuard};
+use crate::seam::{Mono, Mutex};
 use open_dirs::OpenDirs;
 use reported_errors::{Reporter, Reports};
 use std::collections::BTreeMap;
@@ -118,10 +118,6 @@ pub struct Handles {
 }
 
 impl Handles {
-    fn map(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<OpenFile>>> {
-        self.open.lock()
-    }
-
     /// Opens an inode. The new description does not report earlier failures, unless a file was closed before its data
     /// was lost.
     pub fn open(&self, inode: Arc<Inode>, flags: i32, now: Mono) -> Handle {
@@ -140,18 +136,18 @@ impl Handles {
             locked_in: NO_LOCK.into(),
             ahead: Mutex::default(),
         };
-        self.map().insert(handle, Arc::new(file));
+        self.open.lock().insert(handle, Arc::new(file));
         Handle(handle)
     }
 
     /// The open file of a handle.
     pub fn get(&self, handle: Handle) -> Result<Arc<OpenFile>, Errno> {
-        self.map().get(&handle.0).cloned().ok_or(Errno::EBADF)
+        self.open.lock().get(&handle.0).cloned().ok_or(Errno::EBADF)
     }
 
     /// Closes a handle. Returns its open file, and whether that was the inode's last one on this mount.
     pub fn close(&self, handle: Handle) -> Option<(Arc<OpenFile>, bool)> {
-        let file = self.map().remove(&handle.0)?;
+        let file = self.open.lock().remove(&handle.0)?;
         let last = {
             let mut state = file.inode.lock();
             let opens = &mut state.file().opens;
@@ -164,7 +160,7 @@ impl Handles {
     /// Inodes that are open.
     pub fn inodes(&self) -> Vec<Arc<Inode>> {
         let mut inodes: BTreeMap<_, Arc<Inode>> = BTreeMap::new();
-        for file in self.map().values() {
+        for file in self.open.lock().values() {
             inodes.entry(file.inode.id).or_insert_with(|| file.inode.clone());
         }
         inodes.into_values().collect()

@@ -13,7 +13,7 @@ use crate::client::masters::caller::Caller;
 use crate::client::{Attempt, Handle, Way};
 use crate::errno::Errno;
 use crate::ids::InodeId;
-use crate::seam::{Mono, Mutex, MutexGuard, now};
+use crate::seam::{Mono, Mutex, now};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -155,10 +155,6 @@ pub struct Callers {
 }
 
 impl Callers {
-    fn retries(&self) -> MutexGuard<'_, BTreeMap<u32, Retry>> {
-        self.retries.lock()
-    }
-
     fn any_retries(&self) -> bool {
         self.count.load(Relaxed) > 0
     }
@@ -168,7 +164,7 @@ impl Callers {
         if !self.any_retries() {
             return Attempt::First;
         }
-        let mut all = self.retries();
+        let mut all = self.retries.lock();
         let Some(retry) = all.get_mut(&caller) else { return Attempt::First };
         let recent = now().since(retry.since) < SECOND_ATTEMPT_MAX;
         // If the kernel has cached a name and a lookup does not find it, the kernel looks it up once more. After that
@@ -189,7 +185,7 @@ impl Callers {
 
     /// A request of the caller gets ESTALE, so the kernel will repeat its system call.
     fn expect_repeat(&self, caller: u32, kind: Kind) {
-        let mut all = self.retries();
+        let mut all = self.retries.lock();
         if all.len() >= crate::shrunk!(ENTRIES_BEFORE_CLEANUP) {
             all.retain(|_, retry| now().since(retry.since) < SECOND_ATTEMPT_MAX);
         }
@@ -200,7 +196,7 @@ impl Callers {
     /// A lookup of the caller has found nothing in this directory.
     fn found_nothing(&self, caller: u32, dir: InodeId) {
         if self.any_retries()
-            && let Some(retry) = self.retries().get_mut(&caller)
+            && let Some(retry) = self.retries.lock().get_mut(&caller)
         {
             retry.absent = Some(dir);
         }
@@ -212,7 +208,7 @@ impl Callers {
         if !self.any_retries() {
             return;
         }
-        let mut all = self.retries();
+        let mut all = self.retries.lock();
         if all.get(&caller).is_some_and(|retry| retry.kind == kind || !precedes_call(kind)) {
             all.remove(&caller);
             self.count.store(all.len(), Relaxed);

@@ -2,42 +2,36 @@
 
 use crate::client::OpenDir;
 use crate::ids::InodeId;
-use crate::seam::{Mutex, MutexGuard};
+use crate::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-type OpenDirs = BTreeMap<u64, Arc<OpenDir>>;
-
 /// Open directories by handle.
 #[derive(Default)]
 pub struct Directories {
-    open: Mutex<OpenDirs>,
+    open: Mutex<BTreeMap<u64, Arc<OpenDir>>>,
     next_handle: AtomicU64,
 }
 
 impl Directories {
-    fn lock(&self) -> MutexGuard<'_, OpenDirs> {
-        self.open.lock()
-    }
-
     /// Adds an open directory, and returns its handle.
     pub fn open(&self, dir: OpenDir) -> u64 {
         let handle = self.next_handle.fetch_add(1, Relaxed);
-        self.lock().insert(handle, Arc::new(dir));
+        self.open.lock().insert(handle, Arc::new(dir));
         handle
     }
 
     /// The open directory with this handle. For an unknown handle, `ino` is listed from its beginning.
     pub fn get(&self, handle: u64, ino: InodeId) -> Arc<OpenDir> {
-        let open = self.lock().get(&handle).cloned();
+        let open = self.open.lock().get(&handle).cloned();
         open.unwrap_or_else(|| Arc::new(OpenDir::new(ino)))
     }
 
     /// Forgets a closed directory.
     pub fn close(&self, handle: u64) {
-        self.lock().remove(&handle);
+        self.open.lock().remove(&handle);
     }
 }
 

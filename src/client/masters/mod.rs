@@ -12,7 +12,7 @@ use crate::errno::Errno;
 use crate::ids::SessionId;
 use crate::limits::Limits;
 use crate::pb;
-use crate::seam::{self, Mono, Mutex, MutexGuard};
+use crate::seam::{self, Mono, Mutex};
 use crate::wire::{Call, CallError, Direction, Pool, RefusalCode, calls};
 use clock::Clock;
 use nearest::Nearest;
@@ -159,10 +159,6 @@ impl Masters {
         }
     }
 
-    fn targets(&self) -> MutexGuard<'_, Targets> {
-        self.targets.lock()
-    }
-
     /// The session that the client has now, or had last.
     pub fn session(&self) -> SessionId {
         SessionId(self.session.load(Ordering::Relaxed))
@@ -293,7 +289,7 @@ impl Masters {
     async fn another_leads(&self, silent: &str) -> bool {
         let now = seam::now();
         let ask = {
-            let mut targets = self.targets();
+            let mut targets = self.targets.lock();
             let ask = now.since(targets.others_asked) >= ASK_OTHERS_AGAIN;
             if ask {
                 targets.others_asked = now;
@@ -303,12 +299,12 @@ impl Masters {
         if ask && let Some(address) = self.find_leader(silent).await {
             self.set_leader(&address);
         }
-        self.targets().leader.as_deref().is_some_and(|leader| leader != silent)
+        self.targets.lock().leader.as_deref().is_some_and(|leader| leader != silent)
     }
 
     /// The master that is called next.
     pub fn target(&self) -> String {
-        let targets = self.targets();
+        let targets = self.targets.lock();
         let turn = &targets.known[targets.turn % targets.known.len()];
         targets.leader.as_ref().unwrap_or(turn).clone()
     }
@@ -319,7 +315,7 @@ impl Masters {
     }
 
     fn set_leader(&self, address: &str) {
-        let mut targets = self.targets();
+        let mut targets = self.targets.lock();
         if targets.leader.as_deref() != Some(address) {
             targets.leader = Some(address.to_owned());
         }
@@ -344,7 +340,7 @@ impl Masters {
     /// Makes the next master of the list the target, unless another call has found a leader meanwhile.
     fn turn(&self, failed: &str) {
         self.add(self.pool.trust().addresses().iter());
-        let mut targets = self.targets();
+        let mut targets = self.targets.lock();
         let asked = targets.leader.clone();
         if asked.is_none() || asked.as_deref() == Some(failed) {
             targets.leader = None;
@@ -360,7 +356,7 @@ impl Masters {
     /// `hanging` is ignored.
     async fn find_leader(&self, hanging: &str) -> Option<String> {
         let others: Vec<String> =
-            self.targets().known.iter().filter(|known| *known != hanging).cloned().collect();
+            self.targets.lock().known.iter().filter(|known| *known != hanging).cloned().collect();
         let mut asked = Vec::new();
         for address in others {
             let pool = self.pool.clone();
@@ -402,7 +398,7 @@ impl Masters {
     }
 
     fn add<'a>(&self, addresses: impl Iterator<Item = &'a String>) {
-        let mut targets = self.targets();
+        let mut targets = self.targets.lock();
         for address in addresses {
             if !address.is_empty() && !targets.known.contains(address) {
                 // Masters move, so the oldest address is the least likely to be right.
@@ -426,7 +422,7 @@ impl Masters {
 
     /// The addresses of all masters that the client knows.
     pub fn known(&self) -> Vec<String> {
-        self.targets().known.clone()
+        self.targets.lock().known.clone()
     }
 }
 

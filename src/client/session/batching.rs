@@ -18,7 +18,7 @@ impl Session {
 
     /// Sends all queued operations, perhaps together with others that come soon.
     pub(super) fn go_on(self: &Arc<Session>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.queue.is_empty() {
             state.urgent = true;
             drop(state);
@@ -28,7 +28,7 @@ impl Session {
 
     /// Ends the batching delay, because a program waits for an operation in the queue.
     pub fn hurry_on(&self) {
-        self.hurry(&mut self.state());
+        self.hurry(&mut self.state.lock());
     }
 
     pub(super) fn hurry(&self, state: &mut Stream) {
@@ -44,7 +44,7 @@ impl Session {
 
     /// Waits a moment for more operations, unless a program waits for one that is queued.
     pub(super) async fn gather(&self) {
-        if self.state().is_patient() {
+        if self.state.lock().is_patient() {
             self.pause_unless_hurried(GATHERED_FOR).await;
         }
     }
@@ -54,7 +54,7 @@ impl Session {
         let hurried = self.hurried.notified();
         let mut hurried = std::pin::pin!(hurried);
         hurried.as_mut().enable();
-        if !self.state().hurried {
+        if !self.state.lock().hurried {
             _ = tokio::time::timeout(time, hurried).await;
         }
     }

@@ -33,7 +33,7 @@ impl Session {
             WRITE_JOINS_EXPIRED_SESSION,
             silence > self.limits.keepalive + WATCH_ANSWER_TIME
         ) {
-            let state = self.state();
+            let state = self.state.lock();
             return !(state.ended || state.closed);
         }
         false

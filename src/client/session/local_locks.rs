@@ -114,7 +114,7 @@ impl Session {
         let may_keep = if file.local.is_some() {
             file.count() < KEPT_MAX
         } else {
-            let stream = self.state();
+            let stream = self.state.lock();
             let is_known = file.is_certain() && stream.has_ended(stream.locks_forsaken);
             Feature::LocalLocks.is_in(stream.rules) && is_known && file.count() <= TAKEN_MAX
         };
@@ -160,7 +160,7 @@ impl Session {
     fn set_locks(&self, session: NthSession, inode: InodeId, locks: Vec<Lock>) {
         let op = op::Op::SetLocks(pb::SetLocksOp { inode: inode.get(), locks });
         let entry = Queued::new(Operation::of(session, op), None, self.masters.clock.now_ns());
-        let mut stream = self.state();
+        let mut stream = self.state.lock();
         if stream.refuses(entry.session).is_none() {
             stream.locks_set = stream.push(entry);
         }
@@ -168,8 +168,8 @@ impl Session {
 
     /// Waits until the masters have applied every SetLocks so far. A query needs that, because it passes the stream.
     pub async fn locks_are_set(self: &Arc<Session>) -> Result<(), Errno> {
-        let place = self.state().locks_set;
-        if self.state().has_ended(place) {
+        let place = self.state.lock().locks_set;
+        if self.state.lock().has_ended(place) {
             return Ok(());
         }
         self.kick();
@@ -180,7 +180,7 @@ impl Session {
     /// client takes no locks from them, because its list may be wrong.
     pub fn unlock_later(self: &Arc<Session>, session: NthSession, op: pb::UnlockOp) {
         self.submit_lazy(Operation::of(session, op::Op::Unlock(op)));
-        let mut stream = self.state();
+        let mut stream = self.state.lock();
         stream.locks_forsaken = stream.last;
     }
 

@@ -34,7 +34,7 @@ use crate::ids::{InodeId, LogIndex, NthSession, SessionId};
 use crate::limits::Limits;
 use crate::pb::{self, op};
 use crate::posix::notices::caused;
-use crate::seam::{self, Mono, Mutex, MutexGuard};
+use crate::seam::{self, Mono, Mutex};
 use crate::wire::{Direction, calls};
 use queue::{Queued, Stream, finish, op_len};
 use std::sync::Arc;
@@ -154,18 +154,14 @@ impl Session {
         Ok(session)
     }
 
-    fn state(&self) -> MutexGuard<'_, Stream> {
-        self.state.lock()
-    }
-
     /// The current session, which may be over.
     pub fn current(&self) -> Current {
-        self.state().current
+        self.state.lock().current
     }
 
     /// The nonce by which the masters recognise the request that opened the session.
     pub fn nonce(&self) -> u64 {
-        self.state().nonce
+        self.state.lock().nonce
     }
 
     /// Waits until the session's nonce differs from `known`, and returns the new nonce.
@@ -182,30 +178,30 @@ impl Session {
 
     /// Whether `nth` is over.
     pub fn is_over(&self, nth: NthSession) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.ended || state.current.nth != nth
     }
 
     /// The session, as [`Current::nth`], that bytes written now belong to: the next one if the current one is
     /// over.
     pub fn writing(&self) -> NthSession {
-        self.state().writing()
+        self.state.lock().writing()
     }
 
     /// How many operations have ended, how many batches were sent, and how many sessions were opened.
     pub fn counts(&self) -> (u64, u64, u64) {
-        let state = self.state();
+        let state = self.state.lock();
         (state.done, state.batches, state.current.nth.get())
     }
 
     /// How many operations were answered early.
     pub fn early(&self) -> u64 {
-        self.state().early
+        self.state.lock().early
     }
 
     /// Number of the apply rules that the masters used when they opened the session.
     pub fn rules(&self) -> u32 {
-        self.state().rules
+        self.state.lock().rules
     }
 
     /// Whether the masters had the feature when they opened the session.
@@ -295,7 +291,7 @@ impl Session {
         // A commit may hold the writes of other users.
         let by_root = !matches!(op.op, op::Op::Commit(_)) && self.masters.is_squashed_root();
         let entry = Queued { changes, by_root, ..Queued::new(op, Some(done), at_ns) };
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(lost) = state.refuses(entry.session) {
             drop(state);
             self.cache.ended(&entry.changes);
@@ -385,7 +381,7 @@ impl Session {
     pub fn submit_lazy(self: &Arc<Session>, op: Operation) {
         let follows = self.cache.follows_only(&op.op);
         let entry = Queued::new(op, None, self.masters.clock.now_ns());
-        let mut state = self.state();
+        let mut state = self.state.lock();
         // An operation of a session that is over is dropped: the masters have released all that the session held.
         if state.refuses(entry.session).is_none() {
             match follows {
@@ -402,14 +398,14 @@ impl Session {
 
     /// An inode id for a create that is answered early in this session; `None` if there is none.
     pub fn take_id(&self, session: NthSession) -> Option<u64> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let most = state.most_before_create(self.waiting_max);
         if state.takes_early(session, most) { state.take_id() } else { None }
     }
 
     /// Whether the queue is too long to take an early commit of inline content.
     pub fn is_busy(&self) -> bool {
-        self.state().queue.len() >= self.waiting_max / 4
+        self.state.lock().queue.len() >= self.waiting_max / 4
     }
 
     /// Queues an operation that the caller answers early. The caller must have locked the inodes in `changes`. Returns
@@ -427,7 +423,7 @@ impl Session {
         let op = Operation::of(lease.session, op);
         let waits = changes.unwritten.is_some();
         let entry = Queued { changes, early: true, waits, ..Queued::new(op, None, at_ns) };
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.takes_early(lease.session, self.waiting_max) {
             return None;
         }
@@ -449,33 +445,33 @@ impl Session {
 
     /// See [`Stream::unapplied`].
     pub fn unapplied(&self) -> Option<NthSession> {
-        self.state().unapplied()
+        self.state.lock().unapplied()
     }
 
     /// Waits until the masters have applied everything that was answered early. Fails with EIO if some of it was lost
     /// meanwhile.
     pub async fn early_applied(&self) -> Result<(), Errno> {
         let (place, broken) = {
-            let state = self.state();
+            let state = self.state.lock();
             if state.has_ended(state.last_early) {
                 return Ok(());
             }
             (state.last_early, state.broken)
         };
         self.passed(place).await?;
-        if self.state().broken == broken { Ok(()) } else { Err(Errno::EIO) }
+        if self.state.lock().broken == broken { Ok(()) } else { Err(Errno::EIO) }
     }
 
     /// Waits until all operations that were submitted before have ended. Fails with EIO if some that were answered
     /// early were lost meanwhile.
     pub async fn barrier(self: &Arc<Session>) -> Result<(), Errno> {
         let (upto, broken) = {
-            let state = self.state();
+            let state = self.state.lock();
             (state.last, state.broken)
         };
         self.kick();
         self.passed(upto).await?;
-        if self.state().broken == broken { Ok(()) } else { Err(Errno::EIO) }
+        if self.state.lock().broken == broken { Ok(()) } else { Err(Errno::EIO) }
     }
 
     /// Waits until the operation at this place in the stream has ended, and all before it.
@@ -486,7 +482,7 @@ impl Session {
                 let progress = self.progress.notified();
                 let mut progress = std::pin::pin!(progress);
                 progress.as_mut().enable();
-                if self.state().has_ended(place) {
+                if self.state.lock().has_ended(place) {
                     return;
                 }
                 progress.await;
@@ -499,7 +495,7 @@ impl Session {
     /// Takes no more operations. If the stream is running, it still sends the queued ones; otherwise these fail.
     pub fn close(&self) {
         let rest: Vec<Queued> = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.closed = true;
             if state.streaming { Vec::new() } else { state.shut() }
         };
@@ -523,7 +519,7 @@ impl Session {
     /// Starts the stream unless it is running. The stream begins on the caller's thread, so that a new operation is
     /// sent without waiting for another thread to wake.
     fn start_stream(self: &Arc<Session>) {
-        if !std::mem::replace(&mut self.state().streaming, true) {
+        if !std::mem::replace(&mut self.state.lock().streaming, true) {
             self.runtime.spawn_eager(self.clone().stream());
         }
     }
@@ -532,7 +528,7 @@ impl Session {
     async fn stream(self: Arc<Session>) {
         loop {
             self.gather().await;
-            if !self.state().queue.is_empty() {
+            if !self.state.lock().queue.is_empty() {
                 self.end_doubt().await;
             }
             match self.next() {
@@ -542,7 +538,7 @@ impl Session {
                 Next::Rest => return,
             }
         }
-        let rest = self.state().shut();
+        let rest = self.state.lock().shut();
         self.fail_unsent(rest);
     }
 
@@ -559,7 +555,7 @@ impl Session {
 
     /// Forms the next batch. Operations whose callers gave up before they were sent go to `abandoned`.
     fn next_batch(&self, abandoned: &mut Vec<Queued>) -> Next {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.ended {
             return Next::Reopen;
         }
@@ -650,7 +646,7 @@ impl Session {
             }
             Err(MasterError::Closed) => {
                 self.lose(batch.entries, Lost::Closed);
-                let rest = self.state().shut();
+                let rest = self.state.lock().shut();
                 self.fail_unsent(rest);
             }
             Err(error) => {
@@ -663,7 +659,7 @@ impl Session {
                 let _ = self.end(seam::now() + self.limits.retry_pause_max).await;
             }
         }
-        self.state().sending = None;
+        self.state.lock().sending = None;
         self.progress.notify_waiters();
     }
 
@@ -681,7 +677,7 @@ impl Session {
                 unheard.extend(caused(&entry.op, &result, index));
             }
             if let op::Op::AllocInodes(_) = entry.op {
-                self.state().granted(&result);
+                self.state.lock().granted(&result);
             }
             if entry.early {
                 self.cache.confirmed(&entry.changes, &entry.op, &result, basis);
@@ -713,13 +709,13 @@ impl Session {
         if self.is_over(batch.nth) {
             self.cache.keep_nothing();
         }
-        self.state().done += count;
+        self.state.lock().done += count;
     }
 
     /// Records the end of an operation that was not answered early.
     fn ended(&self, entry: &Queued) {
         if entry.changes.blind {
-            self.state().blind -= 1;
+            self.state.lock().blind -= 1;
         }
         self.cache.ended(&entry.changes);
     }
@@ -761,11 +757,11 @@ impl Session {
 
     /// Ends operations that get no result.
     fn lose(&self, entries: Vec<Queued>, why: Lost) {
-        self.state().done += entries.len() as u64;
+        self.state.lock().done += entries.len() as u64;
         for entry in entries {
             if entry.early {
                 self.cache.broken(&entry.changes, &entry.op);
-                self.state().broken += 1;
+                self.state.lock().broken += 1;
             } else {
                 self.cache.unknown(&entry.op);
                 self.ended(&entry);

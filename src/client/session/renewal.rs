@@ -14,7 +14,7 @@ impl Session {
     /// The masters ended this session. Everything that belongs to it is lost: dirty bytes, pins, queued commits.
     pub fn expire(self: &Arc<Session>, nth: NthSession) {
         let bound: Vec<Queued> = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if state.ended || state.current.nth != nth {
                 return;
             }
@@ -36,7 +36,7 @@ impl Session {
         self.cache.keep_nothing();
         self.cache.session_lost(nth);
         self.lose(bound, Lost::Expired);
-        self.state().losing = None;
+        self.state.lock().losing = None;
         self.progress.notify_waiters();
         self.start_stream();
     }
@@ -45,7 +45,7 @@ impl Session {
     pub(super) async fn reopen(&self) -> bool {
         let mut was_denied = false;
         loop {
-            if self.state().closed {
+            if self.state.lock().closed {
                 return false;
             }
             let until = seam::now() + self.limits.operation_deadline;
@@ -56,7 +56,7 @@ impl Session {
                     }
                     self.masters.opened(&opened);
                     self.was_alive(asked);
-                    self.state().begin(&opened, nonce);
+                    self.state.lock().begin(&opened, nonce);
                     self.opened.notify_waiters();
                     self.leases.begin_session(self.current().nth, asked);
                     return true;
@@ -68,7 +68,7 @@ impl Session {
                             "programs get EACCES, because the masters refuse this mount: {why}"
                         );
                     }
-                    let queued = self.state().queue.drain(..).collect();
+                    let queued = self.state.lock().queue.drain(..).collect();
                     self.lose(queued, Lost::Denied);
                     tokio::time::sleep(self.limits.retry_pause_max).await;
                 }
@@ -82,7 +82,7 @@ impl Session {
 
     /// The masters have answered that the session is over. Treats that as an expiry unless the client itself is closed.
     pub fn found_over(self: &Arc<Session>, nth: NthSession) {
-        if !self.state().closed {
+        if !self.state.lock().closed {
             self.expire(nth);
         }
     }

@@ -7,12 +7,12 @@ use std::sync::Arc;
 impl Session {
     /// Whether the rename at this place holds up the stream, because its data is missing.
     pub fn is_held_up_at(&self, place: u64) -> bool {
-        self.state().queue.front().is_some_and(|first| first.waits && first.place == place)
+        self.state.lock().queue.front().is_some_and(|first| first.waits && first.place == place)
     }
 
     /// The data that the rename at this place waits for is committed.
     pub fn data_committed(self: &Arc<Session>, place: u64) {
-        self.state().let_go(place);
+        self.state.lock().let_go(place);
         self.go_on();
     }
 
@@ -24,7 +24,7 @@ impl Session {
             let mut progress = std::pin::pin!(progress);
             progress.as_mut().enable();
             {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 if state.has_ended(place) {
                     return;
                 }
@@ -41,7 +41,7 @@ impl Session {
             "the data of a renamed file is lost, and so is what was done since"
         );
         self.lose(dropped, Lost::GivenUp);
-        self.state().losing = None;
+        self.state.lock().losing = None;
         self.progress.notify_waiters();
         self.kick();
     }
@@ -57,7 +57,7 @@ impl Session {
             return;
         }
         crate::mark!("operations refused with the data that a rename needs");
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.ended || state.current.nth != batch.nth {
             drop(state);
             return self.lose(refused, Lost::Expired);
