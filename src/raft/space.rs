@@ -69,7 +69,7 @@ impl SpaceNeeds {
 }
 
 /// The result of the last [`Space::update`], for all tasks of the node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SpaceState {
     low: AtomicBool,
     tight: AtomicBool,
@@ -111,12 +111,7 @@ impl Space {
             work,
             segment_bytes: limits.wal_segment_bytes,
             reserve: None,
-            state: Arc::new(SpaceState {
-                low: false.into(),
-                tight: false.into(),
-                free: u64::MAX.into(),
-                spare: 0.into(),
-            }),
+            state: Arc::new(SpaceState { free: u64::MAX.into(), ..SpaceState::default() }),
         };
         if space.disk.exists(RESERVE).unwrap_or(false) {
             space.remove_reserve();

@@ -18,6 +18,7 @@ use std::sync::Arc;
 const SLOT_BYTES: usize = 96;
 
 /// The tables, owned by their one writer. Reads see every write at once.
+#[derive(Default)]
 pub struct Db {
     view: View,
     overlay_bytes: usize,
@@ -39,17 +40,7 @@ pub struct Db {
 impl Db {
     /// Tables that live in memory only.
     pub fn memory() -> Db {
-        Db {
-            view: View::new(None, 0),
-            overlay_bytes: 0,
-            rows: 0,
-            row_bytes: 0,
-            files: None,
-            store: None,
-            epoch: 0,
-            key: Vec::new(),
-            row: Vec::new(),
-        }
+        Db::default()
     }
 
     /// Opens the tables that the last checkpoint left in `path`. Also returns the description of that checkpoint, or
@@ -230,7 +221,7 @@ impl Db {
 
     /// Replaces all rows by those of the installed snapshot. A running checkpoint becomes void.
     pub fn finish_install(&mut self, installed: Installed) -> Garbage {
-        let old = std::mem::replace(&mut self.view, View::new(None, 0));
+        let old = std::mem::take(&mut self.view);
         let mut garbage = Garbage { _view: Some(old), ..Garbage::default() };
         if let Some(old) = &self.store {
             old.retire();

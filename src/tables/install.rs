@@ -16,6 +16,7 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// A snapshot that is being received. Created by [`super::Db::begin_install`]. Dropping it changes no table but
 /// removes a file, which may take long, so do it outside of the runtime's threads.
+#[derive(Default)]
 pub struct Install {
     fill: Option<Fill>,
     file: Option<(Arc<Store>, InstallLock)>,
@@ -54,9 +55,7 @@ impl Install {
         };
         let file = files.map(begin).transpose()?;
         let fill = file.as_ref().map(|(store, _)| store.fill()).transpose()?;
-        let (level, level_bytes) = (Level::new(), 0);
-        let (last, meta) = (Vec::new(), pb::CheckpointMeta::default());
-        Ok(Install { fill, file, level, level_bytes, last, meta })
+        Ok(Install { fill, file, ..Install::default() })
     }
 
     /// Adds the next raw row. Keys must ascend. Blocks while the disk writes a batch.

@@ -53,7 +53,7 @@ pub(super) type Level = OrdMap<KeyBytes, Slot>;
 
 /// All tables at one moment. Cheap to take and to clone; later changes do not affect it. It keeps its rows in
 /// memory and on disk, so hold it for a request or for sending a snapshot, not longer.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct View {
     pub(super) overlay: Level,
     pub(super) frozen: Option<Arc<Level>>,
@@ -65,7 +65,7 @@ pub struct View {
 
 impl View {
     pub(super) fn new(base: Option<Arc<Base>>, hash: u64) -> View {
-        View { overlay: Level::new(), frozen: None, base, hash, gaps: OrdMap::new() }
+        View { base, hash, ..View::default() }
     }
 
     /// The content of a checkpoint: a frozen overlay over the rows below it.

@@ -149,7 +149,7 @@ struct Recalled {
 }
 
 /// All leases of a mount.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Leases {
     current: Mutex<Arc<Lease>>,
     /// The held inodes. These references keep them in the cache.
@@ -170,17 +170,7 @@ pub struct Leases {
 impl Leases {
     /// No leases. The client holds at most `held_max` inodes.
     pub fn new(held_max: usize) -> Leases {
-        Leases {
-            current: Mutex::new(Arc::new(Lease::new(NthSession(0)))),
-            held: Mutex::default(),
-            count: AtomicUsize::new(0),
-            held_max,
-            sweeping: Mutex::default(),
-            backoff: Mutex::default(),
-            recalled: Mutex::default(),
-            wanted: Notify::new(),
-            began: Notify::new(),
-        }
+        Leases { held_max, ..Leases::default() }
     }
 
     // ---- sessions ----

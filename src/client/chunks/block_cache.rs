@@ -9,7 +9,7 @@ use std::ops::Range;
 type Key = (ChunkId, u64);
 
 /// Stretches of bytes by chunk and logical offset, without overlaps. The least recently used one is evicted first.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct BlockCache {
     /// The bytes of each stretch, and the number of its last use.
     stretches: BTreeMap<Key, (Bytes, u64)>,
@@ -25,13 +25,7 @@ pub struct BlockCache {
 impl BlockCache {
     /// An empty cache for at most `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> BlockCache {
-        BlockCache {
-            stretches: BTreeMap::new(),
-            by_use: BTreeMap::new(),
-            last_use: 0,
-            bytes: 0,
-            bytes_max,
-        }
+        BlockCache { bytes_max, ..BlockCache::default() }
     }
 
     /// Adds verified bytes; parts that are already cached stay as they are.

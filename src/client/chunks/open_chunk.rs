@@ -37,7 +37,7 @@ pub struct Site {
     pub region: String,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     /// Number of logical bytes that every server has acknowledged, rounded up to where the next append begins.
     len: u64,
@@ -114,17 +114,7 @@ impl OpenChunk {
         if sites.len() < enough || chunk.state() != pb::ChunkState::Open {
             return None;
         }
-        let state = State {
-            len: 0,
-            durable: 0,
-            incarnations: vec![None; sites.len()],
-            failed: false,
-            reported: false,
-            full: false,
-            syncing: false,
-            placements: 0,
-            sealing: false,
-        };
+        let state = State { incarnations: vec![None; sites.len()], ..State::default() };
         Some(OpenChunk {
             id: ChunkId(chunk.id),
             epoch: chunk.epoch,

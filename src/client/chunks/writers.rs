@@ -63,6 +63,7 @@ struct Job {
     state: Mutex<JobState>,
 }
 
+#[derive(Default)]
 struct JobState {
     /// Number of bytes that wait in the queue.
     queued: u64,
@@ -235,13 +236,7 @@ impl Writers {
             return Ok(Vec::new());
         }
         let (done, outcome) = oneshot::channel();
-        let state = JobState {
-            queued: total,
-            left: total,
-            placed: Vec::new(),
-            no_room_since: None,
-            done: Some(done),
-        };
+        let state = JobState { queued: total, left: total, done: Some(done), ..Default::default() };
         let (session, since) = (self.session.writing(), self.masters.pool.clock().now());
         let job = Arc::new(Job { session, sync, since, state: Mutex::new(state) });
         let key = Key { class, volume, layout };
@@ -756,13 +751,7 @@ mod tests {
         cluster.block_on(async {
             let layout = Layout::new(1, 1).unwrap();
             let (key, len) = (Key { class: 0, volume: 0, layout }, LEN as u64);
-            let state = JobState {
-                queued: len,
-                left: len,
-                placed: Vec::new(),
-                no_room_since: None,
-                done: None,
-            };
+            let state = JobState { queued: len, left: len, done: None, ..Default::default() };
             let (session, since) = (client.session.writing(), seam::now());
             let job = Arc::new(Job { session, sync: false, since, state: Mutex::new(state) });
             let rope: Rope = [Bytes::from(vec![7; LEN])].into_iter().collect();

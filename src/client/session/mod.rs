@@ -66,7 +66,7 @@ impl From<Lost> for Errno {
 }
 
 /// The current session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Current {
     /// Its number.
     pub id: SessionId,

@@ -101,6 +101,7 @@ impl Queued {
 }
 
 /// The state of a session and its stream.
+#[derive(Default)]
 pub struct Stream {
     pub current: Current,
     /// The session is over, and another one is to be opened.
@@ -149,32 +150,7 @@ pub struct Stream {
 
 impl Stream {
     pub fn new() -> Stream {
-        Stream {
-            current: Current { id: SessionId(0), nth: NthSession(0) },
-            ended: false,
-            nonce: 0,
-            next_seq: 1,
-            ids: VecDeque::new(),
-            range: 1,
-            refilling: false,
-            queue: VecDeque::new(),
-            urgent: false,
-            hurried: false,
-            streaming: false,
-            last: 0,
-            last_early: 0,
-            sending: None,
-            losing: None,
-            done: 0,
-            closed: false,
-            batches: 0,
-            rules: 0,
-            blind: 0,
-            early: 0,
-            broken: 0,
-            locks_set: 0,
-            locks_forsaken: 0,
-        }
+        Stream { next_seq: 1, range: 1, ..Stream::default() }
     }
 
     /// Whether the queue is to be sent, but no program waits for an operation in it.

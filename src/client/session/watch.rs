@@ -37,6 +37,7 @@ const EARLY_KEPT: u64 = 1 << 16;
 /// The requests of this client that wait for a lock.
 pub struct Grants(Arc<Mutex<State>>);
 
+#[derive(Default)]
 struct State {
     /// The session in which the next request is made.
     session: NthSession,
@@ -63,14 +64,8 @@ pub struct Waiting {
 
 impl Default for Grants {
     fn default() -> Grants {
-        Grants(Arc::new(Mutex::new(State {
-            session: NthSession(1),
-            next: 1,
-            first: 1,
-            waiting: BTreeMap::new(),
-            early: BTreeSet::new(),
-            anew: tokio::sync::watch::channel(0).0,
-        })))
+        let state = State { session: NthSession(1), next: 1, first: 1, ..State::default() };
+        Grants(Arc::new(Mutex::new(state)))
     }
 }
 

@@ -40,6 +40,7 @@ struct Block {
 }
 
 /// A session that takes shares.
+#[derive(Default)]
 struct Sharer {
     generation: u64,
     /// The last applied entry when the generation began.
@@ -153,17 +154,8 @@ impl Shares {
     /// Gives the session a new generation, without shares.
     fn begin(&mut self, session: SessionId, watched: Mono) {
         self.generations += 1;
-        let sharer = Sharer {
-            generation: self.generations,
-            began: self.index,
-            watched,
-            has_watched: false,
-            blocks: Vec::new(),
-            open: VecDeque::new(),
-            last: FIRST,
-            acknowledged: 0,
-            waiting: None,
-        };
+        let (generation, began) = (self.generations, self.index);
+        let sharer = Sharer { generation, began, watched, last: FIRST, ..Sharer::default() };
         self.sharers.insert(session, sharer);
     }
 
