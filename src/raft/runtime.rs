@@ -3,7 +3,6 @@
 
 use crate::seam::{self, Mono};
 use openraft::async_runtime::TokioOneShotSender;
-use std::fmt;
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::pin::Pin;
@@ -60,14 +59,9 @@ impl SubAssign<Duration> for Moment {
 }
 
 /// The error of a [`Timeout`].
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("no answer in time")]
 pub struct Elapsed;
-
-impl fmt::Display for Elapsed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("no answer in time")
-    }
-}
 
 /// A future that must finish before a deadline.
 pub struct Timeout<F> {

@@ -75,7 +75,7 @@ Superseded = 19 "the caller's epoch has ended";
 }
 
 /// The answer of a peer that refused a call.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Refusal {
     /// The reason as a code, for programs.
     pub code: RefusalCode,
@@ -103,19 +103,21 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl std::error::Error for Refusal {}
-
 /// How a call failed. The variants differ in whether the peer may have executed it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// The request was not sent completely. The peer did not execute it, because it acts on complete frames only.
+    #[error("not sent: {0}")]
     NotSent(String),
     /// The connection broke after the request was sent. The peer may have executed it.
+    #[error("connection lost: {0}")]
     Lost(String),
     /// No answer came in time. The peer may have executed the request, or may still do so.
+    #[error("no answer before the deadline")]
     Deadline,
     /// The peer refused the call.
-    Refused(Refusal),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
 }
 
 impl CallError {
@@ -136,24 +138,5 @@ impl CallError {
     /// Whether there was no connection because the peers belong to different clusters.
     pub fn wrong_cluster(&self) -> bool {
         matches!(self, CallError::NotSent(why) if why.contains(RefusalCode::WrongCluster.text()))
-    }
-}
-
-impl fmt::Display for CallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CallError::NotSent(why) => write!(f, "not sent: {why}"),
-            CallError::Lost(why) => write!(f, "connection lost: {why}"),
-            CallError::Deadline => f.write_str("no answer before the deadline"),
-            CallError::Refused(refusal) => refusal.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for CallError {}
-
-impl From<Refusal> for CallError {
-    fn from(refusal: Refusal) -> CallError {
-        CallError::Refused(refusal)
     }
 }
