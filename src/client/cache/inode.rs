@@ -192,8 +192,6 @@ impl Inode {
     pub async fn wait_until<T>(&self, mut ready: impl FnMut(&mut InodeState) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
-            let mut changed = std::pin::pin!(changed);
-            changed.as_mut().enable();
             if let Some(value) = ready(&mut self.lock()) {
                 return value;
             }

@@ -287,8 +287,6 @@ impl OpenChunk {
     ) -> Result<(), ChunkFailed> {
         let target = loop {
             let changed = self.changed.notified();
-            let mut changed = std::pin::pin!(changed);
-            changed.as_mut().enable();
             {
                 let mut state = self.state.lock();
                 if state.failed {

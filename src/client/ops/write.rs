@@ -176,8 +176,6 @@ impl Client {
         let waiting = async {
             loop {
                 let room = self.cache.dirty.room.notified();
-                let mut room = std::pin::pin!(room);
-                room.as_mut().enable();
                 if self.has_room(len) {
                     return Ok(());
                 }

@@ -52,8 +52,6 @@ impl Session {
     /// Waits for this time, or until a program waits for an operation or a batch is full.
     pub async fn pause_unless_hurried(&self, time: Duration) {
         let hurried = self.hurried.notified();
-        let mut hurried = std::pin::pin!(hurried);
-        hurried.as_mut().enable();
         if !self.state.lock().hurried {
             _ = tokio::time::timeout(time, hurried).await;
         }

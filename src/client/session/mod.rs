@@ -480,8 +480,6 @@ impl Session {
         let waiting = async {
             loop {
                 let progress = self.progress.notified();
-                let mut progress = std::pin::pin!(progress);
-                progress.as_mut().enable();
                 if self.state.lock().has_ended(place) {
                     return;
                 }

@@ -21,8 +21,6 @@ impl Session {
     pub async fn data_lost(self: Arc<Session>, place: u64) {
         let dropped = loop {
             let progress = self.progress.notified();
-            let mut progress = std::pin::pin!(progress);
-            progress.as_mut().enable();
             {
                 let mut state = self.state.lock();
                 if state.has_ended(place) {

@@ -213,8 +213,7 @@ async fn acknowledged(
     mut open: impl FnMut(&mut Shares, Mono) -> Option<Mono>,
 ) -> Result<bool, Refusal> {
     loop {
-        let mut acknowledged = std::pin::pin!(shared.sharing.acknowledged.notified());
-        acknowledged.as_mut().enable();
+        let acknowledged = shared.sharing.acknowledged.notified();
         let next = with(shared, &mut open)?;
         let Some(next) = next.flatten() else { return Ok(true) };
         if seam::now() >= until {
