@@ -63,6 +63,13 @@ pub trait Disk: Send + Sync + 'static {
     /// overwrite existing blocks. A hint.
     fn keep_blocks(&self) {}
     fn remove(&self, path: &str) -> io::Result<()>;
+    /// [`Disk::remove`] for a file that may be missing.
+    fn remove_if_present(&self, path: &str) -> io::Result<()> {
+        match self.remove(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
     /// Renames a file and atomically replaces `to`.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Makes the names in `dir` durable. If [`is_out_of_files`] holds for the error, the directory could not be

@@ -167,10 +167,7 @@ pub fn adopt(
     };
     for guest in &mut guests {
         let disk = &*guest.disk;
-        let removed = match disk.remove(credential::FILE) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        };
+        let removed = disk.remove_if_present(credential::FILE);
         removed.and_then(|()| disk.sync_dir("")).map_err(|error| {
             DiskError::new(
                 disk,

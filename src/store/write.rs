@@ -417,12 +417,8 @@ impl Store {
             }
             self.lock_bad().remove(id);
             self.begin_step();
-            match self.disk().remove(&id.path()) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(self.fence("delete", &error));
-                }
-                _ => drop(dirs.insert(id.dir())),
-            }
+            self.disk().remove_if_present(&id.path()).map_err(|e| self.fence("delete", &e))?;
+            dirs.insert(id.dir());
         }
         self.sync_names(&dirs).inspect_err(|_| self.lock_unsynced().extend(dirs))
     }

@@ -35,11 +35,7 @@ impl Store {
     ) -> Result<Arc<Store>, TableError> {
         let fault = Arc::new(Fault::new(format!("{}/{path}", disk.describe())));
         // The file is not truncated, because another store may still have it open and write to it while closing.
-        if let Err(error) = disk.remove(path)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            return Err(fault.error(StorageError::Io(error)));
-        }
+        disk.remove_if_present(path).map_err(|error| fault.error(StorageError::Io(error)))?;
         let file = fault.note(disk.open(path, OpenMode::Create));
         let id = crate::seam::rng::random_u64();
         let blocks = file.and_then(|file| Blocks::create(file, id, fault.clone()));

@@ -54,12 +54,7 @@ impl Files {
     /// Removes temporary files that a crash left behind.
     pub(super) fn clean(&self) -> Result<(), TableError> {
         for suffix in ["new", "install"] {
-            match self.disk.remove(&self.temporary(suffix)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(self.io_error(error));
-                }
-                _ => {}
-            }
+            self.disk.remove_if_present(&self.temporary(suffix)).map_err(|e| self.io_error(e))?;
         }
         Ok(())
     }

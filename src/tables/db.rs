@@ -82,10 +82,7 @@ impl Db {
 
     /// Removes a table file, durably.
     pub fn discard(disk: &dyn Disk, path: &str) -> io::Result<()> {
-        match disk.remove(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        disk.remove_if_present(path)?;
         disk.sync_dir(path.rsplit_once('/').map_or("", |(directory, _)| directory))
     }
 
