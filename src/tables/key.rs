@@ -1,6 +1,6 @@
 //! Keys: tuples that are encoded so that the order of the bytes is the order of the tuples.
 
-use crate::ids::{ChunkId, Generation, InodeId, LogIndex, NodeId, Seq, ServerId, SessionId, Uuid};
+use crate::ids::{ChunkId, Generation, InodeId, LogIndex, NodeId, Seq, ServerId, SessionId};
 use bytes::Bytes;
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -59,19 +59,6 @@ macro_rules! ids {
     )*};
 }
 ids!(ChunkId, Generation, InodeId, LogIndex, NodeId, Seq, ServerId, SessionId);
-
-impl Part for Uuid {
-    fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.0);
-    }
-
-    fn take(raw: &mut &[u8]) -> Option<Self> {
-        let (head, rest) = raw.split_first_chunk()?;
-        *raw = rest;
-        Some(Uuid(*head))
-    }
-}
-impl FixedPart for Uuid {}
 
 /// Any bytes up to the end of the key; allowed only as the last part.
 impl Part for Bytes {
