@@ -192,6 +192,6 @@ pub(crate) async fn stop_if_superseded(shared: &Shared) {
 pub(crate) async fn give_way(shared: &Shared) {
     crate::mark!("master of an earlier epoch stops");
     // Without the note the next start learns the same again.
-    let _ = shared.superblock.note_superseded().await;
+    let _ = shared.superblock.note(|member| member.superseded = true).await;
     (shared.fatal)(&shared.superblock.superseded().to_string());
 }

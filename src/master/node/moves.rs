@@ -280,7 +280,8 @@ impl Follower {
         let is_listed = me.map_or(&known, |me| &me.listed) == first;
         if is_listed && known != *first && shared.raft.applied() >= shared.raft.members_since() {
             // After an error the next step tries again.
-            if shared.superblock.note_address(first.clone()).await.is_ok() {
+            let address = first.clone();
+            if shared.superblock.note(|member| member.address = address).await.is_ok() {
                 routes.set_displaced(false);
             }
         }
@@ -339,7 +340,7 @@ impl Follower {
                     self.heard_of.extend(others.map(|one| one.address));
                 }
                 Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::Denied => {
-                    if let Err(error) = shared.superblock.note_copy().await {
+                    if let Err(error) = shared.superblock.note(|own| own.is_copy = true).await {
                         tracing::error!("the refusal of this copy is not recorded: {error}");
                     }
                     return (shared.fatal)(&refusal.message);

@@ -260,6 +260,15 @@ impl Superblock {
         Ok(())
     }
 
+    /// [`Superblock::change`] on a thread that may wait for the disk.
+    pub(super) async fn note(
+        self: &Arc<Superblock>,
+        how: impl FnOnce(&mut pb::MasterSuperblock) + Send + 'static,
+    ) -> Result<(), IdentityError> {
+        let superblock = self.clone();
+        seam::blocking(move || superblock.change(how)).await
+    }
+
     /// Records that log or tables are damaged, so that the next start rejoins the group. A single master records
     /// nothing, because there is no other master to get the state from.
     pub(crate) fn note_damage(&self, what: &str) {
@@ -282,29 +291,7 @@ impl Superblock {
         if peers.is_empty() || self.member().peers == peers {
             return Ok(());
         }
-        let superblock = self.clone();
-        seam::blocking(move || superblock.change(|member| member.peers = peers)).await
-    }
-
-    /// Records the address at which the group knows this master.
-    pub(super) async fn note_address(
-        self: &Arc<Superblock>,
-        address: String,
-    ) -> Result<(), IdentityError> {
-        let superblock = self.clone();
-        seam::blocking(move || superblock.change(|member| member.address = address)).await
-    }
-
-    /// Records that another master has begun a later epoch.
-    pub(super) async fn note_superseded(self: &Arc<Superblock>) -> Result<(), IdentityError> {
-        let superblock = self.clone();
-        seam::blocking(move || superblock.change(|member| member.superseded = true)).await
-    }
-
-    /// Records that this master runs on another copy of the directory.
-    pub(super) async fn note_copy(self: &Arc<Superblock>) -> Result<(), IdentityError> {
-        let superblock = self.clone();
-        seam::blocking(move || superblock.change(|member| member.is_copy = true)).await
+        self.note(move |member| member.peers = peers).await
     }
 
     /// The reason for which this master stops when another has begun a later epoch.
@@ -321,8 +308,7 @@ impl Superblock {
         if self.member().rules >= rules {
             return Ok(());
         }
-        let superblock = self.clone();
-        seam::blocking(move || superblock.change(|member| member.rules = rules)).await
+        self.note(move |member| member.rules = rules).await
     }
 }
 
