@@ -220,7 +220,7 @@ impl OpenChunk {
                 // it does not remember which replicas were deleted.
                 incarnation: if offset == 0 { site.incarnation } else { 0 },
             };
-            append_one(pool, site, request, &shard.payload, deadline)
+            call_again::<calls::Append>(pool, &site.address, request, &shard.payload, deadline)
         });
         let replies = waits.of(pool, (&self.sites, &self.patience), sync, calls).await;
         let replies = replies.map_err(left)?;
@@ -331,9 +331,7 @@ impl OpenChunk {
                 incarnation,
                 ticket: site.ticket.clone(),
             };
-            let call = async move {
-                call_again::<calls::Sync>(pool, &site.address, &request, &[], deadline).await
-            };
+            let call = call_again::<calls::Sync>(pool, &site.address, request, &[], deadline);
             async move { (site.server, call.await) }
         });
         let (mut bad, mut sealed) = (Vec::new(), false);
@@ -371,23 +369,13 @@ fn is_full(error: &CallError) -> bool {
     matches!(error, CallError::Refused(refusal) if refusal.code == RefusalCode::NoSpace)
 }
 
-async fn append_one(
-    pool: &Arc<Pool>,
-    site: &Site,
-    request: pb::AppendRequest,
-    payload: &[Bytes],
-    deadline: Duration,
-) -> Result<pb::AppendReply, CallError> {
-    call_again::<calls::Append>(pool, &site.address, &request, payload, deadline).await
-}
-
 /// Calls a chunkserver. Repeats the call once if the connection was lost, and until the deadline while the server is
 /// busy. This is safe, because the server answers a repeated append or sync as done. The pauses double, because each
 /// attempt sends the payload again, and a disk that hangs may stay busy for long.
 async fn call_again<C: Call>(
     pool: &Arc<Pool>,
     address: &str,
-    request: &C::Request,
+    request: C::Request,
     payload: &[Bytes],
     deadline: Duration,
 ) -> Result<C::Reply, CallError> {
@@ -395,7 +383,7 @@ async fn call_again<C: Call>(
     let (mut lost, mut backoff) = (false, Backoff::new(BUSY_PAUSE, deadline));
     loop {
         let left = crate::seam::now().until(until);
-        match pool.call::<C>(address, request, payload.to_vec(), left).await {
+        match pool.call::<C>(address, &request, payload.to_vec(), left).await {
             Ok((reply, _)) => return Ok(reply),
             Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::Busy => {
                 crate::mark!("chunkserver was busy");
