@@ -96,12 +96,7 @@ impl MoverThread {
 impl RunningMaster {
     /// Starts on the current runtime. If the master joins a cluster and its directory is missing, it is created.
     pub async fn start(plan: MasterPlan) -> Result<RunningMaster, Fail> {
-        let disk = if plan.config.join.is_empty() {
-            RealDisk::open(&plan.dir)
-        } else {
-            RealDisk::create(&plan.dir)
-        };
-        let disk: Arc<dyn Disk> = disk.map_err(|e| unusable(&plan.dir, &e))?;
+        let disk = if plan.config.join.is_empty() { open(&plan.dir)? } else { create(&plan.dir)? };
         let master = Master::start(plan.config, disk).await.map_err(Fail::new)?;
         let grpc = mooseng::wire::address::to_bind(&plan.grpc, master.trust());
         let admin = AdminServer::start(master.admin(), &grpc).await;

@@ -240,7 +240,5 @@ pub(super) fn encode_crcs(crcs: &[u32]) -> Vec<u8> {
 
 /// CRC table entries from the bytes of the file.
 pub(super) fn decode_crcs(raw: &[u8]) -> Vec<u32> {
-    raw.chunks_exact(4)
-        .map(|four| u32::from_le_bytes([four[0], four[1], four[2], four[3]]))
-        .collect()
+    raw.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect()
 }

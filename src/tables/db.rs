@@ -139,8 +139,7 @@ impl Db {
     /// Most disk space that a checkpoint of this many changed rows takes, bytes.
     fn checkpoint_bytes(&self, changed_rows: usize) -> u64 {
         let Some(files) = &self.files else { return 0 };
-        let file = self.store.as_ref().map_or(0, |store| store.written_bytes());
-        files.checkpoint_bytes(changed_rows, self.row_bytes, file)
+        files.checkpoint_bytes(changed_rows, self.row_bytes, self.file_bytes())
     }
 
     /// Most disk space that a checkpoint of a few rows takes, bytes; 0 if the free pages inside the table file are
@@ -151,8 +150,8 @@ impl Db {
 
     /// By how many bytes the rows must shrink before [`Db::least_checkpoint_bytes`] is 0.
     pub fn excess_row_bytes(&self) -> u64 {
-        let file = self.store.as_ref().map_or(0, |store| store.written_bytes());
-        self.files.as_ref().map_or(0, |files| files.excess_row_bytes(self.row_bytes, file))
+        let Some(files) = &self.files else { return 0 };
+        files.excess_row_bytes(self.row_bytes, self.file_bytes())
     }
 
     /// Most disk space that a checkpoint of all changes since the last durable one takes, bytes; 0 if there are none.

@@ -71,7 +71,7 @@ impl Dirty {
     /// Removes an inode from the list of dirty ones if it has no dirty bytes any more.
     pub fn remove(&self, inode: &Inode) {
         let mut map = self.inodes.lock();
-        let still = inode.lock().file.as_ref().is_some_and(|file| file.is_dirty());
+        let still = inode.lock().is_dirty();
         if !still {
             map.remove(&inode.id);
         }

@@ -59,7 +59,7 @@ impl InodeState {
 
     /// Whether an uncommitted write removes the file's capabilities.
     pub fn loses_capabilities(&self) -> bool {
-        self.file.as_ref().is_some_and(|file| file.is_dirty())
+        self.is_dirty()
     }
 
     /// Caches the masters' answer about one extended attribute. `change` is the inode's change counter when the query

@@ -329,7 +329,7 @@ impl Client {
     ) -> Result<(), Errno> {
         let flushed = self.flush(handle).await;
         let inode = self.handles.get(handle)?.inode.clone();
-        if flushed.is_err() && is_dirty(&inode) {
+        if flushed.is_err() && inode.lock().is_dirty() {
             // The locks stay until the file is released, which commits or drops the written bytes.
             return flushed;
         }
@@ -408,11 +408,11 @@ impl Client {
     /// Commits the dirty bytes of a file before its lock ends. If the commit fails and the bytes were dropped, this
     /// function still succeeds: fsync and close report the loss.
     async fn commit_locked(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
-        if !crate::guard!(UNLOCK_BEFORE_COMMIT, is_dirty(inode)) {
+        if !crate::guard!(UNLOCK_BEFORE_COMMIT, inode.lock().is_dirty()) {
             return Ok(());
         }
         let committed = self.writeback.commit_all(inode).await;
-        if is_dirty(inode) { committed } else { Ok(()) }
+        if inode.lock().is_dirty() { committed } else { Ok(()) }
     }
 }
 
@@ -461,10 +461,6 @@ fn decide(file: &mut FileLocks, lock: Lock, waits: bool) -> Option<Result<(), Re
     }
     file.take(lock);
     Some(Ok(()))
-}
-
-fn is_dirty(inode: &Inode) -> bool {
-    inode.lock().file.as_ref().is_some_and(|file| file.is_dirty())
 }
 
 /// The operation that ends all locks on a file.

@@ -376,10 +376,7 @@ impl Client {
         };
         match known {
             Some(inode) => {
-                crate::maybe!(
-                    inode.lock().file.as_ref().is_some_and(|f| f.is_dirty()),
-                    "dirty file renamed"
-                );
+                crate::maybe!(inode.lock().is_dirty(), "dirty file renamed");
                 self.writeback.commit_to_name(&inode).await
             }
             None => self.writeback.commit_everything().await,

@@ -306,6 +306,6 @@ impl Client {
 /// another mount may have made the file longer, but then appends float, or under older rules are not coordinated
 /// anyway.
 fn knows_size(inode: &Inode) -> bool {
-    let dirty = inode.lock().file.as_ref().is_some_and(|file| file.is_dirty());
+    let dirty = inode.lock().is_dirty();
     dirty || is_fresh(inode)
 }

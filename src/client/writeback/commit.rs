@@ -15,7 +15,7 @@ use crate::pb::extent::Source;
 use crate::pb::{ChunkEpoch, ChunkRange, CommitOp, Extent, op};
 use crate::posix::clip;
 use crate::seam::Mono;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -523,11 +523,7 @@ pub fn inline_extents(pieces: &BTreeMap<u64, Bytes>) -> Vec<Extent> {
     let extent = |run: Run| {
         let data = match &run.parts[..] {
             [one] => one.clone(),
-            parts => {
-                let mut data = BytesMut::with_capacity(run.len as usize);
-                parts.iter().for_each(|part| data.extend_from_slice(part));
-                data.freeze()
-            }
+            parts => parts.concat().into(),
         };
         Extent { file_off: run.off, len: run.len, source: Some(Source::Inline(data)) }
     };
