@@ -1,7 +1,7 @@
 //! Attributes of inodes, and the space of the whole filesystem (statfs).
 
 use crate::answering::Outcome;
-use crate::convert::{errno, set_time};
+use crate::convert::errno;
 use crate::filesystem::MooseFilesystem;
 use crate::shared::attr;
 use fuser::*;
@@ -33,30 +33,11 @@ impl MooseFilesystem {
         });
     }
 
-    pub(crate) fn set_attributes(
-        &self,
-        (call, group): (Call, u32),
-        (mode, uid, gid, size): (Option<u32>, Option<u32>, Option<u32>, Option<u64>),
-        (atime, mtime): (Option<TimeOrNow>, Option<TimeOrNow>),
-        kills_setid: bool,
-        reply: ReplyAttr,
-    ) {
-        // The kernel sets the flag for a change of size if the caller lacks CAP_FSETID, and for every change of owner.
-        // The masters clear setuid and setgid at a change of owner by themselves.
-        let kill_priv = size.is_some() && kills_setid;
-        let set = SetAttr {
-            mode: mode.map(|mode| mode & 0o7777),
-            uid,
-            gid,
-            size,
-            atime: atime.map(set_time),
-            mtime: mtime.map(set_time),
-            kill_priv,
-        };
+    pub(crate) fn set_attributes(&self, call: Call, group: u32, set: SetAttr, reply: ReplyAttr) {
         self.spawn_for(call, (reply, attr), move |shared| async move {
             // The kernel lets an owner give a file the group that it has, and a virtual `.snapshots` has root's.
             let is_virtual = shared.frontend.holder_of(call.ino).is_some();
-            if is_virtual && gid == Some(0) && call.caller.user != 0 && group != 0 {
+            if is_virtual && set.gid == Some(0) && call.caller.user != 0 && group != 0 {
                 return Err(mooseng::errno::Errno::EPERM);
             }
             let call = shared.changing(call, group).await?;

@@ -1,10 +1,8 @@
-//! Contents of files: reading, writing, copying, allocating space.
+//! Contents of files: reading and writing.
 
 use crate::answering::of_kernel;
-use crate::callers::{CAP_FSETID, capable};
-use crate::convert::errno;
 use crate::filesystem::MooseFilesystem;
-use crate::shared::{done, pieces, written};
+use crate::shared::{pieces, written};
 use bytes::Bytes;
 use fuser::*;
 use mooseng::client::Handle;
@@ -57,54 +55,6 @@ impl MooseFilesystem {
         let data = Bytes::copy_from_slice(data);
         self.spawn(call, (reply, written), move |shared| async move {
             shared.frontend.write(writing, offset, data).await
-        });
-    }
-
-    pub(crate) fn seek(
-        &self,
-        call: Call,
-        handle: FileHandle,
-        offset: i64,
-        whence: i32,
-        reply: ReplyLseek,
-    ) {
-        let Ok(offset) = u64::try_from(offset) else { return reply.error(Errno::ENXIO) };
-        let send = |reply: ReplyLseek, found: Result<u64, _>| match found {
-            Ok(at) => reply.offset(at as i64),
-            Err(error) => reply.error(errno(error)),
-        };
-        self.spawn(call, (reply, send), move |shared| async move {
-            shared.frontend.seek(call, Handle(handle.0), offset, whence).await
-        });
-    }
-
-    pub(crate) fn copy_range(
-        &self,
-        call: Call,
-        from: (FileHandle, u64),
-        to: (FileHandle, u64),
-        len: u64,
-        reply: ReplyWrite,
-    ) {
-        let [from, to] = [from, to].map(|(handle, off)| (Handle(handle.0), off));
-        // The answer has 32 bits for the number of bytes.
-        let (len, clears_setid) = (len.min(1 << 31), !capable(call.caller, CAP_FSETID));
-        self.spawn(call, (reply, written), move |shared| async move {
-            Ok(shared.frontend.copy_range(call, from, to, len, clears_setid).await? as usize)
-        });
-    }
-
-    pub(crate) fn allocate(
-        &self,
-        call: Call,
-        handle: FileHandle,
-        range: (u64, u64),
-        mode: i32,
-        reply: ReplyEmpty,
-    ) {
-        let clears_setid = !capable(call.caller, CAP_FSETID);
-        self.spawn(call, (reply, done), move |shared| async move {
-            shared.frontend.allocate(call, Handle(handle.0), range, mode, clears_setid).await
         });
     }
 }

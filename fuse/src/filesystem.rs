@@ -1,14 +1,15 @@
 //! The methods that fuser calls on its session threads, one for each kind of request.
 
 use crate::answering::{self, of_kernel};
-use crate::convert::kind_of_mode;
+use crate::callers::{CAP_FSETID, capable};
+use crate::convert::{errno, kind_of_mode, set_time};
 use crate::init;
 use crate::locks::KernelLock;
-use crate::shared::{Shared, attr, attr_with_birth, created, done, entry, opened, pieces};
+use crate::shared::{Shared, attr, attr_with_birth, created, done, entry, opened, pieces, written};
 use bytes::Bytes;
 use fuser::*;
 use mooseng::client::kernel::{Call, Caller, ReadRequest, Request as Kind, is_always_asked};
-use mooseng::client::{Handle, NewFile, NewNode, with_umask};
+use mooseng::client::{Handle, NewFile, NewNode, SetAttr, with_umask};
 use mooseng::pb::FileKind;
 use mooseng::posix::SNAPSHOTS_DIR;
 use std::ffi::OsStr;
@@ -143,8 +144,19 @@ impl Filesystem for MooseFilesystem {
     ) {
         let call = self.begin(request, ino, Kind::Setattr);
         let call = call.through(handle.map(|handle| Handle(handle.0)));
-        let set = (mode, uid, gid, size);
-        self.set_attributes((call, group(request)), set, (atime, mtime), kills_setid, reply);
+        // The kernel sets the flag for a change of size if the caller lacks CAP_FSETID, and for every change of owner.
+        // The masters clear setuid and setgid at a change of owner by themselves.
+        let kill_priv = size.is_some() && kills_setid;
+        let set = SetAttr {
+            mode: mode.map(|mode| mode & 0o7777),
+            uid,
+            gid,
+            size,
+            atime: atime.map(set_time),
+            mtime: mtime.map(set_time),
+            kill_priv,
+        };
+        self.set_attributes(call, group(request), set, reply);
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
@@ -606,7 +618,10 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyEmpty,
     ) {
         let call = self.begin(request, ino, Kind::Other);
-        self.allocate(call, handle, (offset, length), mode, reply);
+        let (handle, clears_setid) = (Handle(handle.0), !capable(call.caller, CAP_FSETID));
+        self.spawn(call, (reply, done), move |shared| async move {
+            shared.frontend.allocate(call, handle, (offset, length), mode, clears_setid).await
+        });
     }
 
     fn lseek(
@@ -619,7 +634,14 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyLseek,
     ) {
         let call = self.begin(request, ino, Kind::Lseek);
-        self.seek(call, handle, offset, whence, reply);
+        let Ok(offset) = u64::try_from(offset) else { return reply.error(Errno::ENXIO) };
+        let send = |reply: ReplyLseek, found: Result<u64, _>| match found {
+            Ok(at) => reply.offset(at as i64),
+            Err(error) => reply.error(errno(error)),
+        };
+        self.spawn(call, (reply, send), move |shared| async move {
+            shared.frontend.seek(call, Handle(handle.0), offset, whence).await
+        });
     }
 
     fn copy_file_range(
@@ -636,6 +658,11 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyWrite,
     ) {
         let call = self.begin(request, ino_out, Kind::Other);
-        self.copy_range(call, (handle_in, offset_in), (handle_out, offset_out), len, reply);
+        let (from, to) = ((Handle(handle_in.0), offset_in), (Handle(handle_out.0), offset_out));
+        // The answer has 32 bits for the number of bytes.
+        let (len, clears_setid) = (len.min(1 << 31), !capable(call.caller, CAP_FSETID));
+        self.spawn(call, (reply, written), move |shared| async move {
+            Ok(shared.frontend.copy_range(call, from, to, len, clears_setid).await? as usize)
+        });
     }
 }
