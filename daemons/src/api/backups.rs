@@ -47,14 +47,13 @@ impl Masters {
         &self,
         request: pb::BackupRequest,
     ) -> Result<pb::BackupPiece, Fail> {
-        self.call(request, |mut to, request| async move { to.backup(request).await }).await
+        self.call(request, method!(backup)).await
     }
 
     /// Changes a setting, or records a backup. Returns the delay of freeing, milliseconds.
     pub(crate) async fn set_upkeep(&self, kind: Kind) -> Result<u64, Fail> {
         let request = pb::UpkeepCmd { kind: Some(kind) };
-        let reply =
-            self.call(request, |mut to, request| async move { to.set_upkeep(request).await });
+        let reply = self.call(request, method!(set_upkeep));
         Ok(reply.await?.id)
     }
 
@@ -65,6 +64,6 @@ impl Masters {
         confirmed: bool,
     ) -> Result<pb::FinishRestoreReply, Fail> {
         let request = pb::FinishRestoreRequest { lost: lost.to_vec(), confirmed };
-        self.call(request, |mut to, request| async move { to.finish_restore(request).await }).await
+        self.call(request, method!(finish_restore)).await
     }
 }

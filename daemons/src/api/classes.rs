@@ -123,9 +123,7 @@ impl Masters {
             policy: policy.clone(),
             after,
         };
-        let reply = self
-            .call(request, |mut to, request| async move { to.create_class(request).await })
-            .await?;
+        let reply = self.call(request, method!(create_class)).await?;
         // A master of an older version ignores the field.
         let has_policy = |class: &pb::StorageClass| class.name == name && class.policy == policy;
         if policy.clone().unwrap_or_default() != pb::Policy::default()
@@ -149,8 +147,7 @@ impl Masters {
     /// Removes a class that no file or directory has.
     pub(crate) async fn remove_class(&self, name: &str) -> Result<NewClass, Fail> {
         let request = pb::RemoveClassRequest { name: name.to_owned() };
-        let reply =
-            self.call(request, |mut to, request| async move { to.remove_class(request).await });
+        let reply = self.call(request, method!(remove_class));
         Ok(NewClass { id: reply.await?.id, name: name.to_owned() })
     }
 
@@ -163,7 +160,7 @@ impl Masters {
 
     pub(super) async fn read_classes(&self) -> Result<pb::ListClassesReply, Fail> {
         let request = pb::ListClassesRequest {};
-        self.call(request, |mut to, request| async move { to.list_classes(request).await }).await
+        self.call(request, method!(list_classes)).await
     }
 }
 

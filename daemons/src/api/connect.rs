@@ -187,7 +187,7 @@ impl Masters {
         kind: pb::access_request::Kind,
     ) -> Result<pb::AccessReply, Fail> {
         let request = pb::AccessRequest { kind: Some(kind) };
-        self.call(request, |mut to, request| async move { to.access(request).await }).await
+        self.call(request, method!(access)).await
     }
 
     /// All admitted keys, exports and volumes.

@@ -23,17 +23,14 @@ impl Masters {
     /// Gives a vote to the master at `address`, which is `host:port`.
     pub(crate) async fn add_master(&self, address: &str) -> Result<ChangedMaster, Fail> {
         let request = pb::AddMasterRequest { address: address.to_owned() };
-        let reply = self
-            .call(request, |mut to, request| async move { to.add_master(request).await })
-            .await?;
+        let reply = self.call(request, method!(add_master)).await?;
         Ok(ChangedMaster { node: reply.id })
     }
 
     /// Removes a master from the group.
     pub(crate) async fn remove_master(&self, node: u64) -> Result<ChangedMaster, Fail> {
         let request = pb::RemoveMasterRequest { node };
-        self.call(request, |mut to, request| async move { to.remove_master(request).await })
-            .await?;
+        self.call(request, method!(remove_master)).await?;
         Ok(ChangedMaster { node })
     }
 
@@ -44,7 +41,7 @@ impl Masters {
         cancel: bool,
     ) -> Result<ChangedServer, Fail> {
         let request = pb::DrainServerRequest { server, cancel };
-        self.call(request, |mut to, request| async move { to.drain_server(request).await }).await?;
+        self.call(request, method!(drain_server)).await?;
         Ok(ChangedServer { server })
     }
 
@@ -72,15 +69,14 @@ impl Masters {
         }
         let disk = Uuid::parse(&found.disk).map(|id| id.bytes()).unwrap_or_default();
         let request = pb::DrainDiskCmd { server, disk, cancel };
-        self.call(request, |mut to, request| async move { to.drain_disk(request).await }).await?;
+        self.call(request, method!(drain_disk)).await?;
         Ok(ChangedServer { server })
     }
 
     /// Removes a chunkserver that will never come back.
     pub(crate) async fn remove_server(&self, server: u64) -> Result<ChangedServer, Fail> {
         let request = pb::RemoveServerRequest { server };
-        self.call(request, |mut to, request| async move { to.remove_server(request).await })
-            .await?;
+        self.call(request, method!(remove_server)).await?;
         Ok(ChangedServer { server })
     }
 }

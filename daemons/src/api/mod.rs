@@ -3,6 +3,13 @@
 //! The methods print no results and ask no questions. They return types whose serialised fields are the keys of `--json`,
 //! so renaming such a field breaks the scripts of users. Fields with `serde(skip)` serve only the text for people.
 
+/// Names a method of the gRPC service for [`Masters::call`].
+macro_rules! method {
+    ($name:ident) => {
+        |mut to, request| async move { to.$name(request).await }
+    };
+}
+
 pub(crate) mod backups;
 mod channel;
 pub(crate) mod classes;

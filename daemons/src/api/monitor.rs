@@ -187,14 +187,13 @@ impl Masters {
     /// Ends the session of a mount.
     pub(crate) async fn evict(&self, mount: u64) -> Result<Evicted, Fail> {
         let request = pb::EvictRequest { session: mount };
-        self.call(request, |mut to, request| async move { to.evict(request).await }).await?;
+        self.call(request, method!(evict)).await?;
         Ok(Evicted { mount })
     }
 
     /// The events that the masters keep, the oldest first.
     pub(crate) async fn list_events(&self) -> Result<Vec<Event>, Fail> {
-        let reply = self
-            .call(pb::EmptyRow {}, |mut to, request| async move { to.list_events(request).await });
+        let reply = self.call(pb::EmptyRow {}, method!(list_events));
         let event = |row: pb::EventRow| {
             let kind = match row.kind() {
                 pb::EventKind::Happened => "happened",
@@ -217,8 +216,7 @@ impl Masters {
 
     /// The samples that the masters keep, the oldest first.
     pub(crate) async fn list_samples(&self) -> Result<Vec<Sample>, Fail> {
-        let reply = self
-            .call(pb::EmptyRow {}, |mut to, request| async move { to.list_samples(request).await });
+        let reply = self.call(pb::EmptyRow {}, method!(list_samples));
         let sample = |pb::SampleRow { time_ns, bytes, free_bytes, load, .. }| Sample {
             time: time_ns / 1_000_000_000,
             bytes,
@@ -232,7 +230,7 @@ impl Masters {
     pub(crate) async fn at_risk(&self, without: &[u64]) -> Result<AtRisk, Fail> {
         let list = |spare| {
             let request = pb::AtRiskRequest { without: without.to_vec(), spare };
-            self.call(request, |mut to, request| async move { to.list_at_risk(request).await })
+            self.call(request, method!(list_at_risk))
         };
         let (lost, mut bare) = (list(0).await?, list(1).await?);
         let known: BTreeSet<_> = lost.unreadable.iter().collect();
@@ -248,7 +246,7 @@ impl Masters {
         for_ms: u64,
     ) -> Result<Maintained, Fail> {
         let request = pb::MaintainCmd { servers: servers.clone(), for_ms };
-        self.call(request, |mut to, request| async move { to.maintain(request).await }).await?;
+        self.call(request, method!(maintain)).await?;
         Ok(Maintained { servers, seconds: for_ms / 1000 })
     }
 }
@@ -258,9 +256,7 @@ impl Target {
     pub(crate) async fn locks(&self) -> Result<Vec<Lock>, Fail> {
         let request =
             pb::FileInfoRequest { path: self.path.clone(), base: self.base, ..Default::default() };
-        let reply = self
-            .masters
-            .call(request, |mut to, request| async move { to.list_locks(request).await });
+        let reply = self.masters.call(request, method!(list_locks));
         let pb::LocksReply { mut locks, hosts } = reply.await?;
         locks.sort_by_key(|row| row.waits);
         let lock = |row: pb::LockRow| {

@@ -86,8 +86,7 @@ impl Masters {
     /// Chooses which regions lead if they can. Without any, every master may lead.
     pub(crate) async fn order_regions(&self, order: Vec<String>) -> Result<Order, Fail> {
         let request = pb::RegionOrder { regions: order.clone() };
-        self.call(request, |mut to, request| async move { to.order_regions(request).await })
-            .await?;
+        self.call(request, method!(order_regions)).await?;
         Ok(Order { order })
     }
 
@@ -98,16 +97,14 @@ impl Masters {
         bytes_per_second: u64,
     ) -> Result<Limit, Fail> {
         let request = pb::RegionLimit { region: region.to_owned(), bytes_per_second };
-        self.call(request, |mut to, request| async move { to.limit_region(request).await }).await?;
+        self.call(request, method!(limit_region)).await?;
         Ok(Limit { region: region.to_owned(), bytes_per_second })
     }
 
     /// Lists the files that have lost bytes.
     pub(crate) async fn list_unreadable(&self) -> Result<Unreadable, Fail> {
         let request = pb::EmptyRow {};
-        let reply = self
-            .call(request, |mut to, request| async move { to.list_unreadable(request).await })
-            .await?;
+        let reply = self.call(request, method!(list_unreadable)).await?;
         Ok(reply.into())
     }
 
@@ -119,9 +116,7 @@ impl Masters {
     ) -> Result<Unreadable, Fail> {
         let request =
             pb::LoseRegionRequest { region: region.to_owned(), home: home.unwrap_or_default() };
-        let reply = self
-            .call(request, |mut to, request| async move { to.lose_region(request).await })
-            .await?;
+        let reply = self.call(request, method!(lose_region)).await?;
         Ok(reply.into())
     }
 }

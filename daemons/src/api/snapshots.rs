@@ -67,11 +67,7 @@ impl Target {
         let request = pb::SnapshotRequest { base: self.base, path: self.path.clone(), command };
         let reply = match listed {
             Some(reply) => reply,
-            None => {
-                self.masters
-                    .call(request, |mut to, request| async move { to.snapshot(request).await })
-                    .await?
-            }
+            None => self.masters.call(request, method!(snapshot)).await?,
         };
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let shown = |one: &pb::SnapshotRow| Snapshot {

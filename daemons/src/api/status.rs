@@ -179,9 +179,7 @@ impl Masters {
     /// The state of the cluster, from any of its masters.
     pub(crate) async fn status(&self) -> Result<Status, Fail> {
         let request = pb::StatusRequest {};
-        self.call(request, |mut to, request| async move { to.status(request).await })
-            .await
-            .map(Status::from)
+        self.call(request, method!(status)).await.map(Status::from)
     }
 }
 

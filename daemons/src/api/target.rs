@@ -167,8 +167,7 @@ impl Target {
         if masters.names_any(&own) {
             return true;
         }
-        let status = masters
-            .ask(pb::StatusRequest {}, |mut to, request| async move { to.status(request).await });
+        let status = masters.ask(pb::StatusRequest {}, method!(status));
         matches!(status.await, Ok(Ok(status)) if self.about["cluster"] == status.cluster)
     }
 
@@ -223,10 +222,7 @@ impl Target {
                 base: self.base,
                 ..Default::default()
             };
-            return self
-                .masters
-                .call(request, |mut to, request| async move { to.file_info(request).await })
-                .await;
+            return self.masters.call(request, method!(file_info)).await;
         };
         let mut all = pb::FileInfoReply::default();
         while all.extents.len() < EXTENTS_MAX {
@@ -270,11 +266,7 @@ impl Target {
                 base: self.base,
                 class: name.to_owned(),
             };
-            return self
-                .masters
-                .call(request, |mut to, request| async move { to.set_class(request).await })
-                .await
-                .map(drop);
+            return self.masters.call(request, method!(set_class)).await.map(drop);
         };
         let pb::Layout { data, parity } = layout;
         match rustix::fs::setxattr(

@@ -64,11 +64,7 @@ impl Target {
             return Ok(quota.into());
         }
         let request = pb::QuotaRequest { base: self.base, path: self.path.clone(), bytes, inodes };
-        Ok(self
-            .masters
-            .call(request, |mut to, request| async move { to.quota(request).await })
-            .await?
-            .into())
+        Ok(self.masters.call(request, method!(quota)).await?.into())
     }
 }
 
