@@ -64,7 +64,7 @@ pub(super) async fn master(common: &Common, command: MasterCommand) -> Result<()
             let masters = common.connect()?;
             let added = masters.add_master(&address).await?;
             masters.update_credential().await;
-            out::result(common.json, &added, &format!("m{} at {address} is a voter", added.node));
+            common.print(&added, &format!("m{} at {address} is a voter", added.node));
         }
         MasterCommand::Remove { node } => {
             let node = number(&node, 'm')?;
@@ -74,7 +74,7 @@ pub(super) async fn master(common: &Common, command: MasterCommand) -> Result<()
             let text = format!(
                 "m{node} is removed from the group: stop it. All tokens have ended; `mooseng token` prints new ones"
             );
-            out::result(common.json, &removed, &text);
+            common.print(&removed, &text);
         }
         MasterCommand::List => {
             let status = common.connect()?.status().await?;
@@ -111,11 +111,7 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
             } else {
                 "is draining: `mooseng status` says when it can be removed"
             };
-            out::result(
-                common.json,
-                &changed,
-                &format!("disk {disk} of s{} {what}", changed.server),
-            );
+            common.print(&changed, &format!("disk {disk} of s{} {what}", changed.server));
         }
         ChunkserverCommand::Drain { server, disk: None, cancel } => {
             let server = number(&server, 's')?;
@@ -125,7 +121,7 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
             } else {
                 format!("s{server} is draining: stop it when `chunkserver list` shows 0 replicas")
             };
-            out::result(common.json, &changed, &text);
+            common.print(&changed, &text);
         }
         ChunkserverCommand::Remove { server } => {
             let server = number(&server, 's')?;
@@ -134,7 +130,7 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
                 "s{server} is removed: a disk of it that no other chunkserver has adopted must be \
                  emptied before you use it again"
             );
-            out::result(common.json, &removed, &text);
+            common.print(&removed, &text);
         }
     }
     Ok(())
@@ -156,7 +152,7 @@ async fn maintain(common: &Common, words: &[String], time: &str) -> Result<(), F
             words.join(",")
         ),
     };
-    out::result(common.json, &done, &text);
+    common.print(&done, &text);
     Ok(())
 }
 

@@ -59,7 +59,7 @@ pub(super) async fn limit(
         0 => "moves are paused".to_owned(),
         _ => format!("bytes move at up to {} a second", out::size(limit)),
     };
-    out::result(common.json, &json!({ "move_bytes_per_second": limit }), &text);
+    common.print(&json!({ "move_bytes_per_second": limit }), &text);
     Ok(())
 }
 
@@ -82,7 +82,7 @@ async fn keep(common: &Common, time: &str, unless_set: bool) -> Result<(), Fail>
         0 => "removed bytes are freed at once, unless the trash or a snapshot has them".to_owned(),
         _ => format!("removed bytes are kept for {}", span(ms)),
     };
-    out::result(common.json, &json!({ "keep_seconds": ms / 1000 }), &text);
+    common.print(&json!({ "keep_seconds": ms / 1000 }), &text);
     Ok(())
 }
 
@@ -105,7 +105,7 @@ async fn back_up(common: &Common, path: &Path, last: Option<u32>) -> Result<(), 
         text += "\nnote: the bytes of files that are removed or overwritten from now on are freed at once; see `mooseng backup keep`";
     }
     let result = json!({ "file": file.to_string_lossy(), "bytes": bytes, "backup": about(&head) });
-    out::result(common.json, &result, &text);
+    common.print(&result, &text);
     Ok(())
 }
 

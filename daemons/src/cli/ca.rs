@@ -97,7 +97,7 @@ pub(super) async fn run(common: &Common, command: CaCommand) -> Result<(), Fail>
         CaCommand::Revoke { key } => (masters.revoke(&key).await?, "the key is revoked"),
     };
     masters.update_credential().await;
-    out::result(common.json, &done, text);
+    common.print(&done, text);
     Ok(())
 }
 
@@ -119,7 +119,7 @@ async fn create(common: &Common, consent: &Consent) -> Result<(), Fail> {
         "the administrator's credential is {path}\nwhen `mooseng status` names no process in \
          clear, run `mooseng ca enforce`"
     );
-    out::result(common.json, &new, &text);
+    common.print(&new, &text);
     Ok(())
 }
 
@@ -142,7 +142,7 @@ pub(super) async fn token(common: &Common, args: TokenArgs) -> Result<(), Fail> 
     };
     let token = common.connect()?.token(role, args.rotate).await?;
     // Standard output has only the word, for `--join $(mooseng token ...)`.
-    out::result(common.json, &token, &token.token);
+    common.print(&token, &token.token);
     if !common.json {
         eprintln!("on the new machine:   {}{then}", token.command);
     }
@@ -173,6 +173,6 @@ pub(super) async fn admit(common: &Common, args: AdmitArgs) -> Result<(), Fail> 
     args.consent.ask("this process waits under the code", &lines)?;
     let admitted = masters.admit(waiting).await?;
     let text = format!("the {} at {} is admitted", admitted.role, admitted.address);
-    out::result(common.json, &admitted, &text);
+    common.print(&admitted, &text);
     Ok(())
 }

@@ -72,11 +72,11 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
             } else {
                 ""
             };
-            out::result(common.json, &new, &format!("class {name}: {layout}{policy}{note}"));
+            common.print(&new, &format!("class {name}: {layout}{policy}{note}"));
         }
         ClassCommand::Remove { name } => {
             let removed = common.connect()?.remove_class(&name).await?;
-            out::result(common.json, &removed, &format!("class {name} is removed"));
+            common.print(&removed, &format!("class {name} is removed"));
         }
         ClassCommand::List => list(common, &common.connect()?.list_classes().await?),
         ClassCommand::Set { path, class, existing } => {
@@ -93,15 +93,11 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
                 )
             };
             let note = chosen.files.map(converts).unwrap_or_default();
-            out::result(
-                common.json,
-                &chosen,
-                &format!("{}: {}{note}", path.display(), chosen.class),
-            );
+            common.print(&chosen, &format!("{}: {}{note}", path.display(), chosen.class));
         }
         ClassCommand::Get { path } => {
             let found = common.locator().resolve(&path).await?.class().await?;
-            out::result(common.json, &found, &describe(&path, &found));
+            common.print(&found, &describe(&path, &found));
         }
     }
     Ok(())

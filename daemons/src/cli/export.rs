@@ -143,15 +143,15 @@ pub(super) async fn volume(common: &Common, command: VolumeCommand) -> Result<()
         VolumeCommand::Create { dir, owner: typed } => {
             let owner = typed.as_deref().map(owner).transpose()?;
             let made = common.locator().resolve_directory(&dir)?.create_volume(owner).await?;
-            out::result(common.json, &made, &format!("{} is a volume", dir.display()));
+            common.print(&made, &format!("{} is a volume", dir.display()));
         }
         VolumeCommand::Remove { dir } => {
             let removed = common.locator().resolve_directory(&dir)?.remove_volume().await?;
-            out::result(common.json, &removed, &format!("volume {} is removed", dir.display()));
+            common.print(&removed, &format!("volume {} is removed", dir.display()));
         }
         VolumeCommand::Acls { dir } => {
             let done = common.locator().resolve_directory(&dir)?.allow_acls().await?;
-            out::result(common.json, &done, &format!("{} allows ACLs", dir.display()));
+            common.print(&done, &format!("{} allows ACLs", dir.display()));
         }
         VolumeCommand::List => {
             let volumes = common.connect()?.list_volumes().await?;
@@ -174,11 +174,8 @@ pub(super) async fn export(common: &Common, command: ExportCommand) -> Result<()
                 &out.unwrap_or_else(|| format!("{}.credential", name.replace('/', "_")).into()),
             )?;
             let made = common.connect()?.add_credential(&name, &place).await?;
-            out::result(
-                common.json,
-                &made,
-                &format!("{} is a new credential of export {name}", made.credential),
-            );
+            common
+                .print(&made, &format!("{} is a new credential of export {name}", made.credential));
         }
         ExportCommand::List => {
             let exports = common.connect()?.list_exports().await?;
@@ -194,12 +191,12 @@ pub(super) async fn export(common: &Common, command: ExportCommand) -> Result<()
             let found = masters.find_export(&name).await?;
             let changed = masters.set_export(found, rights.parse()?).await?;
             note_copies(&name, &changed.copies, "changed");
-            out::result(common.json, &changed, &format!("{name}: {}", describe(&changed.export)));
+            common.print(&changed, &format!("{name}: {}", describe(&changed.export)));
         }
         ExportCommand::Remove { name, now } => {
             let removed = common.connect()?.remove_export(&name, now).await?;
             note_copies(&name, &removed.copies, "removed");
-            out::result(common.json, &removed, &format!("export {name} is removed"));
+            common.print(&removed, &format!("export {name} is removed"));
         }
     }
     Ok(())
@@ -234,7 +231,7 @@ async fn create(common: &Common, args: CreateArgs) -> Result<(), Fail> {
             new.masters.join(",")
         ),
     };
-    out::result(common.json, &new, &format!("{name}: {}\n{how}", describe(&new.export)));
+    common.print(&new, &format!("{name}: {}\n{how}", describe(&new.export)));
     Ok(())
 }
 

@@ -74,6 +74,11 @@ impl Common {
     fn connect(&self) -> Result<Masters, Fail> {
         self.locator().connect()
     }
+
+    /// Prints the result of a command: `value` for programs, or `text` for people.
+    fn print(&self, value: &impl serde::Serialize, text: &str) {
+        if self.json { out::json(value) } else { out::say!("{text}") }
+    }
 }
 
 #[derive(Subcommand)]
@@ -265,7 +270,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
 async fn ui(common: &Common, port: u16) -> Result<(), Fail> {
     let pages = crate::ui::Pages::open(&common.locator(), port).await?;
     pages.try_masters().await?;
-    out::result(common.json, &serde_json::json!({ "url": pages.url }), &pages.url);
+    common.print(&serde_json::json!({ "url": pages.url }), &pages.url);
     match pages.serve().await {}
 }
 

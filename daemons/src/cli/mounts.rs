@@ -37,7 +37,7 @@ pub(super) async fn mounts(common: &Common, args: MountsArgs) -> Result<(), Fail
     if let Some(MountsCommand::Evict { mount }) = args.command {
         let mount = admin::number(&mount, 'x')?;
         let evicted = common.connect()?.evict(mount).await?;
-        out::result(common.json, &evicted, &format!("the session of mount x{mount} has ended"));
+        common.print(&evicted, &format!("the session of mount x{mount} has ended"));
         return Ok(());
     }
     let mut mounts = common.connect()?.list_mounts().await?;

@@ -60,11 +60,6 @@ pub(crate) fn json(value: &impl Serialize) {
     write(format_args!("{value:#}\n"));
 }
 
-/// Prints the result of a command: `value` for programs, or `text` for people.
-pub(crate) fn result(as_json: bool, value: &impl Serialize, text: &str) {
-    if as_json { json(value) } else { say!("{text}") }
-}
-
 /// Prints a table without borders.
 pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
     let mut table = Table::new();

@@ -101,7 +101,7 @@ async fn order(common: &Common, regions: Vec<String>) -> Result<(), Fail> {
         }
         None => "any master may lead".to_owned(),
     };
-    out::result(common.json, &chosen, &text);
+    common.print(&chosen, &text);
     Ok(())
 }
 
@@ -111,7 +111,7 @@ async fn limit(common: &Common, region: &str, rate: u64) -> Result<(), Fail> {
         0 => format!("copies into {region} have no limit"),
         _ => format!("copies into {region} take at most {}/s", out::size(rate)),
     };
-    out::result(common.json, &limit, &text);
+    common.print(&limit, &text);
     Ok(())
 }
 

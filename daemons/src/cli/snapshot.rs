@@ -139,7 +139,7 @@ pub(super) async fn history(common: &Common, args: HistoryArgs) -> Result<(), Fa
         out::plain(&found.volume),
         out::size(found.trash_bytes)
     );
-    out::result(common.json, &found, &text);
+    common.print(&found, &text);
     Ok(())
 }
 
