@@ -113,7 +113,7 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), Fail> {
         .or_else(|e| if e.kind() == std::io::ErrorKind::AlreadyExists { Ok(()) } else { Err(e) })
         // The directory is a mount whose process was killed. The new mount replaces it.
         .or_else(|e| if e.kind() == std::io::ErrorKind::NotConnected { Ok(()) } else { Err(e) })
-        .map_err(|e| Fail::new(format!("{}: {e}", args.mount.display())))?;
+        .map_err(|e| Fail::at(&args.mount, e))?;
     let mount = mooseng_fuse::check_mount_point(&args.mount).map_err(Fail::new)?;
     let data = args.data.clone().map_or_else(default_data, Ok)?;
     let plan = load_or_make(args, &data)?;
@@ -141,7 +141,7 @@ fn default_data() -> Result<PathBuf, Fail> {
 
 fn load_or_make(args: &DevArgs, data: &Path) -> Result<Plan, Fail> {
     let file = data.join(FILE);
-    let failed = |e: &dyn std::fmt::Display| Fail::new(format!("{}: {e}", file.display()));
+    let failed = |e: &dyn std::fmt::Display| Fail::at(&file, e);
     let text = match std::fs::read_to_string(&file) {
         Ok(text) => text,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return make(args, data),
@@ -199,7 +199,7 @@ fn make(args: &DevArgs, data: &Path) -> Result<Plan, Fail> {
     plan.check_ports()?;
     for index in 0..plan.chunkservers {
         let dir = chunkserver_dir(data, index);
-        std::fs::create_dir_all(&dir).map_err(|e| Fail::new(format!("{}: {e}", dir.display())))?;
+        std::fs::create_dir_all(&dir).map_err(|e| Fail::at(&dir, e))?;
     }
     let layout = Layout::copies(u32::from(plan.copies)).map_err(Fail::usage)?;
     nodes::format_master(&master_dir(data, 0), cluster, layout, &Limits::production(), true)?;
@@ -210,7 +210,7 @@ fn make(args: &DevArgs, data: &Path) -> Result<Plan, Fail> {
 fn save(plan: &Plan, data: &Path) -> Result<(), Fail> {
     let file = data.join(FILE);
     let text = serde_json::to_string_pretty(plan).unwrap_or_default();
-    std::fs::write(&file, text).map_err(|e| Fail::new(format!("{}: {e}", file.display())))
+    std::fs::write(&file, text).map_err(|e| Fail::at(&file, e))
 }
 
 fn master_dir(data: &Path, index: u16) -> PathBuf {

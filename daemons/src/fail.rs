@@ -22,6 +22,11 @@ impl Fail {
         Fail { code: 1, line: one_line(&line.to_string()) }
     }
 
+    /// A failure that concerns a path.
+    pub fn at(path: &std::path::Path, why: impl fmt::Display) -> Fail {
+        Fail::new(format!("{}: {why}", path.display()))
+    }
+
     /// The threads and timers of tokio could not be started.
     pub fn runtime(error: std::io::Error) -> Fail {
         Fail::new(format!("cannot start the runtime: {error}"))

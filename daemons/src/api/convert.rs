@@ -10,8 +10,7 @@ use std::path::Path;
 /// Gives the files and directories from `top` on the class with this number. Follows no link, and enters no other mount.
 /// Returns the number of files. After an error it goes on with the others, and then fails.
 pub(super) fn tree(top: &Path, class: u32) -> Result<u64, Fail> {
-    let device =
-        top.metadata().map_err(|error| Fail::new(format!("{}: {error}", top.display())))?.dev();
+    let device = top.metadata().map_err(|error| Fail::at(top, error))?.dev();
     let (mut files, mut failures, mut first) = (0, 0, None);
     let mut visit = |path: &Path| -> io::Result<Option<std::fs::ReadDir>> {
         let found = path.symlink_metadata()?;

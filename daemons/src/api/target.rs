@@ -46,11 +46,11 @@ impl Locator {
         path: &Path,
         mount: bool,
     ) -> Result<Target, Fail> {
-        let real = std::fs::canonicalize(path).map_err(|error| failed(path, error));
+        let real = std::fs::canonicalize(path).map_err(|error| Fail::at(path, error));
         if self.masters.is_empty() && self.grpc.is_empty() {
             return self
                 .on_mount(path, real?)?
-                .ok_or_else(|| failed(path, "not on a MooseNG mount"));
+                .ok_or_else(|| Fail::at(path, "not on a MooseNG mount"));
         }
         let rooted = self.at_root(path)?;
         let Ok(Some(mounted)) = real.and_then(|real| self.on_mount(path, real)) else {
@@ -64,7 +64,7 @@ impl Locator {
 
     /// [`Locator::resolve`] for a directory that may not exist yet. A path that leads to no mount begins at the cluster's root.
     pub(crate) fn resolve_directory(&self, path: &Path) -> Result<Target, Fail> {
-        let absolute = std::path::absolute(path).map_err(|error| failed(path, error))?;
+        let absolute = std::path::absolute(path).map_err(|error| Fail::at(path, error))?;
         let new =
             || Some(std::fs::canonicalize(absolute.parent()?).ok()?.join(absolute.file_name()?));
         let real = std::fs::canonicalize(path).ok().or_else(new);
@@ -80,9 +80,9 @@ impl Locator {
         if path.is_absolute() {
             return self.resolve_directory(path);
         }
-        let real = std::fs::canonicalize(path).map_err(|error| failed(path, error))?;
+        let real = std::fs::canonicalize(path).map_err(|error| Fail::at(path, error))?;
         let why = "not on a MooseNG mount; a path from the cluster's root begins with /";
-        self.on_mount(path, real)?.ok_or_else(|| failed(path, why))
+        self.on_mount(path, real)?.ok_or_else(|| Fail::at(path, why))
     }
 
     pub(crate) fn at_root(&self, typed: &Path) -> Result<Target, Fail> {
@@ -99,14 +99,14 @@ impl Locator {
 
     fn on_mount(&self, typed: &Path, real: PathBuf) -> Result<Option<Target>, Fail> {
         let existing = real.ancestors().find(|path| path.exists()).unwrap_or(&real);
-        let mount = mountinfo::containing(existing).map_err(|error| failed(&real, error))?;
+        let mount = mountinfo::containing(existing).map_err(|error| Fail::at(&real, error))?;
         let Some(mount) = mount.filter(|mount| mount.kind == "fuse.mooseng") else {
             return Ok(None);
         };
         let json = read_xattr(&mount.point, mooseng_fuse::MOUNT)
-            .map_err(|error| failed(&mount.point, error))?;
+            .map_err(|error| Fail::at(&mount.point, error))?;
         let about: Value =
-            serde_json::from_slice(&json).map_err(|error| failed(&mount.point, error))?;
+            serde_json::from_slice(&json).map_err(|error| Fail::at(&mount.point, error))?;
         let masters =
             self.connect_to(serde_json::from_value(about["masters"].clone()).unwrap_or_default())?;
         let path = path_bytes(real.strip_prefix(&mount.point).unwrap_or(&real));
@@ -127,16 +127,12 @@ impl Locator {
 
 /// The counters of the mount that has this path.
 pub(crate) fn stats_of_mount(path: &Path) -> Result<Value, Fail> {
-    let real = std::fs::canonicalize(path).map_err(|error| failed(path, error))?;
-    let mount = mountinfo::containing(&real).map_err(|error| failed(path, error))?;
+    let real = std::fs::canonicalize(path).map_err(|error| Fail::at(path, error))?;
+    let mount = mountinfo::containing(&real).map_err(|error| Fail::at(path, error))?;
     let mount = mount.filter(|mount| mount.kind == mooseng_fuse::KIND);
-    let point = mount.ok_or_else(|| failed(path, "not on a MooseNG mount"))?.point;
-    let json = read_xattr(&point, mooseng_fuse::STATS).map_err(|error| failed(path, error))?;
-    serde_json::from_slice(&json).map_err(|error| failed(path, error))
-}
-
-fn failed(path: &Path, why: impl std::fmt::Display) -> Fail {
-    Fail::new(format!("{}: {why}", path.display()))
+    let point = mount.ok_or_else(|| Fail::at(path, "not on a MooseNG mount"))?.point;
+    let json = read_xattr(&point, mooseng_fuse::STATS).map_err(|error| Fail::at(path, error))?;
+    serde_json::from_slice(&json).map_err(|error| Fail::at(path, error))
 }
 
 fn path_bytes(path: &Path) -> Bytes {
@@ -154,9 +150,9 @@ fn ask_mount(path: &Path, name: &str) -> Result<Answer, Fail> {
 }
 
 fn decode(path: &Path, read: Result<Vec<u8>, Errno>) -> Result<Answer, Fail> {
-    let bytes = read.map_err(|error| failed(path, error))?;
-    let answer = pb::AdminAnswer::decode(&bytes[..]).map_err(|error| failed(path, error))?;
-    answer.answer.ok_or_else(|| failed(path, answer.message))
+    let bytes = read.map_err(|error| Fail::at(path, error))?;
+    let answer = pb::AdminAnswer::decode(&bytes[..]).map_err(|error| Fail::at(path, error))?;
+    answer.answer.ok_or_else(|| Fail::at(path, answer.message))
 }
 
 impl Target {
@@ -280,11 +276,11 @@ impl Target {
                  add some, or choose a narrower class",
                 data + parity
             ))),
-            Err(Errno::PERM) => Err(failed(
+            Err(Errno::PERM) => Err(Fail::at(
                 path,
                 "only the owner or root may choose this class: ask them, or use a directory of your own",
             )),
-            set => set.map_err(|error| failed(path, error)),
+            set => set.map_err(|error| Fail::at(path, error)),
         }
     }
 }

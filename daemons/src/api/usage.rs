@@ -81,18 +81,17 @@ pub(crate) struct Sum {
 
 /// Asks the mount that has this path.
 pub(crate) fn sum(path: &Path) -> Result<Sum, Fail> {
-    let failed = |why: &dyn std::fmt::Display| Fail::new(format!("{}: {why}", path.display()));
     let mut text = [0; 64];
     let len = rustix::fs::lgetxattr(path, mooseng::posix::SUMS, &mut text).map_err(|errno| match errno {
-        Errno::BUSY => failed(&"the leader is still counting the files from before the upgrade: try again in a minute"),
-        Errno::NODATA | Errno::OPNOTSUPP => failed(&"not in the present files of a MooseNG mount of this version: use `du`"),
-        other => failed(&std::io::Error::from(other)),
+        Errno::BUSY => Fail::at(path, "the leader is still counting the files from before the upgrade: try again in a minute"),
+        Errno::NODATA | Errno::OPNOTSUPP => Fail::at(path, "not in the present files of a MooseNG mount of this version: use `du`"),
+        other => Fail::at(path, std::io::Error::from(other)),
     })?;
     let numbers = String::from_utf8_lossy(&text[..len]);
     // Changes that are not summed up yet can make a number negative for a moment.
     let numbers: Vec<u64> = numbers.split(' ').map(|number| number.parse().unwrap_or(0)).collect();
     let [size, bytes, inodes] = numbers[..] else {
-        return Err(failed(&"the mount's answer is malformed"));
+        return Err(Fail::at(path, "the mount's answer is malformed"));
     };
     Ok(Sum { path: path.to_string_lossy().into_owned(), size, bytes, inodes })
 }

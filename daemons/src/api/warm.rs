@@ -82,14 +82,16 @@ fn read(path: &Path, buffer: &mut [u8]) -> io::Result<u64> {
 
 /// Reads all files at and below the path. Follows no symbolic link below it, and skips what is removed meanwhile.
 pub(crate) fn warm(path: &Path) -> Result<Warmed, Fail> {
-    let failed = |why: &dyn std::fmt::Display| Fail::new(format!("{}: {why}", path.display()));
     let stat = |name| stats_of_mount(path).map(|all| all["client"][name].as_u64().unwrap_or(0));
     let (cache_size, dropped_before) = (stat("cache_size")?, stat("cache_dropped_bytes")?);
     if cache_size == 0 {
-        return Err(failed(&"its mount has no cache on a disk: mount it with -o cache_dir=DIR"));
+        return Err(Fail::at(
+            path,
+            "its mount has no cache on a disk: mount it with -o cache_dir=DIR",
+        ));
     }
-    let root = fs::canonicalize(path).map_err(|error| failed(&error))?;
-    let device = fs::metadata(&root).map_err(|error| failed(&error))?.dev();
+    let root = fs::canonicalize(path).map_err(|error| Fail::at(path, error))?;
+    let device = fs::metadata(&root).map_err(|error| Fail::at(path, error))?.dev();
     let walk = Mutex::new(Walk { device, open: Vec::new(), root: Some(root) });
     let warmed = Warmed { path: path.display().to_string(), cache_size, ..Warmed::default() };
     let warmed = Mutex::new(warmed);

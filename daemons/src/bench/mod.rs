@@ -13,7 +13,6 @@ use crate::fail::Fail;
 use clap::{Args, ValueEnum};
 use report::{Report, Results};
 use second::{Pair, exchanges, readers, writers};
-use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -181,7 +180,7 @@ impl Place {
 
     fn new(dir: &Path) -> Result<Place, Fail> {
         let work = dir.join(Place::work_name());
-        std::fs::create_dir(&work).map_err(|e| Fail::new(format!("{}: {e}", work.display())))?;
+        std::fs::create_dir(&work).map_err(|e| Fail::at(&work, e))?;
         Ok(Place { name: dir.display().to_string(), work, second: None })
     }
 }
@@ -305,11 +304,7 @@ fn on_threads(threads: usize, work: impl Fn(usize) -> io::Result<()> + Sync) -> 
 
 /// Adds the path to an error.
 pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> io::Error + '_ {
-    move |error| io::Error::new(error.kind(), describe(path, &error))
-}
-
-fn describe(path: &Path, error: &dyn Display) -> String {
-    format!("{}: {error}", path.display())
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
 #[cfg(test)]

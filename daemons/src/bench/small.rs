@@ -86,7 +86,7 @@ fn steps(
         root: place.work.join(format!("small{threads}")),
         each: sizes.files.div_ceil(threads),
     };
-    let failed = |e: io::Error| Fail::new(format!("{}: {e}", tree.root.display()));
+    let failed = |e: io::Error| Fail::at(&tree.root, e);
     (0..threads).try_for_each(|thread| fs::create_dir_all(tree.dir(thread))).map_err(failed)?;
     let data = noise(3, BYTES);
     let mut measure = |name, step: &(dyn Fn(&Path, usize) -> io::Result<()> + Sync)| {

@@ -49,7 +49,7 @@ pub(super) fn run(place: &Place, sizes: Sizes, results: &mut Results<'_>) -> Res
         })?;
         results.add(metric(name, "IOPS"), sizes.accesses as f64 / seconds);
     }
-    std::fs::remove_file(&path).map_err(|e| Fail::new(format!("{}: {e}", path.display())))
+    std::fs::remove_file(&path).map_err(|e| Fail::at(&path, e))
 }
 
 pub(super) fn write(path: &Path, bytes: u64) -> io::Result<()> {

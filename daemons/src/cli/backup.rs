@@ -98,7 +98,7 @@ async fn back_up(common: &Common, path: &Path, last: Option<u32>) -> Result<(), 
     if let Some(last) = last {
         place(&file)
             .and_then(|(disk, _)| head.prune(&*disk, last as usize))
-            .map_err(|error| failed(path, error))?;
+            .map_err(|error| Fail::at(path, error))?;
     }
     let mut text = format!("{}: {}, {}", file.display(), describe(&head), out::size(bytes));
     if keep_ms == 0 {
@@ -119,9 +119,9 @@ pub(super) async fn fetch(
     if path.is_dir() {
         file.push(head.file_name());
     }
-    let place = place(&file).map_err(|error| failed(&file, error))?;
+    let place = place(&file).map_err(|error| Fail::at(&file, error))?;
     let written = backup::write(place, first, |request| masters.backup_piece(request)).await?;
-    let bytes = written.map_err(|error| failed(&file, error))?;
+    let bytes = written.map_err(|error| Fail::at(&file, error))?;
     Ok((file, head, bytes))
 }
 
@@ -140,12 +140,7 @@ pub(super) fn open(file: &Path) -> Result<Backup, Fail> {
     }
     let opened =
         place(file).and_then(|(disk, name)| Backup::open(disk.open(name, OpenMode::Read)?));
-    opened.map_err(|error| failed(file, error))
-}
-
-/// The failure of a command because of a file.
-pub(super) fn failed(file: &Path, error: BackupError) -> Fail {
-    Fail::new(format!("{}: {error}", file.display()))
+    opened.map_err(|error| Fail::at(file, error))
 }
 
 /// What a backup holds, for people.

@@ -43,7 +43,7 @@ async fn check(common: &Common, file: Option<&Path>, dir: std::path::PathBuf) ->
         found.install(&mut db, pb::RaftLogId::default())?;
         Ok(Vec::from_iter(namespace::violations(db.levels()).into_iter().map(|it| it.0)))
     });
-    let violations = violations.await.map_err(|error| backup::failed(&file, error))?;
+    let violations = violations.await.map_err(|error| Fail::at(&file, error))?;
     let mut result = json!({ "backup": backup::about(&head), "violations": violations });
     let mut lines = vec![backup::describe(&head)];
     lines.extend(violations.iter().map(|it| out::plain(it)));

@@ -22,8 +22,5 @@ pub(super) fn write(dir: &Path) -> Result<(), Fail> {
         }
         std::io::Result::Ok(())
     };
-    programs
-        .into_iter()
-        .try_for_each(write)
-        .map_err(|e| Fail::new(format!("{}: {e}", dir.display())))
+    programs.into_iter().try_for_each(write).map_err(|e| Fail::at(dir, e))
 }

@@ -61,7 +61,7 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
     let revoke = args.revoke.iter().map(|key| key.trim().to_lowercase()).collect();
     let plan = RestorePlan { cluster: config.cluster_id()?, epoch: args.epoch, revoke };
     let failed = |error| match error {
-        RestoreError::Backup(error) => backup::failed(file, error),
+        RestoreError::Backup(error) => Fail::at(file, error),
         other => Fail::new(other),
     };
     master::vet_restore(&found, &plan, &limits).await.map_err(failed)?;

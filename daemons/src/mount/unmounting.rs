@@ -21,7 +21,7 @@ pub(crate) struct Manner {
 
 /// Unmounts `dir`, and returns its real path when all changes of the mount are durable.
 pub(crate) fn unmount(dir: &Path, Manner { lazy, force }: Manner) -> Result<PathBuf, Fail> {
-    let failed = |e: &dyn Display| Fail::new(format!("{}: {e}", dir.display()));
+    let failed = |e: &dyn Display| Fail::at(dir, e);
     let point = mooseng_fuse::real_point(dir).map_err(|e| failed(&e))?;
     match mountinfo::at(&point).map_err(|e| failed(&e))? {
         None => return Err(failed(&"nothing is mounted there")),
