@@ -248,14 +248,14 @@ fn measure(args: &BenchArgs, shows_progress: bool) -> Result<(Report, usize), Fa
 }
 
 /// A measured quantity. Larger is better for speeds, and smaller for counts of errors.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(PartialEq, Eq)]
 pub(crate) struct Metric {
-    pub(crate) name: &'static str,
+    pub(crate) name: String,
     pub(crate) unit: &'static str,
 }
 
-pub(crate) const fn metric(name: &'static str, unit: &'static str) -> Metric {
-    Metric { name, unit }
+pub(crate) fn metric(name: &str, unit: &'static str) -> Metric {
+    Metric { name: name.to_owned(), unit }
 }
 
 /// Pseudo-random bytes, which no filesystem can compress or deduplicate.

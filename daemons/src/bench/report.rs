@@ -222,6 +222,7 @@ impl Spread {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bench::metric;
 
     #[test]
     fn medians_of_odd_and_even_lists() {
@@ -234,8 +235,7 @@ mod tests {
     #[test]
     fn a_row_may_lack_a_directory() {
         let values = vec![vec![6.0], vec![], vec![3.0]];
-        let line =
-            Line { metric: Metric { name: "grep", unit: "files/s" }, values, attempts: Vec::new() };
+        let line = Line { metric: metric("grep", "files/s"), values, attempts: Vec::new() };
         assert_eq!(line.ratios(), [None, Some(2.0)]);
         assert_eq!(line.row(), ["grep", "files/s", "6 (6 to 6)", "-", "3 (3 to 3)", "-", "2.00"]);
     }
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn errors_of_a_single_round_show() {
         let (values, attempts) = (vec![vec![0.0, 2.0, 0.0], vec![0.0]], vec![300, 100]);
-        let line = Line { metric: Metric { name: "stat", unit: "stale" }, values, attempts };
+        let line = Line { metric: metric("stat", "stale"), values, attempts };
         assert_eq!(line.row(), ["stat", "stale", "2 of 300", "0 of 100", "-"]);
     }
 }
