@@ -355,7 +355,8 @@ async fn start_nodes(
             },
         };
         let start = || RunningMaster::start(master);
-        nodes.push(Node::launch(format!("master-{}", index + 1), start).await?);
+        let name = format!("master-{}", index + 1);
+        nodes.push(Node::launch(name, start, RunningMaster::stop).await?);
         if index > 0 && !plan.ready {
             add_master(plan, index).await?;
         }
@@ -371,7 +372,8 @@ async fn start_nodes(
         };
         let dirs = [chunkserver_dir(data, index)];
         let start = move || async move { nodes::start_chunkserver(server, &dirs).await };
-        nodes.push(Node::launch(format!("chunkserver-{}", index + 1), start).await?);
+        let name = format!("chunkserver-{}", index + 1);
+        nodes.push(Node::launch(name, start, Chunkserver::stop).await?);
     }
     Ok(())
 }
@@ -443,23 +445,6 @@ fn print_summary(plan: &Plan, data: &Path, mount: &Path, url: &str) {
     println!("  stop it     Ctrl-C, or kill {}", std::process::id());
 }
 
-/// A master or a chunkserver, which [`Node`] can stop.
-trait Ends {
-    async fn end(self);
-}
-
-impl Ends for RunningMaster {
-    async fn end(self) {
-        self.stop().await;
-    }
-}
-
-impl Ends for Chunkserver {
-    async fn end(self) {
-        self.stop().await;
-    }
-}
-
 /// A master or chunkserver on its own thread.
 struct Node {
     stop: oneshot::Sender<()>,
@@ -468,12 +453,11 @@ struct Node {
 
 impl Node {
     /// Starts the thread and waits until the node is up.
-    async fn launch<N, F, S>(name: String, start: S) -> Result<Node, Fail>
-    where
-        N: Ends,
-        F: Future<Output = Result<N, Fail>>,
-        S: FnOnce() -> F + Send + 'static,
-    {
+    async fn launch<N>(
+        name: String,
+        start: impl AsyncFnOnce() -> Result<N, Fail> + Send + 'static,
+        finish: impl AsyncFnOnce(N) + Send + 'static,
+    ) -> Result<Node, Fail> {
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
         let (up, is_up) = oneshot::channel();
@@ -488,7 +472,7 @@ impl Node {
                     Ok(node) => {
                         let _ = up.send(Ok(()));
                         let _ = stopped.await;
-                        node.end().await;
+                        finish(node).await;
                     }
                     Err(fail) => drop(up.send(Err(fail))),
                 }
