@@ -10,7 +10,6 @@ use super::transport::{self, ReadHalf, WriteHalf};
 use super::{CallError, Identity, Peer, Refusal, RefusalCode};
 use crate::limits::Limits;
 use crate::seam::{self, Mono, Mutex};
-use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -36,20 +35,6 @@ const ASKS_FOR_REPLY: u64 = 1 << 63;
 const TIMED: u64 = ASKS_FOR_REPLY;
 
 type Answer = Result<Frame, CallError>;
-
-/// An encoded request, or a ping that is answered like one.
-pub struct Outbound {
-    /// Which of the two it is.
-    pub kind: Kind,
-    /// The call's id, the same in the request and its reply.
-    pub id: u64,
-    /// The number of the RPC method.
-    pub method: u16,
-    /// Header and body.
-    pub head: Bytes,
-    /// Payload.
-    pub payload: Vec<Bytes>,
-}
 
 /// A call without an answer.
 struct Unanswered {
@@ -174,18 +159,17 @@ impl Conn {
     /// Sends a request. `NotSent` if the connection is dead already.
     pub fn send<'a>(
         self: &'a Arc<Conn>,
-        request: Outbound,
+        Head { kind, method, id, .. }: Head,
+        mut out: OutFrame,
         permit: SemaphorePermit<'a>,
     ) -> Result<Waiting<'a>, CallError> {
-        let id = request.id;
         let answer = self.expect(id)?;
         let verdict = hook::on_send(&FrameInfo {
-            method: request.method,
-            body: &request.head[frame::HEADER_BYTES..],
-            payload: &request.payload,
-            ..self.bare(request.kind, id)
+            method,
+            body: &out.head[frame::HEADER_BYTES..],
+            payload: &out.payload,
+            ..self.bare(kind, id)
         });
-        let mut out = OutFrame { id, head: request.head, payload: request.payload };
         if self.peer.packs {
             frame::pack(&mut out.head, &mut out.payload);
         }

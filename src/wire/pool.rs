@@ -1,11 +1,12 @@
 //! The dialling side. It has up to two connections to each peer, one for short calls and one for bulk data, and dials
 //! them when a call needs them.
 
-use super::conn::{Conn, Outbound};
+use super::conn::Conn;
 use super::frame::{self, Frame, Head, Kind};
 use super::hello::{self, Expect, Greeter};
 use super::hook;
 use super::others::Others;
+use super::out::OutFrame;
 use super::pace::{Direction, FIRST_PIECE_BYTES, Pace, PatientClock};
 use super::{Call, CallError, Identity, Link, Peer, Role, calls, check_lengths, transport};
 use crate::limits::{Backoff, Limits};
@@ -327,9 +328,9 @@ impl Pool {
             deadline_ms: u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX).max(1),
             ..Head::bare(kind, self.next_id.fetch_add(1, Ordering::Relaxed))
         };
-        let head_bytes = frame::finish(buffer, head, &payload);
-        let request = Outbound { kind, id: head.id, method, head: head_bytes, payload };
-        let answer = conn.send(request, permit)?.answer(remaining).await;
+        let request =
+            OutFrame { id: head.id, head: frame::finish(buffer, head, &payload), payload };
+        let answer = conn.send(head, request, permit)?.answer(remaining).await;
         measure(&conn.pace, body + payload_len, sent, &answer);
         if conn.peer().proof.is_none() && answer.as_ref().is_err_and(CallError::is_unproven) {
             // The peer takes no more calls in clear.
