@@ -8,7 +8,6 @@ use super::{Identity, Link, Peer, Refusal, RefusalCode, Role, transport};
 use crate::ids::Uuid;
 use crate::pb;
 use crate::trust::{Stage, Trust};
-use bytes::Bytes;
 use prost::Message;
 use std::future::poll_fn;
 use std::io;
@@ -68,20 +67,6 @@ impl Role {
             pb::NodeRole::Client => Some(Role::Client),
             pb::NodeRole::Tool => Some(Role::Tool),
         }
-    }
-}
-
-fn hello(me: &Identity, rules: u32, expect: &Expect) -> pb::Hello {
-    let cluster = me.cluster.map_or(Bytes::new(), |uuid| Bytes::copy_from_slice(&uuid.0));
-    pb::Hello {
-        cluster,
-        role: me.role.to_pb() as i32,
-        node: me.node,
-        incarnation: me.incarnation,
-        expect_role: expect.role.map_or(0, |role| role.to_pb() as i32),
-        expect_node: expect.node,
-        rules: if me.role == Role::Master { rules } else { 0 },
-        ..Default::default()
     }
 }
 
@@ -182,13 +167,18 @@ impl Greeter<'_> {
     }
 
     fn own_hello(&self, expect: &Expect) -> pb::Hello {
-        let (export, chain) =
-            (self.trust.credential().export.clone(), transport::chain(self.trust));
+        let me = &self.me;
         pb::Hello {
-            export,
-            chain,
+            cluster: me.cluster.map(|uuid| uuid.bytes()).unwrap_or_default(),
+            role: me.role.to_pb() as i32,
+            node: me.node,
+            incarnation: me.incarnation,
+            expect_role: expect.role.map_or(0, |role| role.to_pb() as i32),
+            expect_node: expect.node,
+            rules: if me.role == Role::Master { self.rules } else { 0 },
+            export: self.trust.credential().export.clone(),
+            chain: transport::chain(self.trust),
             region: self.region.to_owned(),
-            ..hello(&self.me, self.rules, expect)
         }
     }
 
