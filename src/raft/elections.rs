@@ -5,7 +5,7 @@ use super::contact::is_majority;
 use super::core::Core;
 use super::types::{LogId, Master, Members, Vote, id_from_wal, id_to_pb};
 use crate::limits::Limits;
-use crate::wire::{CallError, RefusalCode, calls};
+use crate::wire::{RefusalCode, calls};
 use crate::{guard, mark, pb, seam};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeMap;
@@ -143,16 +143,11 @@ async fn ask(core: &Core, to: u64, master: &Master) -> (u64, bool) {
     let Ok(address) = core.pool.trust().routes().for_raft(to, &master.address) else {
         return (to, false);
     };
-    let would = match core
-        .pool
-        .call::<calls::RaftPreVote>(&address, &request, Vec::new(), deadline)
-        .await
-        .inspect_err(|error| core.peers.epoch.note(error))
-    {
+    let call = core.pool.call::<calls::RaftPreVote>(&address, &request, Vec::new(), deadline);
+    let would = match call.await.inspect_err(|error| core.peers.epoch.note(error)) {
         Ok((reply, _)) => reply.granted,
         // An older version does not know the call. Only the election shows how that master votes.
-        Err(CallError::Refused(refusal)) => refusal.code == RefusalCode::BadRequest,
-        Err(_) => false,
+        Err(error) => error.code() == Some(RefusalCode::BadRequest),
     };
     (to, would)
 }

@@ -48,7 +48,7 @@ impl Epoch {
 
     /// A call to another master has failed in this way.
     pub fn note(&self, error: &CallError) {
-        if matches!(error, CallError::Refused(refusal) if refusal.code == RefusalCode::Superseded) {
+        if error.code() == Some(RefusalCode::Superseded) {
             self.has_ended.store(true, Ordering::Relaxed);
         }
     }

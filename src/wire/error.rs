@@ -121,6 +121,11 @@ pub enum CallError {
 }
 
 impl CallError {
+    /// The code with which the peer has refused the call; `None` for other failures.
+    pub fn code(&self) -> Option<RefusalCode> {
+        if let CallError::Refused(refusal) = self { Some(refusal.code) } else { None }
+    }
+
     /// Whether the peer may have executed the call, or may still do so.
     pub fn outcome_unknown(&self) -> bool {
         matches!(self, CallError::Lost(_) | CallError::Deadline)

@@ -241,7 +241,7 @@ impl OpenChunk {
                     }
                 }
                 Err(error) if is_sealed(&error) => sealed = true,
-                Err(error) if is_full(&error) => full.push(server),
+                Err(error) if error.code() == Some(RefusalCode::NoSpace) => full.push(server),
                 Err(error) => bad.push((server, error.to_string())),
             }
         }
@@ -362,11 +362,6 @@ fn is_sealed(error: &CallError) -> bool {
             | RefusalCode::NotDurable
             | RefusalCode::Unproven
     )
-}
-
-/// Whether the server works, but its disk is full.
-fn is_full(error: &CallError) -> bool {
-    matches!(error, CallError::Refused(refusal) if refusal.code == RefusalCode::NoSpace)
 }
 
 /// Calls a chunkserver. Repeats the call once if the connection was lost, and until the deadline while the server is

@@ -355,11 +355,7 @@ impl Replicas {
     /// What a failed call says about the replica. Reports a damaged one, and remembers a server that did not answer.
     fn failed(&self, chunk: ChunkId, site: &Site, error: &CallError) -> Bad {
         tracing::debug!(%chunk, server = %site.server, %error, "cannot read a replica");
-        let code = match error {
-            CallError::Refused(refusal) => Some(refusal.code),
-            _ => None,
-        };
-        match code {
+        match error.code() {
             Some(RefusalCode::NoSuchReplica) => Bad::Gone,
             Some(RefusalCode::Corrupt) => {
                 self.report(chunk, site);
