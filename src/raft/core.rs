@@ -9,7 +9,7 @@ use super::machine::Shared;
 use super::members::Member;
 use super::network::Peers;
 use super::propose::{Done, Waiting};
-use super::purge::{self, Held};
+use super::purge;
 use super::reads::Reader;
 use super::receive::Receiving;
 use super::space::{Space, SpaceNeeds, SpaceState};
@@ -41,8 +41,6 @@ pub struct Core {
     pub(super) raft: Raft<Types>,
     pub(super) shared: Arc<Shared>,
     pub(super) log: Log,
-    /// Followers that are being sent a snapshot. The log keeps the entries that they need next.
-    pub(super) held: Held,
     /// Connections to the other masters.
     pub(super) pool: Arc<Pool>,
     /// Sends appends, and knows their answers.

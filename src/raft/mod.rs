@@ -236,7 +236,6 @@ impl RaftNode {
             raft,
             shared,
             log,
-            held: peers.held.clone(),
             pool: peers.pool.clone(),
             clocks: peers.clocks.clone(),
             peers,

@@ -77,7 +77,7 @@ fn target(core: &Core) -> Option<(u64, u64)> {
     let kept_now = if core.space.is_low() { 0 } else { kept };
     // For openraft the durable checkpoint is this node's last snapshot.
     let covered = metrics.snapshot?.index.checked_sub(kept_now)?;
-    let Some(held) = core.held.upto(&metrics, kept).filter(|held| *held < covered) else {
+    let Some(held) = core.peers.held.upto(&metrics, kept).filter(|held| *held < covered) else {
         return Some((covered, 0));
     };
     let segments = core.log.with_wal(|wal| wal.segments());
@@ -88,6 +88,6 @@ fn target(core: &Core) -> Option<(u64, u64)> {
         return Some((held, kept));
     }
     mark!("raft: the log is too long to be kept for a follower");
-    core.held.clear();
+    core.peers.held.clear();
     Some((covered, 0))
 }

@@ -19,7 +19,6 @@ use crate::tables::{Install, TableError};
 use crate::wire::{Call, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use crate::{guard, mark, seam};
 use bytes::Bytes;
-use openraft::error::{Fatal, Infallible, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use openraft::{Raft, Snapshot};
 use std::sync::Arc;
@@ -55,11 +54,7 @@ fn bad(why: String) -> Refusal {
     Refusal::new(RefusalCode::BadRequest, why)
 }
 
-fn fatal(error: Fatal<u64>) -> Refusal {
-    Refusal::new(RefusalCode::ShuttingDown, error.to_string())
-}
-
-fn raft_error(error: RaftError<u64, Infallible>) -> Refusal {
+fn fatal(error: impl std::error::Error) -> Refusal {
     Refusal::new(RefusalCode::ShuttingDown, error.to_string())
 }
 
@@ -173,7 +168,7 @@ impl Core {
         if !self.may_vote(vote) {
             return Err(Refusal::new(RefusalCode::Busy, "a majority follows this leader"));
         }
-        let reply = self.raft.vote(VoteRequest { vote, last_log_id }).await.map_err(raft_error)?;
+        let reply = self.raft.vote(VoteRequest { vote, last_log_id }).await.map_err(fatal)?;
         if reply.vote_granted {
             self.peers.contact.note_vote(vote);
             self.peers.contact.hear();
@@ -202,7 +197,7 @@ impl Core {
             contact.hear();
             contact.note_caller(request.process);
         }
-        let reply = self.raft.append_entries(rpc).await.map_err(raft_error)?;
+        let reply = self.raft.append_entries(rpc).await.map_err(fatal)?;
         if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
             contact.hear();
             self.clocks.note_median(request.median_ms);
