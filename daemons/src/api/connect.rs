@@ -139,12 +139,7 @@ impl Masters {
         if !services.is_empty() {
             login.masters = masters.to_vec();
             let named = |grpc: &String| Service { master: None, grpc: grpc.clone() };
-            return Ok(Masters {
-                services: services.iter().map(named).collect(),
-                local: None,
-                no_wait: false,
-                login: login.into(),
-            });
+            return Ok(Masters::with_login(services.iter().map(named).collect(), login));
         }
         let mut masters = masters.to_vec();
         if masters.is_empty() {
@@ -156,12 +151,11 @@ impl Masters {
         let of_master = |master: &String| -> Result<Service, Fail> {
             Ok(Service { master: Some(master.clone()), grpc: address::grpc_of(master)? })
         };
-        Ok(Masters {
-            services: masters.iter().map(of_master).collect::<Result<_, _>>()?,
-            local: None,
-            no_wait: false,
-            login: login.into(),
-        })
+        Ok(Masters::with_login(masters.iter().map(of_master).collect::<Result<_, _>>()?, login))
+    }
+
+    fn with_login(services: Vec<Service>, login: Login) -> Masters {
+        Masters { services, local: None, no_wait: false, login: login.into() }
     }
 
     /// Follows the master with this short key if it has gone on alone.

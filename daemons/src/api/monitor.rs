@@ -254,9 +254,7 @@ impl Masters {
 impl Target {
     /// The locks on the file, and then the requests that wait, in their order.
     pub(crate) async fn locks(&self) -> Result<Vec<Lock>, Fail> {
-        let request =
-            pb::FileInfoRequest { path: self.path.clone(), base: self.base, ..Default::default() };
-        let reply = self.masters.call(request, method!(list_locks));
+        let reply = self.masters.call(self.info_request(), method!(list_locks));
         let pb::LocksReply { mut locks, hosts } = reply.await?;
         locks.sort_by_key(|row| row.waits);
         let lock = |row: pb::LockRow| {

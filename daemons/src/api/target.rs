@@ -156,6 +156,10 @@ fn decode(path: &Path, read: Result<Vec<u8>, Errno>) -> Result<Answer, Fail> {
 }
 
 impl Target {
+    pub(super) fn info_request(&self) -> pb::FileInfoRequest {
+        pb::FileInfoRequest { path: self.path.clone(), base: self.base, ..Default::default() }
+    }
+
     /// Whether the path's mount belongs to the cluster of these masters.
     async fn is_in(&self, masters: &Masters) -> bool {
         let own: Vec<String> =
@@ -169,12 +173,7 @@ impl Target {
 
     /// Whether the masters show this user a file at the path.
     async fn is_found(&self) -> Result<bool, Fail> {
-        let request = pb::FileInfoRequest {
-            path: self.path.clone(),
-            base: self.base,
-            limit: 1,
-            ..Default::default()
-        };
+        let request = pb::FileInfoRequest { limit: 1, ..self.info_request() };
         let found = self.masters.ask(request, |mut to, request| async move {
             match to.file_info(request).await {
                 Err(status) if status.code() == tonic::Code::NotFound => {
@@ -213,12 +212,7 @@ impl Target {
     /// The attributes of the file, and where its bytes are.
     pub(super) async fn read_info(&self) -> Result<pb::FileInfoReply, Fail> {
         let Some(path) = &self.mounted else {
-            let request = pb::FileInfoRequest {
-                path: self.path.clone(),
-                base: self.base,
-                ..Default::default()
-            };
-            return self.masters.call(request, method!(file_info)).await;
+            return self.masters.call(self.info_request(), method!(file_info)).await;
         };
         let mut all = pb::FileInfoReply::default();
         while all.extents.len() < EXTENTS_MAX {
