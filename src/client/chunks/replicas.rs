@@ -33,11 +33,9 @@ const HEDGE_LATE_MAX: Duration = Duration::from_millis(200);
 /// A read is hedged after this long while no server of the chunk has answered one.
 const HEDGE_AFTER_FIRST: Duration = Duration::from_millis(300);
 
-/// How reading one replica failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How reading one replica failed, in the order of [`worse`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Bad {
-    /// The range is a hole, so the reader's extents are out of date (rule A6).
-    Hole,
     /// The server does not have the replica.
     Gone,
     /// Bytes do not match their CRCs, or are missing.
@@ -46,6 +44,8 @@ pub(super) enum Bad {
     Unreadable,
     /// The server did not answer, is busy, or wants a newer ticket.
     Silent,
+    /// The range is a hole, so the reader's extents are out of date (rule A6).
+    Hole,
 }
 
 /// A chunk's layout and where its replicas are.
@@ -483,13 +483,7 @@ impl Replicas {
 /// server or a disk error the reader tries again, because these may pass, even if another replica is damaged for good.
 /// The chunk is gone only if every replica is.
 fn worse(a: Bad, b: Bad) -> Bad {
-    match (a, b) {
-        (Bad::Hole, _) | (_, Bad::Hole) => Bad::Hole,
-        (Bad::Silent, _) | (_, Bad::Silent) => Bad::Silent,
-        (Bad::Unreadable, _) | (_, Bad::Unreadable) => Bad::Unreadable,
-        (Bad::Corrupt, _) | (_, Bad::Corrupt) => Bad::Corrupt,
-        _ => Bad::Gone,
-    }
+    a.max(b)
 }
 
 fn verifies(chunk: ChunkId, shard: u8, offset: u64, data: &[u8], crcs: &[u32]) -> bool {
