@@ -374,11 +374,7 @@ impl Pool {
             Begun::Dialling(dialling) => dialling,
             Begun::Failed(why) => return Err(CallError::NotSent(why.to_string())),
         };
-        let ended = match dialling.wait_for(Option::is_some).await {
-            Ok(ended) => ended.clone(),
-            Err(_) => None,
-        };
-        match ended {
+        match dialling.wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone()) {
             Some(Ok(conn)) => Ok(conn),
             Some(Err(why)) => Err(CallError::NotSent(why.to_string())),
             None => Err(no_connection(address)),
