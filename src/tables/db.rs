@@ -225,6 +225,8 @@ impl Db {
         garbage._store = self.store.take();
         self.epoch = installed.epoch;
         self.show(installed.shown, &installed.meta);
+        let rows = installed.level.iter().filter_map(|(key, slot)| Some((key, slot.row()?)));
+        self.overlay_bytes = rows.map(|(key, row)| slot_bytes(key.as_slice()) + row.len()).sum();
         self.view.overlay = installed.level;
         garbage
     }
