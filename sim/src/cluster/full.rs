@@ -511,6 +511,18 @@ impl Cluster {
         answer.map_err(|status| status.message().to_owned())
     }
 
+    /// Asks the leader for a piece of a backup.
+    pub async fn backup_piece(
+        &self,
+        world: &World,
+        request: pb::BackupRequest,
+    ) -> Result<pb::BackupPiece, String> {
+        match self.ask(world, pb::admin_call::Call::Backup(request)).await? {
+            pb::admin_answer::Answer::Piece(piece) => Ok(piece),
+            other => unreachable!("{other:?}"),
+        }
+    }
+
     /// Number of active chunkservers that have not yet given the leader a full report of their replicas.
     fn unreported(&self, world: &World) -> usize {
         let leader = self.leader_name(world).and_then(|name| self.running(&name));

@@ -11,12 +11,13 @@ use std::fmt::Write;
 use std::path::PathBuf;
 
 /// The general scenarios, which look for all kinds of mistakes.
-pub const SCENARIOS: [&str; 23] = [
+pub const SCENARIOS: [&str; 24] = [
     "everything",
     "wal_faults",
     "wal_model",
     "store_model",
     "namespace_model",
+    "history_model",
     "raft_chaos",
     "cluster_chaos",
     "programs",
@@ -183,8 +184,8 @@ mod tests {
     fn the_general_scenarios_take_turns_and_the_others_follow() {
         let runs = runs(SCENARIOS.len() + 1, &[scenario(SCENARIOS[0], 9), scenario("a story", 2)]);
         assert_eq!((&*runs[1].scenario, runs[1].seed), (SCENARIOS[1], 1));
-        assert_eq!((&*runs[23].scenario, runs[23].seed), (SCENARIOS[0], 2));
-        assert_eq!((&*runs[25].scenario, runs[25].seed, runs.len()), ("a story", 2, 26));
+        assert_eq!((&*runs[24].scenario, runs[24].seed), (SCENARIOS[0], 2));
+        assert_eq!((&*runs[26].scenario, runs[26].seed, runs.len()), ("a story", 2, 27));
     }
 
     #[test]

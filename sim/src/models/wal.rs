@@ -9,8 +9,15 @@
 //! | a segment that could not be prepared leaves no file | injected EIO |
 //! | a start that cannot read the log says so, and does not take the log for a damaged or shorter one | injected EIO |
 //! | a rotten log is refused, or lacks only entries that no later record declares durable | injected rot |
+//! | after a clean stop, a log with a damaged, short or missing file is refused or whole | injected damage |
+//! | each read gives the entries that fit, or refuses rotten ones; an observer can follow the log | the model |
+//! | purged segments are used again or removed; a full disk shows before the log needs room | the files |
 //!
 //! Not checked: how Raft uses the log; how long calls take.
+
+mod intact;
+
+pub use intact::{damage_after_stop, fill_disk, read_everywhere};
 
 use crate::disk::{Chosen, Outcome, SimDisk};
 use crate::plan::{self, FaultClass};
@@ -63,13 +70,18 @@ struct Model {
     vote: Option<Vote>,
     term: u64,
     purged: Option<LogId>,
+    committed: Option<LogId>,
+    /// The last announced snapshot. A purge may drop that record, so the model forgets it then.
+    installing: Option<LogId>,
     entries: Vec<Entry>,
 }
 
 /// Shows each entry by its id and the CRC of its payload. The payloads themselves would fill many screens.
 impl std::fmt::Debug for Model {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{{vote {:?}, term {}, purged {:?}, entries", self.vote, self.term, self.purged)?;
+        let Model { vote, term, purged, committed, installing, .. } = self;
+        write!(f, "{{vote {vote:?}, term {term}, purged {purged:?}, committed {committed:?}, ")?;
+        write!(f, "installing {installing:?}, entries")?;
         for Entry { id, payload } in &self.entries {
             let crc = mooseng::checksum::crc32c(payload);
             write!(f, " {}{}{}:{crc:08x}", id.term, id.node, id.index)?;
@@ -79,9 +91,12 @@ impl std::fmt::Debug for Model {
 }
 
 impl Model {
+    fn last_id(&self) -> Option<LogId> {
+        self.entries.last().map(|entry| entry.id).or(self.purged)
+    }
+
     fn last(&self) -> u64 {
-        let last = self.entries.last().map(|entry| entry.id).or(self.purged);
-        last.map_or(0, |id| id.index.0)
+        self.last_id().map_or(0, |id| id.index.0)
     }
 
     fn id(&self, index: u64) -> LogId {
@@ -115,14 +130,20 @@ impl Model {
                 self.purged = Some(self.id(self.last() + by));
                 self.entries.clear();
             }
+            Step::Committed if self.committed.is_none_or(|it| it.index.0 < self.last()) => {
+                self.committed = self.last_id();
+            }
+            Step::Install => self.installing = Some(self.id(self.last() + 5)),
             _ => {}
         }
+        self.installing.take_if(|_| matches!(step, Step::Purge(_) | Step::PurgeBeyond(_)));
     }
 
     /// The contents of `wal`. The model needs a term to continue with, which the log does not hold.
     fn of(wal: &Wal, term: u64) -> Result<Model, WalError> {
         let entries = wal.read(LogIndex(0), LogIndex(u64::MAX), usize::MAX)?;
-        Ok(Model { vote: wal.vote(), term, purged: wal.purged(), entries })
+        let (committed, installing) = (wal.committed(), wal.installing());
+        Ok(Model { vote: wal.vote(), term, purged: wal.purged(), committed, installing, entries })
     }
 }
 
@@ -224,8 +245,10 @@ impl ModelledLog {
             Step::Append(..) => wal.append(&after.entries[before.entries.len()..]),
             Step::Vote => wal.save_vote(after.vote.expect("voted")),
             Step::Truncate(_) => wal.truncate(LogIndex(after.last() + 1)),
-            Step::Purge(_) | Step::PurgeBeyond(_) if after.purged == before.purged => Ok(()),
-            Step::Purge(_) | Step::PurgeBeyond(_) => wal.purge(after.purged.expect("purged")),
+            // An older purge that comes late changes nothing.
+            Step::Purge(_) | Step::PurgeBeyond(_) => {
+                [after.purged, before.purged].into_iter().flatten().try_for_each(|id| wal.purge(id))
+            }
             Step::Install => wal.announce_install(after.id(after.last() + 5)),
             Step::Committed => wal.last().map_or(Ok(()), |last| wal.save_committed(last)),
             Step::Flush => wal.flush(),
@@ -244,7 +267,9 @@ impl ModelledLog {
 fn may_survive(found: &Model, possible: &[Model]) -> bool {
     let newest = possible.iter().map(|model| model.vote).max().flatten();
     possible.iter().any(|model| {
-        let same = model.purged == found.purged && model.entries == found.entries;
+        let same = (model.purged, model.committed) == (found.purged, found.committed)
+            && model.installing.is_none_or(|id| found.installing == Some(id))
+            && model.entries == found.entries;
         same && model.vote <= found.vote && found.vote <= newest
     })
 }
@@ -393,7 +418,7 @@ fn lose(disk: &Arc<SimDisk>, fate: Option<Outcome>, incarnation: u64) {
     disk.revive();
 }
 
-/// Runs a program on a disk whose writes and syncs sometimes fail. After each error the machine loses power.
+/// Runs a program on a disk whose writes and syncs sometimes fail. After each error the process ends.
 pub fn failing_disk(seed: u64, steps: usize) -> Result<Report, String> {
     let mut rng = Rng::new(seed);
     let mut report = Report::default();
@@ -416,11 +441,17 @@ pub fn failing_disk(seed: u64, steps: usize) -> Result<Report, String> {
         let incarnation = log.incarnation + 2;
         let faults = disk.faults();
         disk.set_faults(|faults| *faults = Default::default());
-        lose(&disk, Some(Outcome::Mixed), incarnation - 1);
+        // Without a power loss the page cache keeps bytes that a failed sync has not written.
+        lose(&disk, rng.chance(1, 2).then_some(Outcome::Mixed), incarnation - 1);
         open_unreadable(&disk, incarnation - 1).map_err(|error| format!("{step:?}: {error}"))?;
         disk.fence(incarnation);
         log = ModelledLog::open(&disk, incarnation, &possible)
             .map_err(|error| format!("after an error at {step:?}: {error}"))?;
+        let copy = disk.duplicate(seed);
+        lose(&copy, Some(Outcome::DropAll), incarnation + 1);
+        ModelledLog::open(&copy, incarnation + 1, &log.possible).map_err(|error| {
+            format!("after an error at {step:?}, a start and a power loss: {error}")
+        })?;
         disk.set_faults(|now| *now = faults);
     }
     Ok(report)

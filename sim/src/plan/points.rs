@@ -90,7 +90,9 @@ fn fires(name: &'static str) -> bool {
 
 impl State {
     fn is_small(&mut self, name: &'static str) -> bool {
-        let Some(sizes) = &mut self.points.sizes else { return false };
+        let Some(sizes) = &mut self.points.sizes else {
+            return self.points.chosen.contains_key(name);
+        };
         *sizes.entry(name).or_insert_with(|| {
             let is_drawn = Rng::new(self.points.seed).fork(name).chance(1, 3);
             let is_small =

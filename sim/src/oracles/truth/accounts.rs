@@ -61,6 +61,18 @@ impl Accounts {
 }
 
 impl Moment {
+    /// The bytes and inodes that a volume may use; 0 stands for no limit.
+    pub fn quota(&self, volume: u64) -> Use {
+        self.accounts.quotas.get(&volume).map_or([0; 2], |quota| quota.limit)
+    }
+
+    /// An inode has lost a name. If it was a volume, its quota and snapshots go, and its open files count nowhere.
+    pub(super) fn end_volume(&mut self, ino: u64) {
+        self.tree.volumes.remove(&ino);
+        self.accounts.quotas.remove(&ino);
+        self.history.snapshots.retain(|_, it| it.volume != ino);
+    }
+
     /// Adds each amount to its volume and to those around it.
     fn by_volume(&self, amounts: &mut dyn Iterator<Item = (u64, Use)>) -> BTreeMap<u64, Use> {
         let mut all: BTreeMap<u64, Use> =
@@ -154,7 +166,7 @@ impl Moment {
             &mut self.accounts.allowances.iter().map(|((_, volume), amount)| (*volume, *amount));
         let taken = [self.used(), self.cut(), self.by_volume(allowed)];
         let may_lack = |volume: u64| {
-            let limit = self.accounts.quotas.get(&volume).map_or([0; 2], |quota| quota.limit);
+            let limit = self.quota(volume);
             let wanted = |nth: usize| {
                 need[nth].saturating_add(taken.iter().map(|it| it[&volume][nth]).sum())
             };

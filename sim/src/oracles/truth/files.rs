@@ -108,6 +108,7 @@ impl Model {
         let ino = self.take_name(dir, name);
         self.now.pins.extend(pinned_by.map(|session| (session, ino)));
         self.now.history.removed(&self.now.tree, (dir, text(name)), ino);
+        self.now.end_volume(ino);
         (ino, format!("removes its name {} from {dir}", text(name)))
     }
 

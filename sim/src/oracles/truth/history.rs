@@ -7,6 +7,7 @@ use crate::world::damage::DamageKind;
 use crate::{stats, trace};
 use mooseng::pb::{self, Period, snapshot_cmd::Kind};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The leader marks so many parts of the trash's time.
@@ -20,11 +21,19 @@ pub struct Snapshot {
     pub volume: u64,
     pub name: String,
     pub period: Period,
-    pub tree: Tree,
+    pub tree: Arc<Tree>,
     /// When the first master applied it, simulated nanoseconds.
     pub taken_ns: u64,
     /// The minute of the log's time in which it was taken.
     minute: u64,
+}
+
+impl Snapshot {
+    /// Whether the inode had a name in the snapshot's volume, or in one inside it.
+    pub fn shows(&self, ino: u64) -> bool {
+        let named = self.tree.nodes.get(&ino).filter(|node| node.names > 0 || ino == super::ROOT);
+        named.is_some_and(|node| self.tree.outwards(node.volume).any(|it| it == self.volume))
+    }
 }
 
 /// A name in the trash.
@@ -73,6 +82,12 @@ impl History {
         tree.outwards(volume).find_map(own).is_some_and(|it| *it >= pb::History::Removals)
     }
 
+    /// How many names have had all their marks, or were in the trash when it was emptied.
+    pub fn due(&self) -> u64 {
+        self.trash.values().filter(|it| it.is_emptied || self.marks - it.marks > MARKS).count()
+            as u64
+    }
+
     /// An inode has lost a name.
     pub(super) fn removed(&mut self, tree: &Tree, (dir, name): (u64, String), ino: u64) {
         if self.has_trash(tree, tree.node(dir).volume) && !self.is_frugal {
@@ -102,7 +117,7 @@ impl History {
                     volume,
                     name,
                     period,
-                    tree: tree.clone(),
+                    tree: Arc::new(tree.clone()),
                     taken_ns,
                     minute: self.time_ns / 60_000_000_000,
                 };

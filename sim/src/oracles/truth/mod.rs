@@ -29,6 +29,7 @@ use mooseng::errno::Errno;
 use mooseng::pb::{self, outcome, proposal::Kind};
 use mooseng::raft::{Applied, Taken};
 use mooseng::seam::{Mutex, MutexGuard};
+use mooseng::tables::View;
 use mooseng::wire::hook::FrameInfo;
 use mooseng::wire::{Call, calls};
 use prost::Message;
@@ -127,7 +128,7 @@ impl Watcher for Truth {
             return;
         }
         let (mut model, mut at) = (self.model(), request.offset);
-        let sent = &mut model.chunks.entry(replica.chunk).or_default().sent;
+        let sent = model.sent(replica.chunk);
         for mut rest in frame.payload.iter().cloned() {
             while !rest.is_empty() {
                 let cell = rest.split_to(rest.len().min((CELL - at % CELL) as usize));
@@ -144,27 +145,40 @@ impl Applies for Truth {
     fn applied(&self, _node: &str, applied: &Applied<'_>) {
         let mut model = self.model();
         let Taken::Command(command, outcomes) = applied.what else { return };
-        if applied.index.0 <= model.index {
-            return;
+        if applied.index.0 > model.index {
+            model.apply(applied.index.0, (command, outcomes), applied.tables);
         }
-        model.index = applied.index.0;
-        let history = &mut model.now.history;
+    }
+}
+
+impl Model {
+    /// Follows a command of the log, and compares the accounts with the tables after it.
+    pub fn apply(
+        &mut self,
+        index: u64,
+        (command, outcomes): (&pb::Command, &[pb::Outcome]),
+        tables: &View,
+    ) {
+        self.index = index;
+        let history = &mut self.now.history;
         (history.time_ns, history.is_frugal) =
             (history.time_ns.max(command.time_ns), command.frugal);
         for (proposal, outcome) in
             command.proposals.iter().zip(outcomes).filter(|(_, it)| it.errno == 0)
         {
-            proposal.kind.iter().for_each(|kind| model.follow(kind, outcome));
+            proposal.kind.iter().for_each(|kind| self.follow(kind, outcome));
         }
-        if let Err(why) = model.now.compare_accounts(applied.tables) {
-            violation("O22", format!("at index {}: {why}", model.index));
+        if let Err(why) = self.now.compare_accounts(tables) {
+            violation("O22", format!("at index {index}: {why}"));
         }
-        let Model { kept, index, now, .. } = &mut *model;
-        kept.iter_mut().for_each(|kept| _ = kept.insert(*index, now.clone()));
+        self.kept.iter_mut().for_each(|kept| _ = kept.insert(index, self.now.clone()));
     }
-}
 
-impl Model {
+    /// The bytes that its writer has sent to a chunk.
+    pub fn sent(&mut self, chunk: u64) -> &mut Content {
+        &mut self.chunks.entry(chunk).or_default().sent
+    }
+
     /// Begins to keep the state at each index.
     pub fn keep(&mut self) {
         self.kept = Some(BTreeMap::from([(self.index, self.now.clone())]));
@@ -253,7 +267,9 @@ impl Model {
         match (proposal, &outcome.kind) {
             (Kind::InitCluster(init), _) => _ = self.now.history.settings.insert(0, init.history()),
             (Kind::OpenSession(new), Some(outcome::Kind::Session(reply))) => {
-                self.now.sessions.entry(reply.session).or_default().host.clone_from(&new.host);
+                // The next mount of a machine asks for a dead one's session under another name.
+                let new = Session { host: new.host.clone(), ..Session::default() };
+                self.now.sessions.entry(reply.session).or_insert(new);
             }
             (Kind::EndSession(end), _) => {
                 self.end_session(end.session);

@@ -46,6 +46,7 @@ use audit::Job;
 use features::{Feature, Features};
 use mooseng::client::Client;
 use mooseng::seam::{self, Mutex};
+pub(super) use own_files::noise;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -3,6 +3,7 @@
 mod client_model;
 mod disk_model;
 mod erasure_model;
+mod history_model;
 mod mutants;
 mod namespace_model;
 mod placement_model;
@@ -22,6 +23,7 @@ pub(super) static SUBJECT: Subject = Subject {
         wal_model::FAULTS,
         store_model::SCENARIO,
         namespace_model::SCENARIO,
+        history_model::SCENARIO,
         client_model::SCENARIO,
         client_model::CHAOS,
         erasure_model::SCENARIO,

@@ -3,7 +3,7 @@
 
 use crate::failure::violation;
 use crate::harness::Scenario;
-use crate::models::wal::{crash_everywhere, failing_disk, rot_everywhere};
+use crate::models::wal::{self, crash_everywhere, failing_disk, rot_everywhere};
 use crate::stats;
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ fn or_fail<T>(report: Result<T, String>) -> T {
 async fn run(seed: u64) {
     let crashed = or_fail(crash_everywhere(seed, 60));
     stats::add("crashes", crashed.crashes);
+    or_fail(wal::read_everywhere(seed, 300));
 }
 
 async fn faults(seed: u64) {
@@ -38,4 +39,8 @@ async fn faults(seed: u64) {
         stats::add("errors", or_fail(failing_disk(seed * 1000 + number, 120)).errors);
     }
     stats::add("refused", or_fail(rot_everywhere(seed, 50, 13)).refused);
+    for steps in [0, 3, 20, 50] {
+        stats::add("refused", or_fail(wal::damage_after_stop(seed, steps)).refused);
+    }
+    or_fail(wal::fill_disk(seed));
 }

@@ -7,6 +7,7 @@ mod frozen_close;
 mod given_up_operations;
 mod mutants;
 mod open_across_sessions;
+mod refused_clones;
 mod reopen_while_unpinned;
 mod session_answer_lost;
 mod sessions_without_majority;
@@ -25,6 +26,7 @@ pub(super) static SUBJECT: Subject = Subject {
         given_up_operations::SCENARIO,
         reopen_while_unpinned::SCENARIO,
         open_across_sessions::SCENARIO,
+        refused_clones::SCENARIO,
         chunks_without_majority::SCENARIO,
     ],
     planted: mutants::ALL,

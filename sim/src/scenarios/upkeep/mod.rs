@@ -1,11 +1,14 @@
 //! A cluster grows large and old: repair at scale, backups, and bytes that move.
 
+mod backup_mishaps;
+mod calendar;
 mod compacted;
 mod converted;
 mod delayed_freeing;
 mod history_gives_way;
 mod load;
 mod mover_chaos;
+mod mover_thrift;
 mod mutants;
 mod quotas;
 mod rebalanced;
@@ -28,11 +31,14 @@ pub(super) static SUBJECT: Subject = Subject {
         scale::HUNDRED_SERVERS,
         scale::BUSY_GROUP_CATCHES_UP,
         restored::SCENARIO,
+        backup_mishaps::SCENARIO,
         delayed_freeing::SCENARIO,
         rebalanced::SCENARIO,
         compacted::SCENARIO,
         converted::SCENARIO,
         mover_chaos::SCENARIO,
+        mover_thrift::SCENARIO,
+        calendar::SCENARIO,
         trashed::SCENARIO,
         history_gives_way::SCENARIO,
         quotas::SCENARIO,

@@ -149,9 +149,7 @@ async fn appends_twice(machine: Machine, model: Model) -> impl Sized {
 async fn back_up(day: &Day, model: &Model) -> Saved {
     let disk: Arc<dyn Disk> = SimDisk::new("backups", DISK_BYTES, 0).handle(0);
     let ask = |request| async move {
-        let Answer::Piece(piece) = day.cluster.ask(&day.world, Call::Backup(request)).await? else {
-            unreachable!()
-        };
+        let piece = day.cluster.backup_piece(&day.world, request).await?;
         sleep(Duration::from_millis(20)).await;
         Ok::<_, String>(piece)
     };

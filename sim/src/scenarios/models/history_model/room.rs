@@ -1,0 +1,176 @@
+//! The search for history that makes room, against copies of the masters that really give it up (rule X9).
+
+use super::{Run, SERVERS, copy_of, expect, rows};
+use crate::failure::stuck;
+use crate::stats;
+use mooseng::ids::{LogIndex, Term};
+use mooseng::limits::BLOCK_BYTES;
+use mooseng::namespace::Namespace;
+use mooseng::namespace::room::{Lack, Losses, Place, Search, Verdict};
+use mooseng::namespace::tables::{Chunks, Orphans, Purging, Refs, Removals};
+use mooseng::pb::{self, proposal::Kind, snapshot_cmd};
+use mooseng::tables::Read;
+use std::collections::BTreeSet;
+
+pub const MADE: &str = "bytes that history has freed";
+const BLOCK: u64 = BLOCK_BYTES as u64;
+
+/// The next step of each purge.
+pub fn purges(masters: &Namespace) -> Vec<Kind> {
+    let inodes = rows::<Orphans>(masters).into_iter().map(|(id, _)| {
+        Kind::PurgeInode(pb::PurgeInodeCmd { inode: id.get(), max_extents: 2, lingering: true })
+    });
+    let snapshots =
+        rows::<Purging>(masters).into_iter().map(|(id, _)| snapshot_cmd::Kind::Purge(id));
+    inodes
+        .chain(
+            snapshots.map(|kind| Kind::Snapshot(pb::SnapshotCmd { volume: 0, kind: Some(kind) })),
+        )
+        .collect()
+}
+
+/// The blocks at this place to which anything refers, as server, chunk and number.
+fn blocks(masters: &Namespace, place: Place) -> BTreeSet<[u64; 3]> {
+    let mut all = BTreeSet::new();
+    for ((id, off, ..), row) in rows::<Refs>(masters) {
+        for replica in masters.db().get::<Chunks>(&id).expect("tables").unwrap_or_default().replicas
+        {
+            all.extend(
+                (off / BLOCK..(off + row.len).div_ceil(BLOCK))
+                    .map(|nth| [replica.server, id.get(), nth]),
+            );
+        }
+    }
+    all.retain(|[server, ..]| [Place::Servers, Place::Server(*server)].contains(&place));
+    all
+}
+
+impl Run {
+    /// The search finds exactly the room that all history would make, and gives up less for less room.
+    pub fn search_room(&mut self) {
+        self.end_command();
+        while let Some(step) = purges(&self.masters).pop() {
+            self.propose(step);
+        }
+        self.end_command();
+        let history = self.now().history;
+        let automatic =
+            history.snapshots.iter().filter(|(_, it)| it.period == pb::Period::Automatic);
+        let all = Losses {
+            names: history.trash.keys().map(|time| (*time, 0)).collect(),
+            snapshots: automatic.map(|(id, it)| (it.volume, *id)).collect(),
+            chunks: rows::<Chunks>(&self.masters).into_iter().map(|(id, _)| id).collect(),
+        };
+        let place = Some(self.rng.below(SERVERS + 1))
+            .filter(|id| *id > 0)
+            .map_or(Place::Servers, Place::Server);
+        let (most, lack) = (self.freed_by(&all, place), |place, bytes| Lack {
+            place,
+            least: bytes,
+            wanted: bytes,
+        });
+        let (too_much, nowhere) = (lack(place, most + 1), lack(Place::Server(99), 1));
+        expect(too_much, self.search(&[too_much], 1), None);
+        expect(
+            "two lacks, of which one cannot be met",
+            self.search(&[nowhere, lack(place, 1)], 2),
+            None,
+        );
+        stats::add(MADE, most);
+        for bytes in [most, most / 3].into_iter().filter(|bytes| *bytes > 0) {
+            let lack = Lack { least: self.rng.range(1, bytes), ..lack(place, bytes) };
+            let losses = self.search(&[too_much, lack, nowhere], 1).unwrap_or_default();
+            expect(
+                ("whether only automatic snapshots go in", &losses),
+                losses.snapshots.is_subset(&all.snapshots),
+                true,
+            );
+            expect(
+                ("whether this makes the room", lack, &losses),
+                self.freed_by(&losses, place) >= bytes,
+                true,
+            );
+            expect(("alone", lack), self.search(&[lack], 1).as_ref(), Some(&losses));
+            let is_there = |id| {
+                self.view().get::<Chunks>(id).expect("tables").is_some_and(|it| {
+                    it.replicas.iter().any(|one| place == Place::Server(one.server))
+                })
+            };
+            expect(
+                ("whether all chunks lie there", lack, &losses),
+                place == Place::Servers || losses.chunks.iter().all(is_there),
+                true,
+            );
+            let counted = |(time, bytes): (&u64, &u64)| {
+                [0, self.now().tree.node(history.trash[time].ino).content.stored()].contains(bytes)
+            };
+            expect(
+                ("whether the names have these bytes", &losses),
+                losses.names.iter().all(counted),
+                true,
+            );
+        }
+        let [first, whole] = [1, u64::MAX].map(|wanted| {
+            self.search(&[Lack { wanted, ..lack(Place::Tables, 1) }], 1).unwrap_or_default()
+        });
+        expect(
+            "all room in the tables",
+            Vec::from_iter(whole.names.keys()),
+            Vec::from_iter(all.names.keys()),
+        );
+        let name = all.names.keys().next().filter(|_| first.snapshots.is_empty());
+        expect("one byte in the tables", Vec::from_iter(first.names.keys()), Vec::from_iter(name));
+        let oldest = all.names.keys().next().unwrap_or(&u64::MAX);
+        expect(
+            ("whether the oldest goes", &first),
+            first.snapshots.iter().all(|(_, id)| self.taken[id].time_ns <= *oldest),
+            true,
+        );
+    }
+
+    /// `None` if the search is hopeless.
+    fn search(&self, lacks: &[Lack], count: usize) -> Option<Losses> {
+        let mut search = Search::new(self.view(), lacks, count).expect("tables");
+        for _ in 0..10_000 {
+            match search.step(self.view()).expect("tables") {
+                Verdict::Unfinished => {}
+                Verdict::Hopeless => return None,
+                Verdict::Found(losses) => return Some(losses),
+            }
+        }
+        stuck("O7", format!("the search for {lacks:?} does not end"))
+    }
+
+    /// The bytes at the place that a copy of the masters frees in the chunks of these losses.
+    fn freed_by(&self, losses: &Losses, place: Place) -> u64 {
+        let (mut copy, snapshots) = (copy_of(self.view()), self.now().history.snapshots);
+        let names = losses
+            .names
+            .keys()
+            .map(|time| pb::usage_cmd::Kind::GiveUp(pb::GiveUpCmd { times: vec![7, *time] }));
+        let mut left =
+            Vec::from_iter(names.map(|kind| Kind::Usage(pb::UsageCmd { kind: Some(kind) })));
+        left.extend(losses.snapshots.iter().map(|(volume, id)| {
+            let kind = Some(snapshot_cmd::Kind::Delete(snapshots[id].name.clone().into()));
+            Kind::Snapshot(pb::SnapshotCmd { volume: *volume, kind })
+        }));
+        while !left.is_empty() {
+            let proposals =
+                left.into_iter().map(|kind| pb::Proposal { kind: Some(kind) }).collect();
+            let command = pb::Command { proposals, ..*self.log.last().expect("a command") };
+            copy.apply(Term(1), LogIndex(self.log.len() as u64), &command).expect("tables");
+            left = purges(&copy);
+        }
+        expect(
+            "the names that are left",
+            rows::<Removals>(&copy).len() + losses.names.len(),
+            rows::<Removals>(&self.masters).len(),
+        );
+        let freed = &blocks(&self.masters, place) - &blocks(&copy, place);
+        freed
+            .iter()
+            .filter(|[_, chunk, _]| losses.chunks.iter().any(|id| id.get() == *chunk))
+            .count() as u64
+            * BLOCK
+    }
+}
