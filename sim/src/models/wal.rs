@@ -17,7 +17,7 @@
 
 mod intact;
 
-pub use intact::{damage_after_stop, fill_disk, read_everywhere};
+pub use intact::{damage_after_stop, fill_disk, keep_files, read_everywhere};
 
 use crate::disk::{Chosen, Outcome, SimDisk};
 use crate::plan::{self, FaultClass};
@@ -115,7 +115,8 @@ impl Model {
             Step::Vote => {
                 self.term += 1;
                 let node = NodeId(self.term % 3);
-                self.vote = Some(Vote { term: Term(self.term), node, committed: false });
+                self.vote =
+                    Some(Vote { term: Term(self.term), node, committed: self.term % 2 == 1 });
             }
             Step::Truncate(back) => {
                 self.entries.truncate(self.entries.len().saturating_sub(*back));

@@ -109,6 +109,55 @@ pub fn read_everywhere(seed: u64, steps: usize) -> Result<(), String> {
     Ok(())
 }
 
+/// What makes a sync cheap and a torn write harmless: a sync is one write and one fdatasync, files are made whole and used again,
+/// no record follows torn ones in their segment, and the vote file has the last two votes.
+pub fn keep_files(seed: u64) -> Result<(), String> {
+    let disk = new_disk(seed);
+    let mut log = ModelledLog::open(&disk, 1, &[Model::default()])?;
+    let inspect =
+        |disk: &Arc<SimDisk>| wal::inspect(&*disk.durable()).map_err(|error| error.to_string());
+    let changes = disk.counters().changes;
+    log.run(&[Step::Append(1, 40), Step::Sync])?;
+    require(disk.counters().changes == changes + 2, "a sync changes the disk twice")?;
+    log.run(&[Step::Reopen, Step::Append(3, 300), Step::Sync])?;
+    require(log.wal.segments() == 1, "a clean start goes on in its segment")?;
+    let (found, torn) = (inspect(&disk)?, disk.duplicate(seed));
+    torn.rot(&found.newest_segment().unwrap_or_default(), found.entries[1].offset, 1);
+    require(
+        Wal::open(torn.handle(9), &limits()).is_ok_and(|wal| wal.segments() == 2),
+        "a torn segment is left",
+    )?;
+    for step in [Step::Vote, Step::Vote, Step::Reopen, Step::Vote, Step::Vote, Step::Reopen] {
+        let (old, before) = (log.model.vote, inspect(&disk)?.vote_file.sequence);
+        log.step(&step)?;
+        let now = inspect(&disk)?.vote_file;
+        require(now.vote == log.model.vote && now.sequence > before, "the vote file has the vote")?;
+        for at in [20, 4096 + 20] {
+            let copy = disk.duplicate(seed);
+            copy.rot("wal/vote", at, 1);
+            require(inspect(&copy)?.vote_file.vote >= old, "the vote file has the vote before")?;
+        }
+    }
+    log.run(&[Step::Append(4, 3_000), Step::Purge(0), Step::Sync])?;
+    let sizes = || {
+        Vec::from_iter(
+            files(&disk).into_iter().map(|path| (disk.written(&path).map(|it| it.len()), path)),
+        )
+    };
+    let before = sizes();
+    log.run(&[Step::Append(1, 3_000), Step::Vote])?;
+    require(
+        sizes() == before && before.iter().all(|(len, _)| matches!(len, Some(4096 | 8192))),
+        "whole files are used again",
+    )?;
+    let changes = disk.counters().changes;
+    log.step(&Step::Append(1, 3_000))?;
+    log.step(&Step::Sync)?;
+    require(disk.counters().changes == changes + 4, "a new segment is named in the vote file")?;
+    disk.die_after(3);
+    require(log.step(&Step::Vote).is_err(), "a vote fails with its file")
+}
+
 /// The log says that room is missing until it has a segment to go on in. After another error it waits before it tries again.
 pub fn fill_disk(seed: u64) -> Result<(), String> {
     let disk = new_disk(seed);

@@ -88,6 +88,11 @@ impl History {
             as u64
     }
 
+    /// An administrator lets so many of the oldest names go before their time.
+    pub fn empty(&mut self, count: usize) {
+        self.trash.values_mut().take(count).for_each(|it| it.is_emptied = true);
+    }
+
     /// An inode has lost a name.
     pub(super) fn removed(&mut self, tree: &Tree, (dir, name): (u64, String), ino: u64) {
         if self.has_trash(tree, tree.node(dir).volume) && !self.is_frugal {
@@ -130,9 +135,7 @@ impl History {
                 self.settings.insert(volume, (*setting).try_into().unwrap_or_default());
             }
             Some(Kind::Mark(_)) => self.marks += 1,
-            Some(Kind::EmptyTrash(_)) => {
-                self.trash.values_mut().for_each(|it| it.is_emptied = true)
-            }
+            Some(Kind::EmptyTrash(_)) => self.empty(usize::MAX),
             Some(Kind::Expire(_)) => (0..outcome).for_each(|_| self.expire()),
             Some(Kind::Purge(_)) | None => {}
         }

@@ -35,7 +35,7 @@ impl Stage {
             self.world.rng("backup"),
             SimDisk::new("backups", DISK_BYTES, self.world.options.seed),
         );
-        let (disk, last, rounds) = (machine.handle(0), rng.range(1, 2) as usize, rng.range(1, 3));
+        let (disk, last, rounds) = (machine.handle(0), rng.range(1, 3) as usize, rng.range(1, 3));
         let foreign = pb::BackupHead::default().file_name();
         disk.open(&foreign, OpenMode::Create).and_then(|_| disk.sync_dir("")).expect("room");
         let (mut right, mut saved) = (BTreeSet::from([foreign.clone()]), None);

@@ -43,4 +43,5 @@ async fn faults(seed: u64) {
         stats::add("refused", or_fail(wal::damage_after_stop(seed, steps)).refused);
     }
     or_fail(wal::fill_disk(seed));
+    or_fail(wal::keep_files(seed));
 }

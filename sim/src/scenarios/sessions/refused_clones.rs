@@ -100,6 +100,13 @@ async fn without_kernel(client: &Arc<Client>) {
     for size in [LEN, 2 * LEN, 4 * LEN] {
         expect("to its source's end", clone(both, (both, size)).await, Ok(size));
     }
+    expect(
+        "of a part, in steps",
+        client.clone_range((both, 0), (writing, 0), 5 * LEN, false).await,
+        Ok(5 * LEN),
+    );
+    calm(client.write(writing, 5 * LEN, vec![1].into()).await);
+    expect("of bytes that were just written", clone(reading, (both, 0)).await, Ok(5 * LEN + 1));
     for handle in [reading, writing, both] {
         client.release(handle).await;
     }

@@ -78,11 +78,13 @@ async fn run(seed: u64) {
     }
     let mut right = kept(&seen, schedule);
     compare(&day, &right).await;
+    super::rests(&day, 30, 0).await;
     insist(&day, about_history("", Kind::Schedule(Default::default()))).await;
     set_history(&day, pb::History::Removals).await;
     pass(&day, 40 * DAY).await;
     right.retain(|(period, _)| *period != Period::Automatic);
     compare(&day, &right).await;
+    super::rests(&day, 30, 0).await;
     day.program(1, |machine: Machine| async move { machine.mount().await })
         .ends(PATIENCE, "no mount begins")
         .await;

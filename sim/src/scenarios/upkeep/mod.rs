@@ -1,5 +1,6 @@
 //! A cluster grows large and old: repair at scale, backups, and bytes that move.
 
+mod allowances;
 mod backup_mishaps;
 mod calendar;
 mod compacted;
@@ -42,6 +43,7 @@ pub(super) static SUBJECT: Subject = Subject {
         trashed::SCENARIO,
         history_gives_way::SCENARIO,
         quotas::SCENARIO,
+        allowances::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],
@@ -70,6 +72,21 @@ async fn insist(day: &Day, call: Call) -> Answer {
 /// Sets what the whole filesystem keeps without being asked.
 pub(super) async fn set_history(day: &Day, history: pb::History) {
     insist(day, about_history("", pb::snapshot_cmd::Kind::History(history.into()))).await;
+}
+
+/// O6: while no program works, the masters log at most so many entries in this time.
+async fn rests(day: &Day, seconds: u64, most: u64) {
+    let index =
+        async || day.cluster.get(&day.leader().await).map_or(0, |leader| leader.applied().0);
+    let before = index().await;
+    tokio::time::sleep(Duration::from_secs(seconds)).await;
+    let count = index().await.saturating_sub(before);
+    if count > most {
+        crate::failure::violation(
+            "O6",
+            format!("an idle cluster logs {count} entries in {seconds} s"),
+        );
+    }
 }
 
 async fn set(day: &Day, kind: Kind) {

@@ -53,10 +53,7 @@ impl Run {
                 value: name,
                 flags: 0,
             }),
-            96 => {
-                let want = Some(pb::Amount::new(1_000, 1));
-                Op::Reserve(pb::ReserveOp { volume, keep: None, want })
-            }
+            96 | 97 => return self.reserve(volume),
             _ => {
                 let pins = super::rows::<namespace::tables::Pins>(&self.masters);
                 Op::Unpin(pb::UnpinOp {
@@ -75,7 +72,7 @@ impl Run {
         self.number += 1;
         let is_dir = self.rng.chance(2, 5);
         let kind = if is_dir { pb::FileKind::Directory } else { pb::FileKind::Regular }.into();
-        let (inode, [uid, gid]) = (self.number, [(); 2].map(|()| self.rng.range(1, 2) as u32));
+        let (inode, [uid, gid]) = (self.number, [(); 2].map(|()| self.rng.range(1, 3) as u32));
         let op = pb::CreateOp { parent, name, inode, kind, mode, uid, gid, ..Default::default() };
         if self.submit(0, Op::Create(op)).is_ok() && is_dir && self.rng.chance(1, 3) {
             _ = self.submit(0, Op::MakeVolume(pb::MakeVolumeOp { inode, path: "/v".into() }));
@@ -86,7 +83,7 @@ impl Run {
     fn remove(&mut self) {
         let now = self.now();
         let all = now.tree.paths(ROOT);
-        let Some((top, _)) = self.pick(&all) else { return };
+        let Some((top, _)) = self.pick(&all).filter(|_| all.len() > 6) else { return };
         let (below, is_whole) = (format!("{top}/"), self.rng.chance(1, 3));
         for (path, ino) in
             all.iter().rev().filter(|(it, _)| it == top || is_whole && it.starts_with(&below))
@@ -121,7 +118,7 @@ impl Run {
                 expect(limit, self.usage(Usage::Limit(limit)), Ok(0));
             }
             5..8 => {
-                let setting = if volume == 0 { self.rng.range(2, 3) } else { self.rng.below(4) };
+                let setting = if volume == 0 { self.rng.range(2, 4) } else { self.rng.below(4) };
                 expect("a setting", self.history(volume, Kind::History(setting as i32)), Ok(0));
                 expect(
                     "a setting of no volume",
@@ -140,8 +137,56 @@ impl Run {
                 let right = self.now().history.due().min(super::limits().purge_extents.into());
                 expect("an expiry", self.history(0, Kind::Expire(0)), Ok(right));
             }
+            17 => self.expire_early(),
             _ => self.compare_sums(),
         }
+    }
+
+    /// A trash without a time lets names go that are not due, until they have freed so many bytes.
+    fn expire_early(&mut self) {
+        let now = self.now();
+        let Some(first) = now.history.trash.values().next().filter(|_| now.history.due() == 0)
+        else {
+            return;
+        };
+        let row = super::row_in(self.view(), first.ino);
+        let attr = row.attr.unwrap_or_default();
+        let is_enough = (attr.nlink, row.pins, row.trashed) == (0, 0, 1) && attr.allocated > 0;
+        let count = now.history.trash.len().min(if is_enough { 1 } else { 2 });
+        self.truth.model().now.history.empty(count);
+        expect("an expiry of one byte", self.history(0, Kind::Expire(1)), Ok(count as u64));
+    }
+
+    /// O22: an allowance is at most a sixteenth of the room, and counts as promised until the next request gives it back.
+    fn reserve(&mut self, volume: u64) {
+        let (now, want) = (self.now(), pb::Amount::new(self.rng.below(9_000), self.rng.below(3)));
+        let account = |run: &Run, volume| namespace::account(run.view(), volume).expect("tables");
+        let promised = |run: &Run| account(run, volume).promised.unwrap_or_default().parts();
+        _ = self.submit(0, Op::Reserve(pb::ReserveOp { volume, keep: None, want: None }));
+        let (before, right) = (
+            promised(self),
+            [0, 1].map(|nth| {
+                let rooms =
+                    now.tree.outwards(volume).filter(|it| now.quota(*it)[nth] > 0).map(|it| {
+                        let pb::AccountRow { used, promised, .. } = account(self, it);
+                        let taken =
+                            [used, promised].into_iter().flatten().map(|it| it.parts()[nth]);
+                        now.quota(it)[nth].saturating_sub(taken.sum()) / 16
+                    });
+                rooms.fold(want.parts()[nth], u64::min)
+            }),
+        );
+        let op = pb::ReserveOp { volume, keep: None, want: Some(want) };
+        expect(
+            op,
+            self.submit(0, Op::Reserve(op)).map(|it| it.allowed.unwrap_or_default().parts()),
+            Ok(right),
+        );
+        expect(
+            ("what is promised after", op),
+            promised(self),
+            [0, 1].map(|nth| before[nth] + right[nth]),
+        );
     }
 
     /// O22: when all is summed up, the root counts each inode with a name once.

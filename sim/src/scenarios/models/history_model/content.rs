@@ -66,8 +66,10 @@ impl Run {
             None => {}
         }
         self.number += 1;
-        let (session, request, layout) = (self.batches[0].session, self.number, Some(COPIES));
-        let servers = vec![1 + request % SERVERS, 1 + (request + 1) % SERVERS];
+        let (session, request, data) =
+            (self.batches[0].session, self.number, *self.rng.pick(&[1, 1, 1, 2]));
+        let layout = Some(pb::Layout { data, ..COPIES });
+        let servers = (0..=data.into()).map(|shard: u64| 1 + (request + shard) % SERVERS).collect();
         let open = pb::OpenChunkCmd { session, request, layout, class: 0, servers, volume };
         let Some(outcome::Kind::Chunk(new)) = self.propose(Kind::OpenChunk(open)).kind else {
             violation("O7", "the masters open no chunk")
@@ -199,7 +201,7 @@ impl Run {
         if left == 0 || len < 2 || self.submit(0, Op::Create(new)).is_err() {
             return;
         }
-        let runs = vec![pb::MovedRun { chunk, off, len, donor_off: 7 }; 2];
+        let runs = [len / 3, len].map(|len| pb::MovedRun { chunk, off, len, donor_off: 7 }).into();
         let moves = Kind::Move(pb::MoveCmd { donor: inode, runs, class: Some(0) });
         expect("a move to an empty donor", self.command(moves.clone()), Err(Errno::EINVAL));
         let data = Bytes::from(self.truth.model().sent(chunk).bytes());

@@ -7,6 +7,7 @@
 
 mod changes;
 mod content;
+mod restore;
 mod room;
 mod snapshots;
 mod trash;
@@ -38,7 +39,7 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const STEPS: u64 = 600;
-const SERVERS: u64 = 3;
+const SERVERS: u64 = 4;
 /// The user that all callers of the second session count as.
 const USER: pb::Owner = pb::Owner { uid: 1, gid: 1 };
 const FULL: pb::Grant = pb::Grant { volume: 0, read_only: false, squash: false, all_as: None };
@@ -138,6 +139,7 @@ fn run(seed: u64) {
             run.search_room();
         }
     }
+    run.inherit_replicas();
     stats::add(stats::OPERATIONS, STEPS);
 }
 
@@ -261,7 +263,8 @@ impl Run {
         }
         self.twin = copy_of(self.view());
         let time_ns = last.time_ns + *self.rng.pick(&[1, 1, 1, 200]) * 1_000_000_000;
-        self.log.push(pb::Command { time_ns, proposals: Vec::new(), ..*last });
+        let frugal = self.rng.chance(1, 15);
+        self.log.push(pb::Command { time_ns, frugal, proposals: Vec::new(), ..*last });
     }
 
     /// The inodes, bytes and extended attributes in the tables.

@@ -4,16 +4,17 @@ use super::{Run, SERVERS, copy_of, expect, rows};
 use crate::failure::stuck;
 use crate::stats;
 use mooseng::ids::{LogIndex, Term};
-use mooseng::limits::BLOCK_BYTES;
+use mooseng::limits::{BLOCK_BYTES, CELL_BYTES};
 use mooseng::namespace::Namespace;
 use mooseng::namespace::room::{Lack, Losses, Place, Search, Verdict};
-use mooseng::namespace::tables::{Chunks, Orphans, Purging, Refs, Removals};
+use mooseng::namespace::tables::{Chunks, Counters, Orphans, Purging, Refs, Removals};
 use mooseng::pb::{self, proposal::Kind, snapshot_cmd};
 use mooseng::tables::Read;
 use std::collections::BTreeSet;
 
 pub const MADE: &str = "bytes that history has freed";
 const BLOCK: u64 = BLOCK_BYTES as u64;
+const CELL: u64 = CELL_BYTES as u64;
 
 /// The next step of each purge.
 pub fn purges(masters: &Namespace) -> Vec<Kind> {
@@ -33,12 +34,12 @@ pub fn purges(masters: &Namespace) -> Vec<Kind> {
 fn blocks(masters: &Namespace, place: Place) -> BTreeSet<[u64; 3]> {
     let mut all = BTreeSet::new();
     for ((id, off, ..), row) in rows::<Refs>(masters) {
-        for replica in masters.db().get::<Chunks>(&id).expect("tables").unwrap_or_default().replicas
-        {
-            all.extend(
-                (off / BLOCK..(off + row.len).div_ceil(BLOCK))
-                    .map(|nth| [replica.server, id.get(), nth]),
-            );
+        let chunk = masters.db().get::<Chunks>(&id).expect("tables").unwrap_or_default();
+        // Of 2+1 only whole stripes are freed.
+        let (unit, blocks) =
+            if chunk.replicas.len() == 2 { (BLOCK, 1) } else { (2 * CELL, CELL / BLOCK) };
+        for nth in off / unit * blocks..(off + row.len).div_ceil(unit) * blocks {
+            all.extend(chunk.replicas.iter().map(|replica| [replica.server, id.get(), nth]));
         }
     }
     all.retain(|[server, ..]| [Place::Servers, Place::Server(*server)].contains(&place));
@@ -91,6 +92,12 @@ impl Run {
                 true,
             );
             expect(("alone", lack), self.search(&[lack], 1).as_ref(), Some(&losses));
+            let with_bytes = losses.names.values().any(|bytes| *bytes > 0);
+            expect(
+                ("whether names take bytes along", &losses),
+                with_bytes,
+                !losses.names.is_empty(),
+            );
             let is_there = |id| {
                 self.view().get::<Chunks>(id).expect("tables").is_some_and(|it| {
                     it.replicas.iter().any(|one| place == Place::Server(one.server))
@@ -118,6 +125,8 @@ impl Run {
             Vec::from_iter(whole.names.keys()),
             Vec::from_iter(all.names.keys()),
         );
+        let kept = self.view().get::<Counters>(&0).expect("tables").unwrap_or_default().trash_bytes;
+        expect("the bytes of all names", whole.names.values().sum(), kept);
         let name = all.names.keys().next().filter(|_| first.snapshots.is_empty());
         expect("one byte in the tables", Vec::from_iter(first.names.keys()), Vec::from_iter(name));
         let oldest = all.names.keys().next().unwrap_or(&u64::MAX);
@@ -131,11 +140,19 @@ impl Run {
     /// `None` if the search is hopeless.
     fn search(&self, lacks: &[Lack], count: usize) -> Option<Losses> {
         let mut search = Search::new(self.view(), lacks, count).expect("tables");
-        for _ in 0..10_000 {
+        for steps in 1..10_000 {
             match search.step(self.view()).expect("tables") {
                 Verdict::Unfinished => {}
                 Verdict::Hopeless => return None,
-                Verdict::Found(losses) => return Some(losses),
+                Verdict::Found(losses) => {
+                    let is_shrunk = mooseng::marks::fault("size");
+                    expect(
+                        "whether steps are short",
+                        !is_shrunk || 3 * steps >= losses.names.len(),
+                        true,
+                    );
+                    return Some(losses);
+                }
             }
         }
         stuck("O7", format!("the search for {lacks:?} does not end"))
