@@ -30,6 +30,8 @@ pub const SCENARIO: Scenario = Scenario {
 
 const CHECKED: &str = "results of clones checked";
 const LEN: u64 = FILE_BYTES as u64;
+/// A shorter copy would read and write the bytes.
+const CLONED: u64 = 1 << 20;
 // Steps: a file is locked; the session has ended.
 const LOCKED: u8 = 1;
 const EXPIRED: u8 = 2;
@@ -61,6 +63,10 @@ async fn clones(machine: Machine) {
         Kernel::new(client, machine.config.limits.attr_ttl, machine.rng("kernel")).process();
     let (locked, free) =
         (calm(process.open("/a", O_RDWR).await), calm(process.open("/b", O_RDWR).await));
+    for fd in [locked, free] {
+        calm(process.ftruncate(fd, CLONED).await);
+        calm(process.fsync(fd).await);
+    }
     let lock = FileLock {
         call: LockCall::Flock,
         kind: Some(LockKind::Exclusive),
@@ -73,7 +79,7 @@ async fn clones(machine: Machine) {
     for (from, to) in [(locked, free), (free, locked)] {
         expect(
             "with a lost lock",
-            process.copy_range((from, 0), (to, 0), LEN).await,
+            process.copy_range((from, 0), (to, 0), CLONED).await,
             Err(Errno::EIO),
         );
     }
@@ -87,15 +93,21 @@ async fn without_kernel(client: &Arc<Client>) {
     let clone = async |from, to| client.clone_range((from, 0), to, 9 * LEN, false).await;
     expect("from a file that is only written", clone(writing, (both, 0)).await, Err(Errno::EBADF));
     expect("into a file that is only read", clone(both, (reading, 0)).await, Err(Errno::EBADF));
+    calm(client.read(both, 0, FILE_BYTES).await);
     calm(
         client
             .setattr_by(InodeId(attr.inode), SetAttr { size: Some(0), ..SetAttr::default() }, 1)
             .await,
     );
-    expect("after a truncation", clone(reading, (both, 0)).await, Ok(LEN));
-    if calm(client.read_pages(both, 0, FILE_BYTES, 2).await).pieces.concat() != written("a") {
+    expect(
+        "after a truncation",
+        client.clone_range((reading, 0), (both, 0), 9, false).await,
+        Ok(9),
+    );
+    if calm(client.read_pages(both, 0, FILE_BYTES, 2).await).pieces.concat() != written("a")[..9] {
         violation("O2", "another thread reads bytes that were cut off before a clone");
     }
+    expect("of a whole file", clone(reading, (both, 0)).await, Ok(LEN));
     // The last one takes several steps, each of which moves the source's end.
     for size in [LEN, 2 * LEN, 4 * LEN] {
         expect("to its source's end", clone(both, (both, size)).await, Ok(size));

@@ -64,7 +64,9 @@ async fn store(client: &Arc<Client>, name: &str) -> bool {
     has_waited
 }
 
-async fn promises(machine: Machine) -> [Arc<Client>; 2] {
+async fn promises(mut machine: Machine) -> [Arc<Client>; 2] {
+    // The seed may have drawn a mount that holds no leases, and so answers nothing early.
+    Arc::make_mut(&mut machine.config.limits).inodes_held_max = 1_000;
     let (client, other, world) = (machine.mount().await, machine.mount().await, machine.world());
     let (len, mut waits) = (FILE_BYTES as u64, 0);
     make(&other, "filler").await;
