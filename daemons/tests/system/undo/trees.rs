@@ -1,6 +1,9 @@
 //! Trees that `cp -a` and `diff -r` manage.
 
 use super::{ANN, BOB, Desk, assert_says};
+use rustix::fs::{Mode, OFlags};
+use std::fs::read_dir;
+use std::os::fd::AsRawFd;
 
 /// Prints all that a copy of the working directory must keep.
 const STATE: &str = "find . -mindepth 1 -printf '%d %y %m %n %s %l %f\n' | sed 's/ d \\([0-7]*\\) [0-9]* [0-9]*/ d \\1/' | sort | cksum";
@@ -74,4 +77,24 @@ fn a_name_that_the_user_may_not_read_or_replace_stops_no_other() {
     assert_says(&desk.fails(ANN, "mooseng clone t c"), &["c has all names but 1"]);
     assert_says(&desk.fails(ANN, "mooseng undo t --to s"), &["all names but 1 are back"]);
     assert_eq!(desk.run("cat t/team/f t/z; ls c"), "old\nold\na\nteam\nz\n");
+}
+
+/// `rsync --delete` would remove from its target the names that a listing lacks.
+#[test]
+fn a_deleted_snapshot_gives_no_short_listing() {
+    let desk = Desk::new("undo-deleted");
+    desk.run("mkdir few many; touch few/f many/{1..3000}");
+    desk.snapshot("s");
+    let there = desk.cluster.mount("there");
+    let entered =
+        rustix::fs::open(there.path(".snapshots/s/few"), OFlags::PATH, Mode::empty()).unwrap();
+    let mut begun = read_dir(there.path(".snapshots/s/many")).unwrap();
+    begun.next().unwrap().unwrap();
+    desk.cluster.admin("snapshot delete / s");
+    for (listing, names) in
+        [(Ok(begun), 2_999), (read_dir(format!("/proc/self/fd/{}", entered.as_raw_fd())), 1)]
+    {
+        let listed = listing.and_then(Iterator::collect::<Result<Vec<_>, _>>).map(|all| all.len());
+        assert!(!listed.as_ref().is_ok_and(|count| *count != names), "{listed:?} of {names}");
+    }
 }
