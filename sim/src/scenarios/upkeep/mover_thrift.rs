@@ -135,7 +135,8 @@ impl Cases {
         trace::line("-", case);
         set(&self.day, UNLIMITED).await;
         sleep(Duration::from_secs(8)).await;
-        let (done, left) = (std::mem::take(&mut *self.jobs.0.lock()), self.waiting().await);
+        let done = std::mem::take(&mut *self.jobs.0.lock());
+        let left = self.waiting().await;
         within(&format!("{case}: jobs"), done.len() as u64, jobs);
         within(&format!("{case}: blocks"), done.values().sum(), blocks);
         let view = self.day.cluster.calm_view(&self.day.world);

@@ -117,8 +117,13 @@ impl Run {
                 true,
             );
         }
+        self.search_tables(&all);
+    }
+
+    /// For room in the tables the oldest history goes first.
+    fn search_tables(&self, all: &Losses) {
         let [first, whole] = [1, u64::MAX].map(|wanted| {
-            self.search(&[Lack { wanted, ..lack(Place::Tables, 1) }], 1).unwrap_or_default()
+            self.search(&[Lack { place: Place::Tables, least: 1, wanted }], 1).unwrap_or_default()
         });
         expect(
             "all room in the tables",

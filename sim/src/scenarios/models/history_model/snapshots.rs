@@ -120,6 +120,14 @@ impl Run {
         }
     }
 
+    /// What the lookup of a snapshot gives: its id, the closed directories up to the nearest of `tops`, and the directory.
+    fn looked_up(&self, id: u64, dir: u64, tops: [u64; 2]) -> (u64, Vec<pb::Attr>, pb::Attr) {
+        let path = path_in(&self.taken[&id].view, dir);
+        let top = path.iter().position(|at| at.inode == ROOT || tops.contains(&at.inode));
+        let above = path[..=top.expect("the root")].iter().skip(1);
+        (id, above.filter(|at| at.mode & 0o111 != 0o111).copied().collect(), path[0])
+    }
+
     /// Compares the `.snapshots` of a directory. A snapshot of an inner volume hides an outer one of its name.
     fn compare_listing(&mut self, now: &Moment, dir: u64) {
         let volumes = Vec::from_iter(now.tree.outwards(now.tree.node(dir).volume));
@@ -174,23 +182,8 @@ impl Run {
         expect(("the names in `.snapshots` of", dir), found, Ok(right.collect()));
 
         let name = self.draw_name();
-        let right = named(&name).filter(|(_, it)| it.shows(dir)).map(|(id, it)| {
-            let path = path_in(&self.taken[id].view, dir);
-            let top = path
-                .iter()
-                .position(|at| [it.volume, grant.volume, ROOT].contains(&at.inode))
-                .expect("the root");
-            (
-                *id,
-                path[..=top]
-                    .iter()
-                    .skip(1)
-                    .filter(|at| at.mode & 0o111 != 0o111)
-                    .copied()
-                    .collect(),
-                path[0],
-            )
-        });
+        let right = named(&name).filter(|(_, it)| it.shows(dir));
+        let right = right.map(|(id, it)| self.looked_up(*id, dir, [it.volume, grant.volume]));
         let found =
             self.ask(by, Query::Lookup(pb::LookupQuery { parent: dir, name: name.clone() }));
         let found = found.map(|it| {
