@@ -51,4 +51,5 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_repeated_rebuild_takes_no_second_disk", "everything", 545, Bug("REPEAT_TAKES_SECOND_DISK")),
     ("the_model_knows_a_session_that_the_next_mount_has_ended", "everything", 548, Mark("session opened again by nonce")),
     ("a_failed_write_during_a_refresh_cuts_no_record_off", "descriptors", 869_544_784, Mark("truncation meets a raise")),
+    ("damage_spares_the_second_of_two_copies_in_an_erasure_class", "damage_chaos", 593_665_712, Mark("damage spares a chunk with few copies")),
 ];

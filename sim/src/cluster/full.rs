@@ -23,7 +23,7 @@ use mooseng::master::admin::Admin;
 use mooseng::master::{self, Master, MasterConfig};
 use mooseng::namespace::{
     self,
-    tables::{Degraded, Deleting, ServerChunks, Servers},
+    tables::{Chunks, Degraded, Deleting, ServerChunks, Servers},
 };
 use mooseng::pb::{self, ServerState, admin_call::Call};
 use mooseng::raft::RaftNode;
@@ -617,6 +617,25 @@ impl Operator for Hands {
         let number = name.trim_start_matches('s').parse().expect("s1, s2, ...");
         let (cluster, world) = (self.cluster.clone(), self.world.clone());
         seam::spawn(async move { cluster.drain(&world, number).await });
+    }
+
+    fn store_alone(&self, names: &[String]) -> Option<bool> {
+        let view = self.cluster.leader_view(&self.world).ok()?;
+        let number = |name: &String| name[1..].parse().expect("s1, s2, ...");
+        let hosts =
+            Vec::from_iter(names.iter().map(|it| format!("{}:", chunkserver_ip(number(it)))));
+        let is_there = |replica: &pb::Replica| {
+            let row = view.get::<Servers>(&ServerId(replica.server)).ok().flatten();
+            row.is_some_and(|row| hosts.iter().any(|host| row.address.starts_with(host)))
+        };
+        let mut chunks = view.range::<Chunks>(&ChunkId(0), None).map_while(Result::ok);
+        Some(chunks.any(|(_, chunk)| {
+            let pb::Layout { data, parity } = chunk.layout.unwrap_or_default();
+            let has_few = data == 1 && (2..=parity as usize).contains(&chunk.replicas.len());
+            has_few
+                && chunk.state() != pb::ChunkState::Deleting
+                && chunk.replicas.iter().all(is_there)
+        }))
     }
 
     fn master_lost(&self, name: &str) {

@@ -179,6 +179,8 @@ pub trait Operator: Send + Sync + 'static {
     fn master_replaced(&self, name: &str);
     /// Drains this chunkserver.
     fn drain(&self, name: &str);
+    /// Whether only these chunkservers store a chunk that has fewer copies than its layout; `None` if no master leads.
+    fn store_alone(&self, names: &[String]) -> Option<bool>;
 }
 
 /// The chunkservers that may lose data for good. Chunkservers that were added later are never among them, so that every
@@ -203,7 +205,8 @@ pub async fn damage(world: Arc<World>, operator: Arc<dyn Operator>, time: Durati
         DamageKind::AddServer,
         DamageKind::Drain,
     ];
-    let mut injector = DamageInjector { world, operator, rng, victims, old: None, once, end };
+    let mut injector =
+        DamageInjector { world, operator, rng, victims: victims.clone(), old: None, once, end };
     for number in 1.. {
         // Each step has a random generator of its own, so that it does the same when another step is left
         // out.
@@ -212,6 +215,13 @@ pub async fn damage(world: Arc<World>, operator: Arc<dyn Operator>, time: Durati
         tokio::time::sleep(Duration::from_millis(pause)).await;
         if trace::now_ns() >= end || options.kinds.is_empty() {
             return;
+        }
+        // An erasure class stores short writes as copies, and such a chunk may begin with two.
+        if victims.len() > 1
+            && let Some(alone) = injector.operator.store_alone(&victims)
+        {
+            mooseng::maybe!(alone, "damage spares a chunk with few copies");
+            injector.victims = victims[..if alone { 1 } else { victims.len() }].to_vec();
         }
         let kind = *injector.rng.pick(&options.kinds);
         if plan::permits(kind.class())
