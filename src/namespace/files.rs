@@ -309,7 +309,9 @@ impl State<'_> {
             self.counters.conversions += u64::from(op.converts);
         }
         if effects::setattr(&mut inode.attr, op, self.at) {
+            let _before = inode.row.xattrs;
             self.drop_capabilities(&mut inode)?;
+            crate::maybe!(op.size.is_some() && inode.row.xattrs < _before, "cut ends capabilities");
         }
         let attr = Some(self.save(inode)?);
         Ok(OpResult { attr, ..OpResult::default() })

@@ -212,6 +212,7 @@ impl RaftNode {
         );
         let mut log = Log::new(wal, &config.limits, checkpointed);
         log.steps_down = has_led_others(&config, &log, &shared).await?;
+        crate::maybe!(log.steps_down, "raft: a restarted leader ends its term");
         let peers = Peers::new(&config, at_start.0, pool, log.clone(), shared.clone());
         let raft = openraft::Raft::new(
             config.node.0,

@@ -2,6 +2,7 @@
 
 pub mod administrator;
 pub mod full;
+pub mod hands;
 pub mod old_mount;
 pub mod raft_only;
 pub mod regional;

@@ -90,8 +90,6 @@ pub enum Branch {
     Mark(&'static str),
     /// The run fails with this planted bug, which undoes the fix.
     Bug(&'static str),
-    /// Nothing shows it, so the seed may be harmless by now.
-    Unknown,
 }
 
 /// Runs one seed that has failed before. The error describes its failure, or says that the run no longer reaches its branch.
@@ -107,7 +105,6 @@ pub fn regression(scenario: &str, seed: u64, branch: Branch) -> Result<(), Strin
             let report = run(Some(bug)).report;
             report.failure.is_some() && report.bug_reached > 0
         }
-        Branch::Unknown => true,
     };
     let harmless =
         || format!("seed {seed} of {scenario} no longer reaches {branch:?}: find a seed that does");

@@ -5,7 +5,8 @@
 
 use super::persist::{Accepted, Lost, Persist};
 use super::raft::Raft;
-use crate::cluster::full::{Cluster, Hands};
+use crate::cluster::full::Cluster;
+use crate::cluster::hands::Hands;
 use crate::stats;
 use crate::world::World;
 use crate::world::frames::Watcher;

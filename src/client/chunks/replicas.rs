@@ -236,6 +236,7 @@ impl Replicas {
         // Servers of parity shards are seldom read, so their links seem quick even behind a slow link of this machine.
         let sources = info.layout.data();
         let can_hedge = near().count() > sources && near().filter(is_quick).count() >= sources;
+        crate::maybe!(!can_hedge && near().any(|it| is_quick(&it)), "too few quick links to hedge");
         let times = self.times.lock();
         let usual = near().filter_map(|other| times.get(&other.server)).min();
         let is_link_idle = near().all(|site| piece(site) >= len * 4);

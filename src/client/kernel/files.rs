@@ -282,9 +282,11 @@ impl Files {
             // ignores a probe during such an append.
             if self.is(ino, |file| file.bounds().0 < size) {
                 let found = timeout(LOCKED_WITHIN, self.ask_size(ino)).await.ok().flatten();
+                crate::maybe!(found < Some(size), "append keeps the kernel's old size");
                 self.with(ino, |file| file.raised(found.unwrap_or(0).min(size)));
             }
         } else if crate::guard!(DROP_HIDES_NEW_SIZE, size > 0) {
+            crate::maybe!(self.is(ino, |it| it.has_waiting(Wait::Write)), "raise meets a write");
             if self.is(ino, |file| std::mem::take(&mut file.is_resizing)) {
                 self.await_answers(ino).await;
             }

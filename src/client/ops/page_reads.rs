@@ -53,6 +53,7 @@ impl Client {
         thread: u32,
     ) -> Option<Pages> {
         let open = self.handles.get(handle).ok()?;
+        crate::maybe!(open.inode.lock().file().uncommitted.is_unfinished(), "read splits a record");
         let read = PageRead::begin(off, len, thread);
         if let Some(parts) = plan_old(&open, read) {
             let pieces = self.cached(parts)?;

@@ -344,6 +344,7 @@ impl Shares {
     /// `None` if all other mounts know the changes of `writer` that have caused `awaited`. Otherwise the time at which
     /// that may become true without an acknowledgement.
     pub fn unsettled(&self, writer: SessionId, awaited: &mut Awaited, now: Mono) -> Option<Mono> {
+        crate::maybe!(self.unknown.contains_key(&writer), "change comes before its mount's Watch");
         let unknown =
             self.unknown.iter().filter(|(other, until)| **other != writer && now < **until);
         unknown.map(|(_, until)| *until).chain(self.still_open(awaited, now)).min()

@@ -309,7 +309,9 @@ impl Journal {
     pub fn may_have(&self, file: Number, closed: usize, bytes: &[u8]) -> bool {
         let contents = &self.state().contents;
         // As on ext4, a read takes the size and the bytes in two steps. Only a write after that close can come between.
-        contents.find(file, closed, bytes).is_some() || contents.may_be_cut(file, closed, bytes)
+        let is_whole = contents.find(file, closed, bytes).is_some();
+        mooseng::maybe!(!is_whole, "read ends at an old size");
+        is_whole || contents.may_be_cut(file, closed, bytes)
     }
 }
 

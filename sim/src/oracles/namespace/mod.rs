@@ -182,6 +182,10 @@ impl State {
                 let Ok(reply) = pb::QueryReply::decode(body) else { return };
                 let invoked = self.before(invoked, reply.age_ms);
                 // A full reply answers only the first queries, and the client sends the others again.
+                mooseng::maybe!(
+                    reply.results.len() < queries.len(),
+                    "full reply leaves queries out"
+                );
                 if !(queries.len().min(1)..=queries.len()).contains(&reply.results.len()) {
                     let results = reply.results.len();
                     violation("O1", format!("a reply holds {results} results for {queries:?}"));

@@ -145,6 +145,7 @@ async fn changes(machine: Machine) -> impl Sized {
 async fn reach(client: &Client, other: &Client, ino: InodeId) {
     let mut found = client.getattr_now(ino).await;
     if found == Err(Errno::ESTALE) {
+        mooseng::mark!("inode is asked for before its create");
         calm(other.fsync_dir(ROOT).await);
         found = client.getattr_now(ino).await;
     }

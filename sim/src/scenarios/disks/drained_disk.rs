@@ -82,6 +82,7 @@ async fn fullest(day: &Day) -> (pb::ServerStatus, usize, pb::DiskStatus) {
     let mut all = servers(day).await;
     // A new leader has not heard the servers yet.
     while all.is_empty() || all.iter().any(|server| server.disks.is_empty()) {
+        mooseng::mark!("drain waits for a new leader");
         sleep(Duration::from_millis(100)).await;
         all = servers(day).await;
     }

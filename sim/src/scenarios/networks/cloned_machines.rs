@@ -111,6 +111,7 @@ async fn old_copy_waits(day: &Day, original: &str, clone: &str) {
 /// The original has become the leader. Its followers refuse the clone until one of them leads. Afterwards the original
 /// runs again.
 async fn old_copy_does_not_vote(day: &Day, original: &str, clone: &str) {
+    mooseng::mark!("old copy of the leader starts");
     let world = &day.world;
     world.kill(original);
     world.restart(clone).await;
@@ -122,6 +123,10 @@ async fn old_copy_does_not_vote(day: &Day, original: &str, clone: &str) {
     sleep(Duration::from_secs(3)).await;
     world.restart(original).await;
     sleep(Duration::from_secs(3)).await;
+    mooseng::maybe!(
+        day.cluster.leader_name(world).as_deref() == Some(original),
+        "original leads again"
+    );
 }
 
 /// O7: the process of this machine ends, and its reason has these words.

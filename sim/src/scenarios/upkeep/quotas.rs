@@ -174,6 +174,10 @@ async fn writers(machine: Machine, limit: [u64; 2]) {
 /// O22: the file `whole` has taken all the room. What adds bytes fails at once, and what adds none succeeds.
 async fn full_volume_refuses(writer: &Writer, other: &Arc<Client>) {
     // A mount without shares may take a new name for absent until its time to live ends.
+    mooseng::maybe!(
+        other.lookup(writer.dir, b"whole").await.is_err(),
+        "other mount lacks a new name"
+    );
     let file = InodeId(calm(other.lookup_now(writer.dir, b"whole").await).inode);
     let (size, handle) =
         (calm(other.getattr(file).await).size, calm(other.open(file, READ_WRITE).await));

@@ -99,6 +99,7 @@ async fn run(seed: u64) {
     if !is_old && !lost.is_empty() {
         violation("O3", format!("a backup within the delay has lost {lost:?}"));
     }
+    mooseng::maybe!(has_trash && !lost.is_empty(), "files with lost bytes go into the trash");
     verify(&day, &newer.files, lost).await;
     go_on(&day, newer.files).await;
 }
@@ -211,6 +212,7 @@ async fn finish_when_reported(day: &Day, confirmed: bool) -> Vec<String> {
             Ok(lost) => return lost,
             Err(refusal) => why = refusal,
         }
+        mooseng::maybe!(!confirmed, "reading a restored cluster waits for reports");
         sleep(Duration::from_secs(1)).await;
     }
     stuck("O7", format!("the restore cannot be finished: {why}"))

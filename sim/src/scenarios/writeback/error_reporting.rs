@@ -104,6 +104,7 @@ async fn run(seed: u64, loss: Loss) {
                 let term = || day.cluster.leader(world).map(|leader| leader.term());
                 let mut before = None;
                 while before.is_none() || before != term() {
+                    mooseng::maybe!(before.is_some(), "leader changes while a mount is frozen");
                     before = term();
                     tokio::time::sleep(ttl + Duration::from_secs(2)).await;
                 }

@@ -218,6 +218,7 @@ impl InodeState {
     pub(super) fn noticed(&mut self, now: Mono) {
         (self.validity.attr, self.validity.noticed) = (Valid::default(), Some(now));
         self.dir.iter_mut().for_each(|dir| dir.outdate());
+        crate::maybe!(self.file.iter().any(|file| file.cut.is_some()), "notice ends an own cut");
         self.file.iter_mut().for_each(|file| file.cut = None);
     }
 

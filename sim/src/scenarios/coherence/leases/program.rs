@@ -425,6 +425,7 @@ impl Program {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             // The journal takes what it finds for durable, but after ENOSPC the mount may still hold it unwritten.
+            mooseng::maybe!(keeps_session, "program starts anew within its session");
             while keeps_session && self.mount.client.write_back_all().await.is_err() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
