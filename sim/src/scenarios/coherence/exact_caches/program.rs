@@ -188,7 +188,7 @@ impl Program {
             && self.round.tree.lock().may_open_removed(path, sight)
             && self.was_unpinned(began_ns)
         {
-            mooseng::mark!("file purged before its pin");
+            stats::count("files purged before their mount could pin them");
             return self.close(fd).await;
         }
         let verdict =

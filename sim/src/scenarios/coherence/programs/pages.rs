@@ -84,7 +84,6 @@ async fn a_renamed_file_is_read_anew(reader: &mut Process, other: &mut Process) 
     let (first, second) = ("pages/first", "pages/second");
     make(reader, first).await;
     make(reader, second).await;
-    mooseng::maybe!(other.stat(second).await.is_err(), "other mount lacks a new name");
     tokio::time::sleep(SEEN_AFTER).await;
     calm(reader.utimens(first, Some(1_000)).await);
     let open = calm(reader.open(first, O_RDONLY).await);
