@@ -109,6 +109,11 @@ pub enum What {
     Unseen,
     /// Left out: the content of another mount.
     Mount,
+    /// An error has stopped the work. The part that is done lies at `at`, where the same command goes on.
+    Unfinished {
+        #[serde(serialize_with = "lossy")]
+        at: PathBuf,
+    },
     /// Left out after an error.
     Failed { error: String },
 }

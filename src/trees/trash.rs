@@ -165,6 +165,10 @@ fn restore(plan: &mut Plan, path: &Path, is_dry: bool, report: &mut Report) -> b
             top.map_or(note.path.clone(), |(new, name)| paths::moved(&note.path, new, name));
     }
     report.add(copied);
+    // The parts stay, because the trash may lose its versions before the user has made room.
+    for (new, name) in names.iter().filter(|(new, _)| has_stopped && stat(new).is_ok()) {
+        report.note(name, What::Unfinished { at: new.to_path_buf() });
+    }
     // A database comes before its side files, which must not come back without it.
     let mut names: Vec<_> = names.into_iter().filter(|_| !has_stopped && !is_dry).collect();
     names.sort_by_key(|(_, name)| *name);

@@ -58,6 +58,9 @@ fn text(what: &What) -> String {
         What::Foreign => "left out, because it was another user's".into(),
         What::Unseen => "left out, because you may not see what was removed there".into(),
         What::Mount => "left out, because it is another mount".into(),
+        What::Unfinished { at } => {
+            format!("not back yet; repeat the command, or remove its part {}", shown(at))
+        }
         What::Failed { error } => format!("left out: {error}"),
     }
 }

@@ -141,3 +141,16 @@ fn a_failed_undo_leaves_no_version_in_the_trash() {
     assert_says(&desk.fails(ROOT, "mooseng undo f --to s"), &["quota"]);
     desk.run("rm other; mooseng undo f; cmp f .snapshots/s/f");
 }
+
+#[test]
+fn an_undo_that_a_quota_stops_names_its_part_and_goes_on_there() {
+    let desk = Desk::new("undo-part");
+    desk.run(
+        "mkdir t; for f in 1 2 3; do head -c 1M /dev/urandom > t/$f; done; sha1sum t/* > sums",
+    );
+    desk.run("sync t/*; rm -r t; head -c 2M /dev/urandom > other; sync other");
+    desk.cluster.admin("quota / --bytes 4M");
+    let (said, part) = (desk.run("! mooseng undo t"), desk.run("ls -d .mooseng-undo-*"));
+    assert_says(&said, &["t: not back yet", part.trim()]);
+    desk.run("rm other; mooseng undo t; sha1sum -c sums; ! ls -d .mooseng-undo-*");
+}
