@@ -54,6 +54,8 @@ impl Failure {
 pub const OWN_ASSERTION: &str = "own assertion";
 /// Reported in place of an oracle, followed by the file, when other code panics.
 pub const PANIC: &str = "panic";
+/// Reported in place of an oracle when a run's process has died.
+pub const PROCESS: &str = "process";
 
 static FIRST: Mutex<Option<Failure>> = Mutex::new(None);
 

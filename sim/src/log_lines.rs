@@ -51,11 +51,13 @@ impl Subscriber for Printer {
     fn exit(&self, _span: &Id) {}
 }
 
-/// Prints the library's log from the level that `MOOSENG_LOG` names; prints nothing if it is not set.
-pub fn install() {
-    let level = std::env::var("MOOSENG_LOG").ok().and_then(|level| level.parse().ok());
-    if let Some(level) = level {
-        let set = tracing::subscriber::set_global_default(Printer(level));
-        set.expect("no other subscriber is installed");
+/// Prints the library's log from the level that `MOOSENG_LOG` names, if it is set. Fails if it names none.
+pub fn install() -> Result<(), String> {
+    let text = std::env::var("MOOSENG_LOG").unwrap_or_default();
+    if text.is_empty() || text == "off" {
+        return Ok(());
     }
+    let wrong = |_| format!("MOOSENG_LOG is {text:?}; use error, warn, info, debug or trace");
+    let printer = Printer(text.parse().map_err(wrong)?);
+    tracing::subscriber::set_global_default(printer).map_err(|error| error.to_string())
 }

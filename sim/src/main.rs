@@ -24,10 +24,13 @@ fn main() {
 fn exit_when_stdout_is_closed() {
     let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        let closed = "failed printing to stdout: Broken pipe";
-        if info.payload_as_str().is_some_and(|text| text.starts_with(closed)) {
-            std::process::exit(0);
+        match info.payload_as_str().and_then(|it| it.strip_prefix("failed printing to stdout: ")) {
+            Some(why) if why.starts_with("Broken pipe") => std::process::exit(0),
+            Some(why) => {
+                eprintln!("mooseng-sim: cannot write the output: {why}");
+                std::process::exit(2);
+            }
+            None => default_hook(info),
         }
-        default_hook(info);
     }));
 }

@@ -2,6 +2,7 @@
 //! replay, the bank, and the timeline page. The page is also opened in a browser, if there is one.
 #![expect(clippy::disallowed_methods, reason = "the test reads the files that the program writes")]
 
+use mooseng_sim::failure::{Failure, Kind, PROCESS};
 use mooseng_sim::harness::Recipe;
 use mooseng_sim::harness::campaign::State;
 use mooseng_sim::harness::{changes, former_names};
@@ -63,7 +64,11 @@ fn exit_codes_tell_what_went_wrong() {
     ]);
     assert_eq!(code, 12, "{text}");
     assert!(!text.contains("starts, incarnation 1") && text.contains("Correctness"), "{text}");
+    let (_, command) = text.rsplit_once("reproduce: mooseng-sim ").expect("a command");
+    assert_eq!(program(&Vec::from_iter(command.split_whitespace())).0, 12, "{command}");
     assert_eq!(program(&["run", "nothing"]).0, 2);
+    assert_eq!(program(&["run", "toy_journal", "--bug", "NOTHING"]).0, 2);
+    assert_eq!(program(&["pairs", "--seeds", "1..18446744073709551615"]).0, 2);
     assert_eq!(program(&["sweep", "toy_journal", "--seeds", "3..3", "--state", "/nowhere"]).0, 2);
 }
 
@@ -102,6 +107,12 @@ fn a_sweep_continues_where_it_ended() {
     let more = sweep("3..8");
     assert_eq!((more.done.as_slice(), more.seeds()), (std::slice::from_ref(&(1..8)), 7));
     assert!(more.counts["operations"].sum > first.counts["operations"].sum);
+    let died = Failure { kind: Kind::Crash, oracle: PROCESS.to_owned(), message: String::new() };
+    let killed =
+        serde_json::to_string(&State { failures: [(3, died)].into(), ..more }).expect("text");
+    std::fs::write(dir.0.join("toy_journal/state.json"), killed).expect("written");
+    let again = sweep("4..8");
+    assert_eq!((again.failures.len(), again.seeds(), again.counts["operations"].seeds), (0, 7, 8));
 }
 
 #[test]
@@ -136,6 +147,8 @@ fn a_failure_is_minimised_and_replays() {
     // The failure needs no fault: the durable image lacks the unsynced data.
     let left = recipe.job.plan.as_ref().expect("a plan").size();
     assert_eq!((left.0, left.1), (0, 0), "strikes and frame faults are left: {text}");
+    assert_eq!(program(&["timeline", &file, "-o", &file]).0, 2);
+    assert_eq!(program(&["timeline", &file, "--seed", "5"]).0, 2);
     let (code, text) = program(&["replay", &file, "--times", "4"]);
     assert_eq!(code, 12, "{text}");
     assert!(text.contains("4 runs, all as the file says"), "{text}");

@@ -2,7 +2,7 @@
 
 use mooseng_sim::harness::bank::Asserts;
 use mooseng_sim::harness::{
-    Scenario, bank as harness_bank, campaign, changes as harness_changes,
+    Job, Scenario, bank as harness_bank, campaign, changes as harness_changes,
     classes as harness_classes, files, former_names, pairs as harness_pairs, rotation,
 };
 use mooseng_sim::scenarios;
@@ -67,6 +67,7 @@ fn sweep_one(
     }
     if let Some((seed, failure)) = state.failures.iter().next() {
         println!("first failure: seed {seed}: {}: {}", failure.oracle, failure.message);
+        println!("reproduce: {}", Job::new(scenario.name, *seed).command());
         return Ok(failure.kind.exit_code());
     }
     let missing: Vec<&&str> = scenario.must_count.iter().filter(|name| sum(name) == 0).collect();
@@ -77,10 +78,13 @@ fn sweep_one(
     Ok(1)
 }
 
-pub fn pairs(seeds: Range<u64>) -> i32 {
+pub fn pairs(seeds: Range<u64>) -> Result<i32, String> {
+    if seeds.end - seeds.start > super::KEPT_MAX {
+        return Err(format!("`pairs` takes {} seeds at most; use `sweep`", super::KEPT_MAX));
+    }
     let pairs = harness_pairs::Pairs::count(scenarios::EVERYTHING.name, seeds);
     print!("{pairs}");
-    pairs.exit_code()
+    Ok(pairs.exit_code())
 }
 
 /// Settings of the bug bank.

@@ -7,11 +7,14 @@ mod many;
 mod one;
 
 use clap::{Parser, Subcommand};
-use mooseng_sim::harness::{Job, Report, Scenario};
+use mooseng_sim::harness::{Job, Report, Scenario, patched};
 use mooseng_sim::plan::FaultClass;
 use mooseng_sim::scenarios;
 use std::ops::Range;
 use std::path::PathBuf;
+
+/// The most runs of a command that keeps all their reports in memory.
+const KEPT_MAX: u64 = 100_000;
 
 /// Simulated clusters: the same seed does the same in every process.
 #[derive(Parser)]
@@ -33,7 +36,7 @@ enum Command {
     Run {
         #[command(flatten)]
         which: Which,
-        /// Print only the result.
+        /// Print only the counters and the result.
         #[arg(long)]
         quiet: bool,
         /// Print the clients' operations too.
@@ -48,9 +51,9 @@ enum Command {
         /// The file with the run.
         file: PathBuf,
         /// Repeat the run this many times, each in a process of its own. All must do the same.
-        #[arg(long, default_value_t = 1)]
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=KEPT_MAX))]
         times: u64,
-        /// Print only the result.
+        /// Print only the counters and the result.
         #[arg(long)]
         quiet: bool,
     },
@@ -78,7 +81,7 @@ enum Command {
         /// Stop after about this many runs.
         #[arg(long, default_value_t = 400)]
         runs: u64,
-        /// The file for the result, which `replay` takes.
+        /// The file for the smallest run so far, which `replay` takes.
         #[arg(short, long, default_value = "minimised.json")]
         output: PathBuf,
     },
@@ -144,6 +147,17 @@ fn find(name: &str) -> Result<&'static Scenario, String> {
         .ok_or_else(|| format!("no scenario is called {name:?}; `mooseng-sim list` shows them"))
 }
 
+/// The job's scenario. Fails if that or its planted bug does not exist.
+fn vet(job: &Job) -> Result<&'static Scenario, String> {
+    if let Some(bug) = job.bug.as_deref().filter(|_| !patched::is_patched())
+        && !scenarios::PLANTED.iter().any(|planted| planted.bug == bug)
+        && !patched::is_patch(bug)?
+    {
+        return Err(format!("no planted bug is called {bug:?}; `mooseng-sim list` shows them"));
+    }
+    find(&job.scenario)
+}
+
 impl Args {
     /// Carries out the subcommand and returns the exit code.
     pub fn run(self) -> Result<i32, String> {
@@ -154,7 +168,7 @@ impl Args {
             }
             Command::Replay { file, times, quiet } => one::replay(&file, times, quiet),
             Command::Sweep(args) => many::sweep(&args),
-            Command::Pairs { seeds } => Ok(many::pairs(seeds)),
+            Command::Pairs { seeds } => many::pairs(seeds),
             Command::Bank(args) => many::bank(&args),
             Command::Changes(args) => many::changes(&args),
             Command::Classes(args) => many::classes(&args),

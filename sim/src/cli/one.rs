@@ -1,6 +1,6 @@
 //! Subcommands about a single run of a scenario.
 
-use super::{How, find, print_result};
+use super::{How, print_result, vet};
 use mooseng_sim::harness::{self, Job, Recipe, Report, minimise, timeline as page};
 use mooseng_sim::log_lines;
 use mooseng_sim::{plan, scenarios, trace};
@@ -8,9 +8,9 @@ use std::path::Path;
 
 /// Runs the job in this process. If its planted bug is a patch, the program that has the patches takes over first.
 fn run_job(job: &Job, keep: trace::Keep) -> Result<Report, String> {
+    let scenario = vet(job)?;
+    log_lines::install()?;
     harness::patched::go_on(job.bug.as_deref())?;
-    log_lines::install();
-    let scenario = find(&job.scenario)?;
     trace::keep(keep);
     Ok(harness::run_here(scenario, job))
 }
@@ -24,8 +24,8 @@ pub fn run(job: &Job, quiet: bool, operations: bool, save: Option<&Path>) -> Res
         Recipe::of(&planned, &report).save(path)?;
         println!("to repeat this run: mooseng-sim replay {}", path.display());
     }
-    if report.failure.is_some() && job.bug.is_none() && job.off.is_empty() {
-        println!("reproduce: {}", harness::reproduce(&job.scenario, job.seed));
+    if report.failure.is_some() {
+        println!("reproduce: {}", job.command());
     }
     Ok(report.exit_code())
 }
@@ -43,7 +43,7 @@ pub fn replay(file: &Path, times: u64, quiet: bool) -> Result<i32, String> {
 }
 
 fn replay_often(recipe: &Recipe, times: u64) -> Result<i32, String> {
-    find(&recipe.job.scenario)?;
+    vet(&recipe.job)?;
     let jobs = vec![recipe.job.clone(); usize::try_from(times).unwrap_or(usize::MAX)];
     let reports = harness::map(&jobs, |job| harness::run_child(job).report);
     for report in &reports {
@@ -59,9 +59,11 @@ fn replay_often(recipe: &Recipe, times: u64) -> Result<i32, String> {
 /// file is out of date.
 fn compare(recipe: &Recipe, report: &Report) -> Result<(), String> {
     if report.failure != recipe.failure {
+        let [found, saved] = [&report.failure, &recipe.failure].map(|failure| {
+            failure.as_ref().and_then(|it| it.message.lines().next()).unwrap_or("no failure")
+        });
         return Err(format!(
-            "the run ended with {:?}, the file says {:?}: another build?",
-            report.failure, recipe.failure
+            "the run ended with {found:?}, the file says {saved:?}: another build?"
         ));
     }
     if (report.hash, report.events) != (recipe.hash, recipe.events) {
@@ -75,8 +77,8 @@ fn compare(recipe: &Recipe, report: &Report) -> Result<(), String> {
 }
 
 pub fn minimise(job: &Job, runs: u64, output: &Path) -> Result<i32, String> {
-    find(&job.scenario)?;
-    let found = minimise::minimise(job, runs, |text| println!("{text}"))?;
+    vet(job)?;
+    let found = minimise::minimise(job, runs, output, |text| println!("{text}"))?;
     found.recipe.save(output)?;
     let plan = found.recipe.job.plan.clone().unwrap_or_default();
     let (strikes, frames, operations) = plan.size();
@@ -98,9 +100,20 @@ pub fn minimise(job: &Job, runs: u64, output: &Path) -> Result<i32, String> {
 }
 
 pub fn timeline(what: &str, how: &How, output: &Path) -> Result<i32, String> {
+    if Recipe::load(output).is_ok() {
+        return Err(format!("{} is a saved run; give -o another file", output.display()));
+    }
     let job = match scenarios::find(what) {
         Some(_) => how.job(what),
-        None if what.ends_with(".json") => Recipe::load(Path::new(what))?.job,
+        None if what.ends_with(".json") => {
+            let (saved, asked) = (Recipe::load(Path::new(what))?.job, how.job(what));
+            if ![1, saved.seed].map(|seed| Job::new(what, seed)).contains(&asked) {
+                return Err(format!(
+                    "{what} decides the seed, bug and faults; leave those flags out"
+                ));
+            }
+            saved
+        }
         None => {
             return Err(format!("{what:?} is neither a scenario nor a .json file of `minimise`"));
         }

@@ -5,7 +5,7 @@
 use super::child::Outcome;
 use super::recipe::Recipe;
 use super::{Job, Scenario, files, former_names, pool};
-use crate::failure::Failure;
+use crate::failure::{Failure, PROCESS};
 use crate::plan::FaultClass;
 use indicatif::{ProgressBar, ProgressStyle};
 use mooseng::seam::Mutex;
@@ -15,8 +15,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Number of seeds between two writes of the state.
-const SAVE_EVERY: u64 = 20;
+/// The time of the runs between two writes of the state. An interrupted sweep repeats these.
+const SAVE_EVERY: Duration = Duration::from_secs(2);
 
 /// A counter over many seeds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,16 +158,25 @@ fn last_state(dir: &Path, scenario: &str) -> Result<Option<(PathBuf, String)>, S
     Ok(None)
 }
 
-/// The state that this build has reached. If another build wrote the file, a new state, and the seeds of the old
-/// corpus, which must run first.
+/// The state that this build has reached, and the seeds that must run first. If another build wrote the file, those are the
+/// seeds of its corpus.
 fn load(dir: &Path, scenario: &str) -> Result<(State, Vec<u64>), String> {
     let build = files::build()?;
     let fresh = State { scenario: scenario.to_owned(), build, ..State::default() };
     let Some((path, text)) = last_state(dir, scenario)? else { return Ok((fresh, Vec::new())) };
-    let found: State =
+    let mut found: State =
         serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))?;
     if found.build == fresh.build {
-        return Ok((found, Vec::new()));
+        // A process may have died for a reason outside of its run, such as the machine's memory.
+        let lost =
+            found.failures.extract_if(.., |_, it| it.oracle == PROCESS).map(|(seed, _)| seed);
+        let lost = Vec::from_iter(lost);
+        for seed in &lost {
+            let split =
+                |it: &Range<u64>| [it.start..it.end.min(*seed), it.start.max(seed + 1)..it.end];
+            found.done = found.done.iter().flat_map(split).filter(|it| !it.is_empty()).collect();
+        }
+        return Ok((found, lost));
     }
     let old = path.with_file_name(format!("state-{}.json", found.build));
     files::write(&old, &text)?;
@@ -190,8 +199,8 @@ struct Running {
     first: VecDeque<u64>,
     /// The next seed after those.
     next: u64,
-    /// Outcomes since the state was last written.
-    unsaved: u64,
+    /// The time of the runs since the state was last written.
+    unsaved: Duration,
     /// Why a file could not be written.
     error: Option<String>,
 }
@@ -204,12 +213,15 @@ pub fn sweep(
     keep_going: bool,
 ) -> Result<State, String> {
     let (state, first) = load(dir, scenario.name)?;
-    let left = seeds.clone().filter(|seed| !state.is_done(*seed)).count() as u64;
+    let within =
+        |done: &Range<u64>| done.end.min(seeds.end).saturating_sub(done.start.max(seeds.start));
+    let left = seeds.end - seeds.start - state.done.iter().map(within).sum::<u64>();
     let first: VecDeque<u64> = first.into_iter().filter(|seed| !state.is_done(*seed)).collect();
     let more = first.iter().filter(|seed| !seeds.contains(*seed)).count() as u64;
     let bar = bar(left + more);
     let seen = state.corpus.values().flatten().cloned().collect();
-    let running = Running { state, seen, first, next: seeds.start, unsaved: 0, error: None };
+    let running =
+        Running { state, seen, first, next: seeds.start, unsaved: Duration::ZERO, error: None };
     let running = Mutex::new(running);
     let lock = || running.lock();
     pool::each(
@@ -269,13 +281,13 @@ impl Running {
     /// be written.
     fn take(&mut self, dir: &Path, job: &Job, outcome: &Outcome) -> bool {
         self.state.take(&mut self.seen, outcome);
-        self.unsaved += 1;
+        self.unsaved += outcome.took;
         let mut saved = Ok(());
         if outcome.report.failure.is_some() {
             saved = Recipe::of(job, &outcome.report).save(&failed_path(dir, job));
         }
         if saved.is_ok() && self.unsaved >= SAVE_EVERY {
-            self.unsaved = 0;
+            self.unsaved = Duration::ZERO;
             saved = self.save(dir);
         }
         if let Err(error) = saved {
@@ -363,8 +375,14 @@ mod tests {
         }
         let text = serde_json::to_string(&state).expect("prints");
         let state: State = serde_json::from_str(&text).expect("parses");
-        let mut running =
-            Running { state, seen, first: VecDeque::from([9]), next: 0, unsaved: 0, error: None };
+        let mut running = Running {
+            state,
+            seen,
+            first: VecDeque::from([9]),
+            next: 0,
+            unsaved: Duration::ZERO,
+            error: None,
+        };
         let seeds: Vec<u64> = std::iter::from_fn(|| running.next_seed(6)).collect();
         assert_eq!(seeds, [9, 0, 3, 5]);
     }

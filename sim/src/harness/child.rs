@@ -6,7 +6,7 @@
 )]
 
 use super::{Job, Report, Scenario, patched, run_here};
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, Kind, PROCESS};
 use crate::trace;
 use std::io::{Read, Write};
 use std::path::Path;
@@ -80,10 +80,10 @@ pub fn spawn_in(program: &Path, job: &Job) -> Outcome {
     if hung {
         _ = child.kill();
     }
-    _ = child.wait();
+    let end = child.wait().map_or_else(|error| error.to_string(), |status| status.to_string());
     let rest = |output: Receiver<String>| output.recv().expect("a reader does not panic");
     let (stdout, stderr) = (all.unwrap_or_else(|_| rest(stdout)), rest(stderr));
-    let report = report_in(&stdout).unwrap_or_else(|| lost_report(job, hung));
+    let report = report_in(&stdout).unwrap_or_else(|| lost_report(job, hung, &end));
     let lines = stdout.lines().filter(|line| !line.starts_with(REPORT)).map(str::to_owned);
     let mut tail = last(lines.collect(), 60);
     tail.extend(last(stderr.lines().map(str::to_owned).collect(), 40));
@@ -110,11 +110,11 @@ fn report_in(stdout: &str) -> Option<Report> {
     serde_json::from_str(line).ok()
 }
 
-fn lost_report(job: &Job, hung: bool) -> Report {
+fn lost_report(job: &Job, hung: bool, end: &str) -> Report {
     let (kind, oracle, message) = if hung {
         (Kind::Liveness, "real time", format!("the process has not ended after {CHILD_TIME_MAX:?}"))
     } else {
-        (Kind::Crash, "process", "the process died without a report".to_owned())
+        (Kind::Crash, PROCESS, format!("the process died without a report ({end})"))
     };
     let failure = Some(Failure { kind, oracle: oracle.to_owned(), message });
     // A lost child does not say whether it reached the bug. It counts as reached, so that such an end can catch a bug.

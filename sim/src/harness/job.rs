@@ -34,4 +34,16 @@ impl Job {
     pub fn with_bug(self, bug: Option<&str>) -> Job {
         Job { bug: bug.map(|bug| former_names::current_label(bug).to_owned()), ..self }
     }
+
+    /// The command that runs this job, but for its plan.
+    pub fn command(&self) -> String {
+        let bug = self.bug.iter().map(|bug| format!(" --bug {bug}"));
+        let off = self.off.iter().map(|class| format!(" --without {class}"));
+        let asserts = self.no_asserts.then(|| " --no-asserts".to_owned());
+        let flags: String = bug.chain(off).chain(asserts).collect();
+        if flags.is_empty() {
+            return super::reproduce(&self.scenario, self.seed);
+        }
+        format!("mooseng-sim run {} --seed {}{flags}", self.scenario, self.seed)
+    }
 }

@@ -3,9 +3,11 @@
 //! of its own.
 
 use super::recipe::Recipe;
-use super::{Job, pool};
+use super::{Job, Report, pool};
 use crate::failure::Failure;
 use crate::plan::{Plan, Planned, Strike};
+use mooseng::seam::Mutex;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The result of a search.
@@ -18,8 +20,14 @@ pub struct Minimised {
     pub runs: u64,
 }
 
-/// Looks for the smallest plan of this failing job, in about `runs_max` runs at most.
-pub fn minimise(job: &Job, runs_max: u64, tell: impl Fn(&str) + Sync) -> Result<Minimised, String> {
+/// Looks for the smallest plan of this failing job, in about `runs_max` runs at most. `output` has the
+/// smallest one so far, so an interrupted search is not lost.
+pub fn minimise(
+    job: &Job,
+    runs_max: u64,
+    output: &Path,
+    tell: impl Fn(&str) + Sync,
+) -> Result<Minimised, String> {
     let first = pool::run(job).report;
     let Some(failure) = first.failure.clone() else {
         return Err(format!("{} with seed {} does not fail", job.scenario, job.seed));
@@ -35,8 +43,9 @@ pub fn minimise(job: &Job, runs_max: u64, tell: impl Fn(&str) + Sync) -> Result<
             again.hash, first.hash
         ));
     }
-    let before = plan.size();
-    let search = Search { job, failure, runs: AtomicU64::new(2), runs_max, tell: &tell };
+    recipe.save(output)?;
+    let (before, output) = (plan.size(), Mutex::new(output));
+    let search = Search { job, failure, output, runs: AtomicU64::new(2), runs_max, tell: &tell };
     let plan = search.shrink(plan);
     let small = Job { plan: Some(plan), ..job.clone() };
     let last = pool::run(&small).report;
@@ -49,6 +58,7 @@ pub fn minimise(job: &Job, runs_max: u64, tell: impl Fn(&str) + Sync) -> Result<
 struct Search<'a> {
     job: &'a Job,
     failure: Failure,
+    output: Mutex<&'a Path>,
     runs: AtomicU64,
     runs_max: u64,
     tell: &'a (dyn Fn(&str) + Sync),
@@ -66,7 +76,13 @@ impl Search<'_> {
         }
         self.runs.fetch_add(1, Ordering::Relaxed);
         let job = Job { plan: Some(plan.clone()), ..self.job.clone() };
-        pool::run(&job).report.failure.is_some_and(|found| is_same(&found, &self.failure))
+        let Report { failure, hash, events, .. } = pool::run(&job).report;
+        let fails = failure.as_ref().is_some_and(|found| is_same(found, &self.failure));
+        if fails && let Err(why) = (Recipe { job, failure, hash, events }).save(&self.output.lock())
+        {
+            (self.tell)(&why);
+        }
+        fails
     }
 
     /// The first of the candidates that fails. They run side by side.
@@ -267,7 +283,9 @@ fn plainer_world(search: &Search<'_>, mut plan: Plan) -> Plan {
         |options| options.masters = 1,
         |options| options.masters = options.masters.min(3),
         |options| options.chunkservers = (options.data + options.parity).max(1),
-        |options| options.chunkservers = options.chunkservers.saturating_sub(1).max(1),
+        |options| {
+            options.chunkservers -= u32::from(options.chunkservers > options.data + options.parity)
+        },
         |options| options.clients = options.clients.saturating_sub(1).max(1),
     ];
     for change in changes {

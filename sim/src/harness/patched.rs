@@ -96,6 +96,11 @@ pub fn is_patch(bug: &str) -> Result<bool, String> {
     Ok(patches()?.iter().any(|patch| patch.labels.split('-').any(|label| label == bug)))
 }
 
+/// Whether this program was built with the patches. It cannot list them then.
+pub fn is_patched() -> bool {
+    root().parent().is_some_and(|dir| dir.ends_with(COPY))
+}
+
 /// The new text of each file that a patch changes, by path relative to the root of the sources.
 fn patched() -> Result<BTreeMap<PathBuf, String>, String> {
     let mut texts: BTreeMap<PathBuf, String> = BTreeMap::new();

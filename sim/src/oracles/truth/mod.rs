@@ -351,8 +351,10 @@ impl Model {
         if let Some(attr) =
             result.attr.filter(|attr| attr.inode == ino && !node.is_dir && !is_right(attr))
         {
-            let names = node.names;
-            self.wrong(ino, &format!("the masters answer {attr:?}, but the file has {names} names and {size} bytes, of which {stored} are stored"));
+            let (host, at) = (&self.now.sessions[&session].host, trace::now_ns() as f64 / 1e9);
+            let (found, right) =
+                ((attr.nlink, attr.size, attr.allocated), (node.names, size, stored));
+            self.wrong(ino, &format!("{host} {what} at {at:.4} s, and gets {found:?} as names, size and stored bytes, where {right:?} are right"));
         }
     }
 }
