@@ -169,15 +169,11 @@ impl Search<'_> {
             Some(Group { to, is_optional })
         };
         // The references of snapshots name no inode, and count as those of a file that asks for nothing.
-        let mut last = (InodeId(u64::MAX), None);
+        let (mut last, mut has_donor) = ((InodeId(u64::MAX), None), false);
         for reference in references {
             if reference.2 != last.0 {
                 let row = self.view.get::<Inodes>(&reference.2)?.unwrap_or_default();
-                if row.donor {
-                    // The chunk has just been filled, and its donor is about to go.
-                    *found = Finding::default();
-                    return Ok(());
-                }
+                has_donor |= row.donor;
                 let class =
                     if row.converts { row.attr.unwrap_or_default().class } else { chunk.class };
                 let wanted = if row.converts { self.conversion(chunk, class, true)? } else { own };
@@ -187,6 +183,12 @@ impl Search<'_> {
             if let Some(group) = &last.1 {
                 add(found.runs.entry(group.clone()).or_default(), chunk.id, *reference);
             }
+        }
+        if has_donor {
+            // The chunk has just been filled, and its donor is about to go. A request for conversion stays open until then.
+            crate::maybe!(found.is_asked, "conversion waits for a donor");
+            let is_asked = crate::guard!(DONOR_ENDS_CONVERSION, found.is_asked);
+            *found = Finding { is_asked, ..Finding::default() };
         }
         Ok(())
     }

@@ -223,7 +223,15 @@ impl<'a> Copier<'a> {
                 Ok(Entries::new())
             }
             None => {
-                Ok(paths::names(source)?.into_iter().map(|name| (name.clone(), name)).collect())
+                let mut names = paths::names(source)?;
+                // A snapshot may have the half file of an earlier undo, under the name that this one works with.
+                let is_past = self.job.existing != Existing::Refused;
+                let is_half =
+                    |name: &OsString| name.as_encoded_bytes().starts_with(UNFINISHED.as_bytes());
+                names.retain(|name| {
+                    !crate::guard!(UNDO_RESTORES_HALF_FILE, is_past && is_half(name))
+                });
+                Ok(names.into_iter().map(|name| (name.clone(), name)).collect())
             }
         }
     }

@@ -398,6 +398,11 @@ impl Waiting<'_> {
                     answer = self.within(left()?) => if answer.is_some() { return answer },
                     _ = &mut pong => break,
                 }
+                // After a lost pong the replies of other calls would keep this one waiting for ever.
+                if seam::now().since(asked) >= patience {
+                    crate::mark!("ping for a reply repeated");
+                    conn.signal(Kind::Ping, ping);
+                }
             }
             handler_time = seam::now().since(asked).min(patience);
         }

@@ -22,7 +22,7 @@ use mooseng::master::admin::Admin;
 use mooseng::master::{self, Master, MasterConfig};
 use mooseng::namespace::{
     self,
-    tables::{Degraded, Deleting, ServerChunks, Servers},
+    tables::{Chunks, Degraded, Deleting, ServerChunks, Servers},
 };
 use mooseng::pb::{self, ServerState, admin_call::Call};
 use mooseng::raft::RaftNode;
@@ -399,7 +399,7 @@ impl Cluster {
         let drained = self.drained.lock().take();
         let server = drained?;
         let healed = trace::now_ns();
-        let mut left = 0;
+        let mut left = Vec::new();
         for _ in 0..600 {
             tokio::time::sleep(Duration::from_millis(100)).await;
             let Some(leader) = self.leader(world) else { continue };
@@ -416,13 +416,14 @@ impl Cluster {
                 .range::<ServerChunks>(&from, Some(&to))
                 .map(|row| row.expect("tables").0.1)
                 .filter(|chunk| view.get::<Deleting>(chunk).expect("tables").is_none())
-                .count();
-            if left == 0 {
+                .filter_map(|chunk| view.get::<Chunks>(&chunk).expect("tables"))
+                .collect();
+            if left.is_empty() {
                 stats::count("chunkservers emptied");
                 set_state(&leader, server, ServerState::Active).await;
             }
         }
-        stuck("O7", format!("{server} is being drained and still holds {left} chunks after 60 s"));
+        stuck("O7", format!("{server} is being drained and after 60 s still holds {left:?}"));
     }
 
     /// A machine may have its first disk back although the leader has not missed the second one yet. That chunkserver

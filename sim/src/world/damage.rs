@@ -9,7 +9,7 @@
 
 use super::World;
 use super::absence::Why;
-use super::inject::later;
+use super::inject::{later, restart_later};
 use super::node::{Power, Role};
 use crate::disk::{DISK_BYTES, SimDisk};
 use crate::plan::FaultClass;
@@ -455,8 +455,7 @@ impl DamageInjector {
     }
 
     fn back_later(&mut self, name: String, ms_max: u64) {
-        let (world, ms) = (self.world.clone(), self.rng.range(50, ms_max));
-        later(ms, async move { world.restart(&name).await });
+        restart_later(&self.world, name, self.rng.range(50, ms_max));
     }
 
     fn freeze(&mut self) -> bool {
@@ -517,8 +516,7 @@ impl DamageInjector {
         }
         self.world.kill(&name);
         let dead_ms = self.world.limits().server_dead.as_millis() as u64;
-        let (world, ms) = (self.world.clone(), dead_ms + self.rng.range(500, 4_000));
-        later(ms, async move { world.restart(&name).await });
+        restart_later(&self.world, name, dead_ms + self.rng.range(500, 4_000));
         self.rot_before_repair(dead_ms.saturating_sub(500));
         true
     }

@@ -353,7 +353,14 @@ where
     });
 }
 
-fn restart_later(world: &Arc<World>, name: String, ms: u64) {
-    let world = world.clone();
-    later(ms, async move { world.restart(&name).await });
+/// Starts a machine again, unless healing has done that. The scenario may have switched it off since.
+pub(super) fn restart_later(world: &Arc<World>, name: String, ms: u64) {
+    let (world, struck) = (world.clone(), world.incarnation(&name));
+    later(ms, async move {
+        let is_healed = world.frames.is_quiet() && world.incarnation(&name) != struck;
+        mooseng::maybe!(is_healed && world.power(&name) == Power::Off, "late restart left out");
+        if !is_healed {
+            world.restart(&name).await;
+        }
+    });
 }

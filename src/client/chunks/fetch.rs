@@ -303,7 +303,7 @@ impl Fetcher {
                 crate::mark!("damage beyond redundancy");
                 return Err(ReadError::Failed);
             }
-            if fresh && bad == Bad::Gone {
+            if fresh && bad <= Bad::Gone {
                 return Err(ReadError::Stale);
             }
             if self.now() >= until {

@@ -36,6 +36,8 @@ const HEDGE_AFTER_FIRST: Duration = Duration::from_millis(300);
 /// How reading one replica failed, in the order of [`worse`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Bad {
+    /// There was no replica to ask.
+    Unlisted,
     /// The server does not have the replica.
     Gone,
     /// Bytes do not match their CRCs, or are missing.
@@ -154,7 +156,7 @@ impl Replicas {
         sites: &[&Site],
         (off, len): (u64, u64),
     ) -> Result<Bytes, Bad> {
-        let mut worst = Bad::Gone;
+        let mut worst = Bad::Unlisted;
         for site in sites {
             match self.read(info, site, off, len).await {
                 Ok(data) => return Ok(data),
@@ -452,7 +454,7 @@ impl Replicas {
         (off, len): (u64, u64),
     ) -> Result<Bytes, Bad> {
         crate::mark!("degraded read");
-        let mut worst = Bad::Gone;
+        let mut worst = Bad::Unlisted;
         let k = info.layout.data();
         let mut sources: Vec<(usize, Bytes)> = Vec::new();
         let mut others = self.order(info);
@@ -482,9 +484,15 @@ impl Replicas {
 
 /// Which of two replicas' failures decides what the reader does. A hole is certain, and ends the read. After a silent
 /// server or a disk error the reader tries again, because these may pass, even if another replica is damaged for good.
-/// The chunk is gone only if every replica is.
+/// So it does if a replica is missing beside a damaged one, because its disk may just have moved (rule A11). The chunk is
+/// gone only if every replica is.
 fn worse(a: Bad, b: Bad) -> Bad {
-    a.max(b)
+    let may_have_moved = (a.min(b), a.max(b)) == (Bad::Gone, Bad::Corrupt);
+    if crate::guard!(READ_GIVES_UP_MOVED_REPLICA, may_have_moved) {
+        Bad::Unreadable
+    } else {
+        a.max(b)
+    }
 }
 
 fn verifies(chunk: ChunkId, shard: u8, offset: u64, data: &[u8], crcs: &[u32]) -> bool {
@@ -556,7 +564,8 @@ mod tests {
     #[test]
     fn the_failure_that_may_pass_decides() {
         assert_eq!(worse(Bad::Gone, Bad::Gone), Bad::Gone);
-        assert_eq!(worse(Bad::Corrupt, Bad::Gone), Bad::Corrupt);
+        assert_eq!(worse(Bad::Corrupt, Bad::Unlisted), Bad::Corrupt);
+        assert_eq!(worse(Bad::Corrupt, Bad::Gone), Bad::Unreadable);
         assert_eq!(worse(Bad::Corrupt, Bad::Unreadable), Bad::Unreadable);
         assert_eq!(worse(Bad::Unreadable, Bad::Silent), Bad::Silent);
         assert_eq!(worse(Bad::Silent, Bad::Hole), Bad::Hole);

@@ -18,7 +18,7 @@ use tonic::Code;
 /// What the call does, for the list of events.
 pub(super) fn describe(request: &pb::SnapshotRequest) -> Option<String> {
     let text = String::from_utf8_lossy;
-    let path = text(&request.path);
+    let path = text(request.path.strip_prefix(b"/").unwrap_or(&request.path));
     Some(match request.command.as_ref()?.kind.as_ref()? {
         Kind::Take(new) => format!("taken the snapshot {} of /{path}", text(&new.name)),
         Kind::Delete(name) => format!("deleted the snapshot {} of /{path}", text(name)),

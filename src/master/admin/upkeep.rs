@@ -117,6 +117,7 @@ pub(super) async fn finish_restore(
     }
     // This waits for the reports of servers that answer.
     let files = unreadable::list(shared, &Default::default()).await?;
+    give_up(shared, &request.lost).await?;
     let mut rows = chunkservers::rows(shared).map_err(shared.stops())?;
     rows.retain(|row| {
         let (server, leader) = (ServerId(row.id), shared.leader_state());
@@ -142,6 +143,20 @@ pub(super) async fn finish_restore(
         tokio::time::sleep(RESTORING_WATCH * 4).await;
     }
     Ok(pb::FinishRestoreReply { files: Some(files), unknown_bytes })
+}
+
+/// Declares those of these servers dead that are silent. The leader would never do that for a whole region (rule R2), and
+/// until then their machines cannot bring their disks back as new servers.
+async fn give_up(shared: &Shared, lost: &[u64]) -> Result<(), Failure> {
+    for row in chunkservers::rows(shared).map_err(shared.stops())? {
+        let server = ServerId(row.id);
+        let in_use = matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining);
+        let is_silent = shared.leader_state().beats.silence(server) >= shared.limits.server_suspect;
+        if crate::guard!(LOST_SERVER_KEEPS_ADDRESS, in_use && is_silent && lost.contains(&row.id)) {
+            chunkservers::set_state(shared, server, pb::ServerState::Dead).await?;
+        }
+    }
+    Ok(())
 }
 
 /// The part of the status about backups and moves.

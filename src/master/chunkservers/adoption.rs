@@ -4,9 +4,10 @@
 use crate::ids::{ChunkId, ServerId};
 use crate::master::Shared;
 use crate::master::chunks::{bad_replicas, replicas};
+use crate::master::jobs::repair;
 use crate::master::leadership::{is_restoring, refusal};
 use crate::namespace;
-use crate::namespace::tables::Chunks;
+use crate::namespace::tables::{Chunks, PendingReplicas};
 use crate::pb;
 use crate::posix::Feature;
 use crate::tables::Read;
@@ -83,7 +84,25 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
     }
     // The command skips the replicas that have just become part of their chunks.
     for some in strays.chunks(crate::shrunk!(REPLICAS_MAX)).filter(|_| !is_restoring(shared)) {
+        give_up_moved(shared, page.server, some).await?;
         commit(shared, (0, page.server), some.to_vec()).await?;
+    }
+    Ok(())
+}
+
+/// Drops the unfinished replicas among these that have come to this server with a disk. Their former server would build
+/// them anew, and the files here would stay.
+async fn give_up_moved(shared: &Shared, server: u64, ids: &[pb::ReplicaId]) -> Result<(), Refusal> {
+    for id in ids {
+        let (view, chunk) = (shared.raft.view(), ChunkId(id.chunk));
+        let row = view.get::<PendingReplicas>(&(chunk, id.key().generation));
+        let begun = row.map_err(shared.stops())?.and_then(|row| row.replica);
+        if let Some(begun) =
+            begun.filter(|it| crate::guard!(MOVED_HALF_REPLICA_STAYS, it.server != server))
+            && let Some(chunk) = view.get::<Chunks>(&chunk).map_err(shared.stops())?
+        {
+            repair::drop_replica(shared, &chunk, &begun).await?;
+        }
     }
     Ok(())
 }

@@ -249,7 +249,7 @@ fn dropping(chunk: &pb::Chunk, replica: &pb::Replica) -> pb::proposal::Kind {
     })
 }
 
-pub(super) async fn drop_replica(
+pub(crate) async fn drop_replica(
     shared: &Shared,
     chunk: &pb::Chunk,
     replica: &pb::Replica,

@@ -64,12 +64,19 @@ pub(crate) async fn flush_mounts(shared: &Shared, volume: u64) -> Result<Vec<Str
     let mut waiting = writers(shared, volume).map_err(shared.stops())?;
     waiting.iter().for_each(|(session, _)| shared.watches.ask_flush(*session, number));
     let until = seam::now() + FLUSH_DEADLINE;
-    while !waiting.is_empty() && seam::now() < until {
+    while !waiting.is_empty() && seam::now() < until && shared.raft.term() == term {
         tokio::time::sleep(FLUSH_CHECKED_EVERY).await;
+        // An only master that has restarted keeps its term, and drops the requests at its first entry.
+        for (session, _) in waiting.iter().filter(|it| shared.watches.has_lost_flush(it.0, number))
+        {
+            let row = shared.raft.view().get::<Sessions>(session).map_err(shared.stops())?;
+            if crate::guard!(DROPPED_FLUSH_COUNTS, row.is_some_and(|row| !row.ended)) {
+                shared.watches.ask_flush(*session, number);
+            }
+        }
         waiting.retain(|(session, _)| shared.watches.flush(*session) != 0);
     }
     waiting.iter().for_each(|(session, _)| shared.watches.ask_flush(*session, 0));
-    // A new term drops the requests, which then look as if they were carried out.
     if shared.raft.term() != term {
         return Err(Refusal::new(RefusalCode::Busy, "the leader has changed"));
     }
@@ -113,7 +120,7 @@ pub(super) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
 }
 
 async fn follow_all(shared: Arc<Shared>, schedules: Vec<(u64, pb::ScheduleRow)>) {
-    for (volume, pb::ScheduleRow { hourly, daily, weekly, monthly }) in schedules {
+    for (volume, schedule @ pb::ScheduleRow { hourly, daily, weekly, monthly }) in schedules {
         let all = [
             (Period::Hourly, hourly),
             (Period::Daily, daily),
@@ -121,7 +128,7 @@ async fn follow_all(shared: Arc<Shared>, schedules: Vec<(u64, pb::ScheduleRow)>)
             (Period::Monthly, monthly),
         ];
         for (period, kept) in all.into_iter().filter(|(_, kept)| *kept > 0) {
-            if let Err(refusal) = follow(&shared, volume, period, kept as usize).await {
+            if let Err(refusal) = follow(&shared, (volume, schedule), period, kept as usize).await {
                 tracing::debug!(%refusal, "a schedule was not followed, and is tried again");
             }
         }
@@ -131,7 +138,12 @@ async fn follow_all(shared: Arc<Shared>, schedules: Vec<(u64, pb::ScheduleRow)>)
 
 /// Takes the snapshot of the present period, and deletes all but the newest `kept`. Counting compares no dates, so a clock that
 /// jumps costs one snapshot of each period.
-async fn follow(shared: &Shared, volume: u64, period: Period, kept: usize) -> Result<(), Refusal> {
+async fn follow(
+    shared: &Shared,
+    (volume, schedule): (u64, pb::ScheduleRow),
+    period: Period,
+    kept: usize,
+) -> Result<(), Refusal> {
     let all = || snapshots_of(&shared.raft.view(), volume).map_err(shared.stops());
     let name = name_at(period, shared.raft.clock_ns());
     if !all()?.iter().any(|one| one.name == name) && space::vet_growth(shared).is_ok() {
@@ -154,6 +166,10 @@ async fn follow(shared: &Shared, volume: u64, period: Period, kept: usize) -> Re
         }
     }
     for old in all()?.into_iter().rev().filter(|one| one.period() == period).skip(kept) {
+        // Each snapshot may have waited for seconds, in which an administrator may have asked to keep more.
+        if shared.raft.view().get::<Schedules>(&volume).map_err(shared.stops())? != Some(schedule) {
+            break;
+        }
         let _ = commit(shared, volume, Kind::Delete(old.name)).await?;
     }
     Ok(())

@@ -57,6 +57,8 @@ struct News {
     recalled: Recalled,
     /// The number of a flush that the client has not carried out yet; 0 if there is none.
     flush: u64,
+    /// The number of the last flush that it has carried out.
+    flushed: u64,
     /// The session's latest call.
     call: u64,
     /// Dropping this sender wakes the session's latest call.
@@ -168,12 +170,21 @@ impl Watches {
         self.0.lock().sessions.get(&session).map_or(0, |entry| entry.flush)
     }
 
+    /// Whether the request for this flush was dropped before the session's client had carried it out.
+    pub(crate) fn has_lost_flush(&self, session: SessionId, number: u64) -> bool {
+        self.0
+            .lock()
+            .sessions
+            .get(&session)
+            .is_none_or(|it| ![it.flush, it.flushed].contains(&number))
+    }
+
     /// Records the flush that a client has carried out. Returns whether the client has yet to hear of one.
     fn flushed(&self, request: &pb::WatchRequest) -> bool {
         let mut state = self.0.lock();
         let Some(entry) = state.sessions.get_mut(&SessionId(request.session)) else { return false };
-        if entry.flush == request.flushed {
-            entry.flush = 0;
+        if entry.flush == request.flushed && entry.flush != 0 {
+            entry.flushed = std::mem::take(&mut entry.flush);
         }
         entry.flush != 0 && entry.flush != request.flush_heard
     }

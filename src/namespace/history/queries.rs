@@ -79,7 +79,7 @@ fn of_snapshots(grant: &Grant, read: &impl Read, query: &pb::Query) -> Outcome<Q
         time_ns: time_ns.cast_signed(),
         ..Default::default()
     });
-    let attr = attributes(read, &present, &volumes, trash.as_ref())?;
+    let attr = attributes(grant, read, &present, &volumes, trash.as_ref())?;
     let visible = |trash| visible(read, &volumes, trash);
     let (mut result, dir) = (QueryResult::default(), Some(attr));
     result.result = Some(match kind {
@@ -88,7 +88,7 @@ fn of_snapshots(grant: &Grant, read: &impl Read, query: &pb::Query) -> Outcome<Q
             let named = visible(trash)?.into_iter().find(|one| one.name == lookup.name);
             let snapshot = named.ok_or(Errno::ENOENT)?.id;
             let then = Then::new(read, snapshot);
-            let (inode, top) = settle(inode_then(&then, id))?.map_err(|_| Errno::ENOENT)?;
+            let (inode, top) = shown(grant, &then, id)?.ok_or(Errno::ENOENT)?;
             (result.dir, result.snapshot) = (dir, Some(snapshot));
             let Inode { attr, row, .. } = &inode;
             result.above = match snapshot {
@@ -103,7 +103,7 @@ fn of_snapshots(grant: &Grant, read: &impl Read, query: &pb::Query) -> Outcome<Q
         }
         Query::Readdir(page) => {
             result.dir = dir;
-            Found::Readdir(list(read, visible(trash)?, page)?)
+            Found::Readdir(list(grant, read, visible(trash)?, page)?)
         }
         Query::Listxattr(_) => Found::Names(Default::default()),
         Query::Getxattr(asked) => {
@@ -119,7 +119,15 @@ fn of_snapshots(grant: &Grant, read: &impl Read, query: &pb::Query) -> Outcome<Q
     Ok(result)
 }
 
+/// [`inode_then`] if the snapshot shows the directory to this grant. An export's root may not have been a volume yet.
+fn shown(grant: &Grant, then: &Then<'_>, dir: InodeId) -> Result<Option<(Inode, u64)>, TableError> {
+    let Ok(found) = settle(inode_then(then, dir))? else { return Ok(None) };
+    let is_foreign = !grant.covers(then, found.0.attr.volume)?;
+    Ok((!crate::guard!(EXPORT_LISTS_OLDER_SNAPSHOT, is_foreign)).then_some(found))
+}
+
 fn attributes(
+    grant: &Grant,
     read: &impl Read,
     dir: &Attr,
     volumes: &[u64],
@@ -134,7 +142,7 @@ fn attributes(
             newest = newest.max(Some(last.time_ns));
             // A directory that is missing in the newest snapshot is younger than all.
             has_entries = has_entries
-                || settle(inode_then(&Then::new(read, last.id), InodeId(dir.inode)))?.is_ok();
+                || shown(grant, &Then::new(read, last.id), InodeId(dir.inode))?.is_some();
         }
     }
     let at = newest.ok_or(Errno::ESTALE)?;
@@ -170,6 +178,7 @@ fn visible(
 }
 
 fn list(
+    grant: &Grant,
     read: &impl Read,
     all: Vec<SnapshotRow>,
     page: &pb::ReaddirQuery,
@@ -183,8 +192,8 @@ fn list(
             listing.end = false;
             break;
         }
-        if let Ok((Inode { attr, .. }, _)) =
-            settle(inode_then(&Then::new(read, one.id), InodeId(inode)))?
+        if let Some((Inode { attr, .. }, _)) =
+            shown(grant, &Then::new(read, one.id), InodeId(inode))?
         {
             let (cookie, kind, attr) = (cookie(&one), attr.kind, Some(attr));
             listing.entries.push(pb::DirEntry {

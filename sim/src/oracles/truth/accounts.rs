@@ -90,7 +90,11 @@ impl Moment {
         let is_open = |ino: &u64| {
             self.pins.iter().any(|(_, pinned)| pinned == ino) && !self.accounts.donors.contains(ino)
         };
-        let counted = self.tree.nodes.iter().filter(|(ino, node)| node.names > 0 || is_open(ino));
+        let counted = self
+            .tree
+            .nodes
+            .range(super::ROOT + 1..)
+            .filter(|(ino, node)| node.names > 0 || is_open(ino));
         self.by_volume(&mut counted.map(|(_, node)| {
             let xattrs = node.xattrs.iter().filter(|(name, _)| !ACLS.contains(&name.as_str()));
             let xattrs: usize = xattrs.map(|(name, value)| name.len() + value.len()).sum();

@@ -30,6 +30,11 @@ impl Model {
             Op::Unlink(op) => self.remove_name(op.parent, &op.name, op.pin.then_some(session)),
             Op::Rmdir(op) => self.remove_name(op.parent, &op.name, None),
             Op::Rename(op) => self.rename(session, op)?,
+            Op::Setattr(op) if op.size.is_none() && op.class.is_none() => {
+                // The model has no modes and times, but `diff` may report the inode from now on.
+                self.now.tree.change(op.inode);
+                (op.inode, "sets its mode, owner or times".to_owned())
+            }
             Op::Setattr(op) => (op.inode, self.truncate(op.inode, op.size?)),
             Op::Commit(op) => {
                 let end = if op.append { self.now.tree.node(op.inode).content.size() } else { 0 };
@@ -48,6 +53,7 @@ impl Model {
                 )
             }
             Op::Pin(op) => {
+                mooseng::maybe!(op.inode == super::ROOT, "root pinned");
                 (op.inode, self.now.pins.insert((session, op.inode)).then(|| "pins".to_owned())?)
             }
             Op::Unpin(op) => {

@@ -47,6 +47,8 @@ pub const CONVERTED: &str = "moves that converted";
 pub const COMPACTED: &str = "moves that compacted";
 /// The counter of operations that the masters have refused with EDQUOT.
 pub const REFUSED: &str = "operations that a quota refused";
+/// The counter of rows that the leader has purged from removed and truncated files.
+pub const PURGED: &str = "rows purged";
 
 /// All that the masters' tables hold at one index of the log.
 #[derive(Clone, Debug, Default)]
@@ -169,7 +171,13 @@ impl Model {
             proposal.kind.iter().for_each(|kind| self.follow(kind, outcome));
         }
         if let Err(why) = self.now.compare_accounts(tables) {
-            violation("O22", format!("at index {index}: {why}"));
+            violation(
+                "O22",
+                format!(
+                    "at index {index}: {why}, after {:.2000}",
+                    format!("{:?}", command.proposals)
+                ),
+            );
         }
         self.kept.iter_mut().for_each(|kept| _ = kept.insert(index, self.now.clone()));
     }
@@ -287,6 +295,7 @@ impl Model {
                 let is_same = command.runs.iter().all(|run| form(Some(&run.chunk)) == new);
                 stats::count(if is_same { COMPACTED } else { CONVERTED });
             }
+            (Kind::PurgeInode(_), _) => stats::add(PURGED, number),
             (Kind::Snapshot(command), _) => self.now.history.obey(&self.now.tree, command, number),
             (Kind::Usage(command), _) => match &command.kind {
                 Some(pb::usage_cmd::Kind::Limit(limit)) => {

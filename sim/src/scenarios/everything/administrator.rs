@@ -14,6 +14,7 @@ use mooseng::namespace::DEFAULT_CLASS;
 use mooseng::pb::{
     self, access_request, admin_answer::Answer, admin_call::Call, snapshot_cmd::Kind,
 };
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -227,6 +228,22 @@ impl Stage {
     pub async fn after_lost_disk(&self) {
         sleep(self.world.limits().server_dead + mooseng::chunkserver::REFUSED_PAUSE).await;
         if self.features.has(Feature::Regions) {
+            self.insist(self.default_class(Some(pb::Policy::default()))).await;
+        }
+    }
+
+    /// The drain of a region's last chunkserver waits for as long as the class wants copies there.
+    pub async fn let_last_server_go(&self) {
+        if !self.features.has(Feature::Regions) {
+            return;
+        }
+        let all = self.servers().await;
+        let regions = |state| {
+            let rows = all.iter().filter(|(_, row)| row.state() == state);
+            BTreeSet::from_iter(rows.map(|(_, row)| pb::region_of(&row.labels)))
+        };
+        if !regions(pb::ServerState::Draining).is_subset(&regions(pb::ServerState::Active)) {
+            mooseng::mark!("last chunkserver of a region drained");
             self.insist(self.default_class(Some(pb::Policy::default()))).await;
         }
     }

@@ -7,7 +7,7 @@ use super::visits::{Step, Trouble, Visitor, trash_of};
 use super::{Stage, VOLUMES};
 use crate::cluster::full::{connect, errand};
 use crate::oracles::liveness::within;
-use crate::oracles::truth::{ROOT, Snapshot};
+use crate::oracles::truth::{PURGED, ROOT, Snapshot};
 use crate::plan::{self, FaultClass};
 use crate::world::Role;
 use crate::{stats, trace};
@@ -143,8 +143,8 @@ impl Stage {
         }))
         .await;
         let now = self.truth.model().now.clone();
-        for snapshot in
-            now.history.snapshots.values().filter(|it| it.period != pb::Period::Automatic)
+        for (id, snapshot) in
+            now.history.snapshots.iter().filter(|(_, it)| it.period != pb::Period::Automatic)
         {
             let volume = VOLUMES.iter().find(|path| {
                 now.tree
@@ -152,13 +152,15 @@ impl Stage {
                     .is_some_and(|dir| now.tree.node(dir).volume == snapshot.volume)
             });
             self.truth.model().now.history.doomed.insert(snapshot.name.clone());
-            // The leader may have deleted it by its schedule.
-            let _ = self
-                .ask(about_history(
-                    volume.expect("a volume of the run"),
-                    Kind::Delete(snapshot.name.clone().into()),
-                ))
-                .await;
+            let name = snapshot.name.clone().into();
+            let call = about_history(volume.expect("a volume of the run"), Kind::Delete(name));
+            // The leader may have deleted it by its schedule, or may hand over just now.
+            while self.ask(call.clone()).await.is_err()
+                && self.truth.model().now.history.snapshots.contains_key(id)
+            {
+                mooseng::mark!("deletion of a snapshot meets a handover");
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
         }
         // The trash waits for a clock that was set back (rule X6).
         if self.world.options.clock.offset_ms_max > 5_000
@@ -183,6 +185,19 @@ impl Stage {
             }
         })
         .await;
+    }
+}
+
+/// Waits for a second in which the leader purges nothing. With the tiny limits it frees ten extents of a file in a second, so no
+/// fixed time suffices for all files.
+pub async fn purges_pause() {
+    for seconds in 0.. {
+        let before = stats::get(PURGED);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if stats::get(PURGED) == before {
+            return;
+        }
+        mooseng::maybe!(seconds == 30, "purging takes half a minute");
     }
 }
 
@@ -286,7 +301,7 @@ impl Audit<'_> {
             if found.ends_with(right.as_bytes()) {
                 return Ok(());
             }
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            purges_pause().await;
         }
         Err(Trouble::Wrong(
             dir,

@@ -235,13 +235,14 @@ impl Tenant {
                 && files(&it.tree, home).contains_key("/d")
         });
         let Some((id, snapshot)) = self.pick(&Vec::from_iter(shown)) else { return Ok(true) };
-        let (version, name) = (files(&snapshot.tree, home), snapshot.name.clone());
+        let (mut version, name) = (files(&snapshot.tree, home), snapshot.name.clone());
         let is_new = trace::now_ns() < snapshot.taken_ns + STALE_NS;
         let is_gone = || !truth.model().now.history.snapshots.contains_key(id);
         match self.diff(home, &name, (&version, &before)).await? {
             None => Feature::DiffCommand.took_effect(),
             Some(ended) => return ended.trouble(is_new || is_gone()).map(|()| true),
         }
+        version.retain(|path, _| !path.contains("/.mooseng-undo-"));
         let (deletes, is_dry) = (self.rng.chance(1, 2), self.rng.chance(1, 6));
         let (path, asked) =
             (self.typed(home), snapshots::Asked { deletes, reopens: false, is_dry });

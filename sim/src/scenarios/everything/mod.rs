@@ -161,6 +161,7 @@ async fn run(seed: u64) {
     if plan::struck().contains_key(&FaultClass::DiskLost) {
         stage.after_lost_disk().await;
     }
+    stage.let_last_server_go().await;
     cluster.empties(world).await;
     cluster.converge(world).await;
     stage.conversions_end().await;
@@ -168,7 +169,10 @@ async fn run(seed: u64) {
     stage.audit(Job::Compare).await;
     match backup {
         Some(backup) => stage.restore(backup.await.expect("the backup ends")).await,
-        None => chunks::check(world, cluster).await,
+        None => {
+            audit::purges_pause().await;
+            chunks::check(world, cluster).await;
+        }
     }
     stage.clear_up().await;
     cluster.converge(world).await;

@@ -52,7 +52,10 @@ impl Tenant {
             if self.mount.sees(top) { self.visitor().paths_in(top, &snapshot) } else { Vec::new() };
         let Some((path, ino)) = self.pick(&paths) else { return Ok(()) };
         self.calls(ino, format!("read {path}"));
-        let node = snapshot.tree.node(ino);
+        let (node, own) = (snapshot.tree.node(ino), self.mount.client.grant().volume);
+        if !snapshot.tree.outwards(node.volume).any(|volume| volume == own) {
+            return self.visitor().lacks_snapshot((id, &snapshot), &path).await;
+        }
         if !self.visitor().in_snapshot((id, &snapshot), &path, ino).await? || node.is_dir {
             return Ok(());
         }
@@ -87,10 +90,14 @@ impl Tenant {
         let stays = || {
             let now = &truth.model().now;
             let is_same = now.tree.node(removed.ino).content.difference(&content.bytes()).is_none();
+            mooseng::maybe!(
+                now.tree.node(removed.dir).names == 0 && !dir.is_empty(),
+                "trash loses its directory"
+            );
             is_same
                 && !removed.had_others
                 && now.history.trash.contains_key(&time_ns)
-                && now.tree.find(ROOT, dir).is_some()
+                && now.tree.find(ROOT, dir) == Some(removed.dir)
         };
         self.bring_back(&path, &content, &stays).await
     }

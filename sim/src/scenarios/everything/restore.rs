@@ -8,6 +8,7 @@ use crate::cluster::is_chunkserver;
 use crate::disk::{DISK_BYTES, SimDisk};
 use crate::failure::{stuck, violation};
 use crate::oracles::Appliers;
+use crate::oracles::liveness::LEADER;
 use crate::oracles::truth::{Moment, may_lack_room};
 use crate::scenarios::disks::moved_disks;
 use crate::world::Role;
@@ -95,11 +96,7 @@ impl Stage {
     pub async fn restore(self: &Arc<Stage>, (backup, moment): Saved) {
         let (world, cluster, masters) =
             (&self.world, &self.cluster, self.world.names(Role::Master));
-        let servers = cluster
-            .calm_view(world)
-            .range::<Servers>(&ServerId(0), None)
-            .flatten()
-            .collect::<Vec<_>>();
+        let servers = self.servers().await;
         masters.iter().chain(&world.names(Role::Client)).for_each(|name| world.power_loss(name));
         // The oracles of the log know only the old history.
         world.frames.forget_watchers();
@@ -123,7 +120,7 @@ impl Stage {
         self.audit(if unreadable.is_empty() { Job::Compare } else { Job::CompareDamaged }).await;
         Feature::Backups.took_effect();
         // The backup may be from the time of a drain.
-        for (id, row) in cluster.calm_view(world).range::<Servers>(&ServerId(0), None).flatten() {
+        for (id, row) in self.servers().await {
             if let Some(leader) =
                 cluster.leader(world).filter(|_| row.state() == pb::ServerState::Draining)
             {
@@ -137,13 +134,21 @@ impl Stage {
         }
     }
 
+    /// The leader's rows of the chunkservers. Without any fault it may hand over to another region or a better clock.
+    pub async fn servers(&self) -> Vec<(ServerId, pb::ServerRow)> {
+        if self.cluster.leader(&self.world).is_none() {
+            mooseng::mark!("administrator meets a handover");
+            self.cluster.has_quorum(&self.world, LEADER).await;
+        }
+        self.cluster.calm_view(&self.world).range::<Servers>(&ServerId(0), None).flatten().collect()
+    }
+
     /// Starts each chunkserver anew. Of these `servers`, those that have joined or got another key after the backup bring their
     /// disks as new ones. Returns the servers of the backup that will not report.
     async fn restart_servers(&self, servers: &[(ServerId, pb::ServerRow)]) -> Vec<u64> {
         let (world, cluster) = (&self.world, &self.cluster);
         cluster.has_quorum(world, Duration::from_secs(10)).await;
-        let mut known =
-            Vec::from_iter(cluster.calm_view(world).range::<Servers>(&ServerId(0), None).flatten());
+        let mut known = self.servers().await;
         for (number, name) in (1..).zip(world.names(Role::Chunkserver)) {
             world.kill(&name);
             let runs_here = |row: &pb::ServerRow| {

@@ -125,22 +125,36 @@ impl Visitor<'_> {
     ) -> Step<bool> {
         let is_new = trace::now_ns() < snapshot.taken_ns + STALE_NS;
         let compared = self.resting(path, ino, snapshot.tree.node(ino)).await;
-        let model = self.truth.model();
-        let all = &model.now.history.snapshots;
         let is_named = snapshot.period == Period::Unspecified;
-        // The leader gives the same name to snapshots of several volumes, and again after a clock has jumped back.
-        let is_alone = || {
-            all.iter().all(|(other, it)| (*other == id) == (it.name == snapshot.name))
-                && all.contains_key(&id)
-        };
-        if !is_named && (is_new || !is_alone()) {
+        if !is_named && (is_new || !self.is_alone((id, snapshot))) {
             return Ok(false);
         }
-        let found = unless_gone(compared, || is_new || !all.contains_key(&id))?;
+        let is_kept = self.truth.model().now.history.snapshots.contains_key(&id);
+        let found = unless_gone(compared, || is_new || !is_kept)?;
         if found.is_some() {
             if is_named { Feature::Snapshots } else { Feature::Schedules }.took_effect();
         }
         Ok(found.is_some())
+    }
+
+    /// An export does not list a snapshot in which its root, at `path`, was no volume yet.
+    pub async fn lacks_snapshot(&mut self, (id, snapshot): (u64, &Snapshot), path: &str) -> Step {
+        let (dir, _) = path.rsplit_once('/').expect("a path with a name");
+        let is_listed = self.mount.list(dir).await.unwrap_or_default().contains(&snapshot.name);
+        if is_listed && self.is_alone((id, snapshot)) {
+            return Err(Trouble::Wrong(
+                0,
+                format!("{path} is listed, but older than the export's volume"),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether this snapshot and no other has its name. The leader gives the same name to snapshots of several volumes, and
+    /// again after a clock has jumped back.
+    fn is_alone(&self, (id, snapshot): (u64, &Snapshot)) -> bool {
+        let all = &self.truth.model().now.history.snapshots;
+        all.iter().filter(|(_, it)| it.name == snapshot.name).map(|(id, _)| *id).eq([id])
     }
 
     /// Finds a removed name in `listed`, the path of its directory's trash, and reads it. Returns its path there, and its
