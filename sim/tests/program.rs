@@ -65,6 +65,7 @@ fn exit_codes_tell_what_went_wrong() {
     assert_eq!(code, 12, "{text}");
     assert!(!text.contains("starts, incarnation 1") && text.contains("Correctness"), "{text}");
     let (_, command) = text.rsplit_once("reproduce: mooseng-sim ").expect("a command");
+    let command = command.lines().next().expect("a line");
     assert_eq!(program(&Vec::from_iter(command.split_whitespace())).0, 12, "{command}");
     assert_eq!(program(&["run", "nothing"]).0, 2);
     assert_eq!(program(&["run", "toy_journal", "--bug", "NOTHING"]).0, 2);

@@ -354,7 +354,10 @@ impl Link {
         let mut retries = 0;
         loop {
             let payload = if piece.is_empty() { Vec::new() } else { vec![piece.clone()] };
-            let deadline = self.peers.limits.append_deadline * 5;
+            // The majority may need this follower, so a lost piece is soon sent again. Its disk may be slow, though.
+            let limits = &self.peers.limits;
+            let deadline = (limits.election_max * (1 << retries)).min(limits.append_deadline * 10);
+            crate::maybe!(retries > 0, "raft: snapshot piece sent again");
             let address =
                 self.peers.pool.trust().routes().for_raft(self.target.0, &self.master.address);
             let address = address.map_err(CallError::NotSent)?;

@@ -83,6 +83,10 @@ impl Cache {
         self.inodes.lock().get(&ino).cloned()
     }
 
+    pub fn all(&self) -> Vec<Arc<Inode>> {
+        self.inodes.lock().values().cloned().collect()
+    }
+
     pub fn root(&self) -> Arc<Inode> {
         self.get(self.root).expect("the root is never dropped")
     }

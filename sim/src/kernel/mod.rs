@@ -141,6 +141,13 @@ impl Kernel {
         self.client.drop_caches();
     }
 
+    /// Drops the pages of all files, as a kernel may that lacks memory.
+    pub async fn reclaim(&self) {
+        for inode in self.cache.all() {
+            inode.drop_pages(0, u64::MAX).await;
+        }
+    }
+
     /// Starts a process without open files.
     pub fn process(self: &Arc<Kernel>) -> Process {
         Process::new(self.clone(), self.next_thread(true))

@@ -15,12 +15,12 @@ use crate::pb;
 use crate::seam::{self, Mono, Mutex};
 use crate::wire::{CallError, Direction, FIRST_PIECE_BYTES, RefusalCode, calls};
 use bytes::Bytes;
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{Either, join_all, select, try_join3};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 /// Most pieces under way of ranges that are too long for one call on their link (rule N2).
@@ -76,6 +76,22 @@ impl Info {
         let chunk = ChunkId(id);
         Some((chunk, Arc::new(Info { chunk, layout, sites, dead, committed_len, opened_ns })))
     }
+}
+
+/// One read of a k+m chunk. The bytes of its data shards also serve to compute lost ones, so it fetches them once.
+#[derive(Default)]
+struct Stripes {
+    /// The range that the reader needs of each data shard.
+    wanted: BTreeMap<usize, (u64, u64)>,
+    /// By server and shard.
+    fetches: Mutex<BTreeMap<(ServerId, u32), Arc<Fetch>>>,
+}
+
+/// The first range that a read has asked of a replica.
+struct Fetch {
+    off: u64,
+    len: u64,
+    answer: OnceCell<Result<Bytes, Bad>>,
 }
 
 /// Counters of reads from chunkservers.
@@ -146,7 +162,7 @@ impl Replicas {
         let order = self.order(info);
         let Some((first, rest)) = order.split_first() else { return Err(Bad::Silent) };
         let others = || self.any_of(info, rest, (off, len));
-        self.hedged(info, first, (off, len), others).await
+        self.hedged(info, first, len, || self.read(info, first, off, len), others).await
     }
 
     /// Reads from these replicas in turn until one has the blocks.
@@ -166,16 +182,18 @@ impl Replicas {
         Err(worst)
     }
 
-    /// Reads from one replica. Begins `otherwise` if that fails, or beside it if it takes long. The first bytes count.
-    async fn hedged<F: Future<Output = Result<Bytes, Bad>>>(
+    /// Runs `read`, which asks `site` for `len` bytes. Begins `otherwise` if that fails, or beside it if it takes long. The first
+    /// bytes count.
+    async fn hedged<R: Future<Output = F::Output>, F: Future<Output = Result<Bytes, Bad>>>(
         &self,
         info: &Info,
         site: &Site,
-        (off, len): (u64, u64),
+        len: u64,
+        read: impl FnOnce() -> R,
         otherwise: impl FnOnce() -> F,
     ) -> Result<Bytes, Bad> {
         let began = seam::now();
-        let mut first = std::pin::pin!(self.read(info, site, off, len));
+        let mut first = std::pin::pin!(read());
         // The boxes keep the future of every read small.
         let _probe = tokio::select! {
             biased;
@@ -221,6 +239,10 @@ impl Replicas {
 
     fn is_slow(&self, site: &Site) -> bool {
         self.slow.lock().get(&site.server).is_some_and(|until| seam::now() < *until)
+    }
+
+    fn is_doubtful(&self, info: &Info, site: &Site) -> bool {
+        self.is_slow(site) || info.dead.contains(&site.server)
     }
 
     /// Records the time of a read from this replica.
@@ -400,13 +422,14 @@ impl Replicas {
 
     /// Reads blocks of a chunk of k+m shards: the needed range of each data shard, all at once.
     async fn striped(&self, info: &Info, low: u64, high: u64) -> Result<Vec<(u64, Bytes)>, Bad> {
-        let mut wanted: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
+        let mut stripes = Stripes::default();
         for piece in info.layout.pieces(low, high - low) {
-            let range = wanted.entry(piece.shard).or_insert((piece.shard_off, 0));
+            let range = stripes.wanted.entry(piece.shard).or_insert((piece.shard_off, 0));
             range.1 = piece.shard_off + piece.len;
         }
+        let stripes @ Stripes { wanted, .. } = &stripes;
         let reads = wanted.iter().map(|(shard, (from, to))| async move {
-            (*shard, self.shard(info, *shard, *from, to - from).await)
+            (*shard, self.shard(info, stripes, *shard, (*from, to - from)).await)
         });
         let mut shards = BTreeMap::new();
         for (shard, data) in join_all(reads).await {
@@ -420,9 +443,15 @@ impl Replicas {
     }
 
     /// Reads a range of one data shard, or computes it from k others.
-    async fn shard(&self, info: &Info, shard: usize, off: u64, len: u64) -> Result<Bytes, Bad> {
+    async fn shard(
+        &self,
+        info: &Info,
+        stripes: &Stripes,
+        shard: usize,
+        range: (u64, u64),
+    ) -> Result<Bytes, Bad> {
         let holds = |site: &&Site| site.replica.shard as usize == shard;
-        let is_doubtful = |site: &&Site| self.is_slow(site) || info.dead.contains(&site.server);
+        let is_doubtful = |site: &&Site| self.is_doubtful(info, site);
         // The servers of the shard and of its copies, nearest first.
         let mut holders: Vec<&Site> = info.sites.iter().filter(holds).collect();
         if holders.len() > 1 {
@@ -430,26 +459,71 @@ impl Replicas {
             holders.sort_by_key(|site| *site.region != *region);
         }
         let (doubtful, good): (Vec<&Site>, Vec<&Site>) = holders.into_iter().partition(is_doubtful);
-        let range = (off, len);
         let otherwise = || async {
             let copies = self.any_of(info, good.get(1..).unwrap_or_default(), range).await;
             let Err(first) = copies else { return copies };
-            let computed = self.degraded(info, shard, range).await;
+            let computed = self.degraded(info, stripes, shard, range).await;
             let Err(second) = computed else { return computed };
             // Fewer than k other shards could be read, so the servers are asked that were passed over as slow or dead.
             let last = self.any_of(info, &doubtful, range).await;
             last.map_err(|third| worse(worse(first, second), third))
         };
         match good.first() {
-            Some(site) => self.hedged(info, site, range, otherwise).await,
+            Some(site) => {
+                self.hedged(
+                    info,
+                    site,
+                    range.1,
+                    || self.read_once(info, stripes, site, range),
+                    otherwise,
+                )
+                .await
+            }
             None => Box::pin(otherwise()).await,
         }
+    }
+
+    /// Reads from one replica, except what the same read has asked of it before.
+    async fn read_once(
+        &self,
+        info: &Info,
+        stripes: &Stripes,
+        site: &Site,
+        (off, len): (u64, u64),
+    ) -> Result<Bytes, Bad> {
+        let new = || Arc::new(Fetch { off, len, answer: OnceCell::new() });
+        let first = stripes
+            .fetches
+            .lock()
+            .entry((site.server, site.replica.shard))
+            .or_insert_with(new)
+            .clone();
+        let fetched = || async {
+            first.answer.get_or_init(|| self.read(info, site, first.off, first.len)).await.clone()
+        };
+        let (from, to) = (off.max(first.off), (off + len).min(first.off + first.len));
+        if !crate::guard!(DATA_SHARD_FETCHED_TWICE, from < to) {
+            return self.read(info, site, off, len).await;
+        }
+        let shared = (from - first.off) as usize..(to - first.off) as usize;
+        if to - from == len {
+            return Ok(fetched().await?.slice(shared));
+        }
+        crate::mark!("shards of a read overlap in part");
+        let rest = |from, to| async move {
+            if from == to { Ok(Bytes::new()) } else { self.read(info, site, from, to - from).await }
+        };
+        // The box keeps the future of every read small.
+        let (head, data, tail) =
+            Box::pin(try_join3(rest(off, from), fetched(), rest(to, off + len))).await?;
+        Ok([head, data.slice(shared), tail].concat().into())
     }
 
     /// Computes a range of a data shard from k others.
     async fn degraded(
         &self,
         info: &Info,
+        stripes: &Stripes,
         shard: usize,
         (off, len): (u64, u64),
     ) -> Result<Bytes, Bad> {
@@ -458,6 +532,8 @@ impl Replicas {
         let k = info.layout.data();
         let mut sources: Vec<(usize, Bytes)> = Vec::new();
         let mut others = self.order(info);
+        let is_wanted = |site: &Site| stripes.wanted.contains_key(&(site.replica.shard as usize));
+        others.sort_by_cached_key(|site| !is_wanted(site) || self.is_doubtful(info, site));
         while sources.len() < k {
             let mut known: BTreeSet<usize> = sources.iter().map(|(other, _)| *other).collect();
             known.insert(shard);
@@ -467,7 +543,7 @@ impl Replicas {
                 return Err(worst);
             }
             let reads = next.iter().map(|site| async move {
-                let data = self.read(info, site, off, len).await;
+                let data = self.read_once(info, stripes, site, (off, len)).await;
                 (site.replica.shard as usize, data)
             });
             for (other, data) in join_all(reads).await {
@@ -488,11 +564,7 @@ impl Replicas {
 /// gone only if every replica is.
 fn worse(a: Bad, b: Bad) -> Bad {
     let may_have_moved = (a.min(b), a.max(b)) == (Bad::Gone, Bad::Corrupt);
-    if crate::guard!(READ_GIVES_UP_MOVED_REPLICA, may_have_moved) {
-        Bad::Unreadable
-    } else {
-        a.max(b)
-    }
+    if may_have_moved { Bad::Unreadable } else { a.max(b) }
 }
 
 fn verifies(chunk: ChunkId, shard: u8, offset: u64, data: &[u8], crcs: &[u32]) -> bool {

@@ -144,7 +144,7 @@ impl Frontend {
             self.drop_uncovered(call.ino, attr.size).await;
             attr = self.client.known_attr(call.ino).unwrap_or(attr);
         }
-        self.view.shows(&attr, self.client.losses());
+        self.view.sets(&attr, self.client.losses());
         self.files.with(call.ino, |file| file.resizes(&attr));
         drop(resizing);
         // The kernel would take these attributes even after it was told to drop them, so no share may cover them.

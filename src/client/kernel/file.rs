@@ -57,12 +57,14 @@ pub struct Shown {
     least: u64,
     most: u64,
     is_shared: bool,
+    /// The kernel may have yet to take the size in an answer to SETATTR, even after a raise.
+    pub is_resizing: bool,
 }
 
 impl Shown {
     /// For a kernel that knows the file only in this state.
     pub fn new(version: Version, size: u64) -> Shown {
-        Shown { version, least: size, most: size, is_shared: false }
+        Shown { version, least: size, most: size, is_shared: false, is_resizing: false }
     }
 
     /// The kernel gets these attributes, and may ignore them.
@@ -170,8 +172,6 @@ pub struct FileState {
     run_from: Option<u64>,
     /// A direct write has failed, and the kernel may be about to truncate the file (rule P4).
     has_failed: bool,
-    /// The kernel may have yet to take the size in an answer to SETATTR, even after a raise.
-    pub is_resizing: bool,
     /// Notices of the file that the mount has not acknowledged.
     pub notices: u32,
     pub is_refreshing: bool,
@@ -226,7 +226,7 @@ impl FileState {
     /// A descriptor is opened, beside others unless it `is_alone`. `is_old` says that the kernel's caches are. Returns
     /// whether the kernel must drop the pages by itself.
     pub fn opens(&mut self, handle: Handle, now: &Present, is_old: bool, is_alone: bool) -> bool {
-        let Shown { least, most, is_shared, .. } = self.shown;
+        let Shown { least, most, is_shared, is_resizing, .. } = self.shown;
         let is_right = (least, most) == (now.size, now.size) || !(is_old || is_shared);
         if !is_alone || self.is_refreshing || self.notices > 0 {
             self.shown.is_shared |= !is_right;
@@ -235,7 +235,7 @@ impl FileState {
         let drops = is_old || self.inherited.is_some();
         let (pages_to, tail) = if drops { (0, None) } else { (self.pages_to, self.tail) };
         let shown = match is_right {
-            true => Shown::new(now.version, now.size),
+            true => Shown { is_resizing, ..Shown::new(now.version, now.size) },
             false => Shown { version: now.version, is_shared: true, ..self.shown },
         };
         let (inherited, waiting) =
@@ -290,7 +290,7 @@ impl FileState {
     /// The kernel gets the answer to SETATTR. It always takes that size, and drops all pages if it has another one.
     pub fn resizes(&mut self, attr: &Attr) {
         self.shows(attr);
-        (self.is_resizing, self.truncates_to) = (true, Sizes::only(attr.size));
+        (self.shown.is_resizing, self.truncates_to) = (true, Sizes::only(attr.size));
         self.truncates_to.add(attr.size.max(self.raising));
         (self.shown.least, self.has_failed, self.run_from) = (attr.size, false, None);
         self.tail.take_if(|tail| tail.end < attr.size);

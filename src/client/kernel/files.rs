@@ -287,7 +287,7 @@ impl Files {
             }
         } else if crate::guard!(DROP_HIDES_NEW_SIZE, size > 0) {
             crate::maybe!(self.is(ino, |it| it.has_waiting(Wait::Write)), "raise meets a write");
-            if self.is(ino, |file| std::mem::take(&mut file.is_resizing)) {
+            if self.is(ino, |file| std::mem::take(&mut file.shown.is_resizing)) {
                 self.await_answers(ino).await;
             }
             self.with(ino, |file| file.raises(size));

@@ -153,6 +153,17 @@ impl KernelView {
         }
     }
 
+    /// Records that the kernel gets an answer to SETATTR. A program may open the file before the kernel has taken its size.
+    pub fn sets(&self, attr: &Attr, losses: u64) {
+        self.shows(attr, losses);
+        let ino = InodeId(attr.inode);
+        if let Some(Known { content: Content::Attributes(shown), .. }) =
+            self.shard(ino).records.get_mut(&ino)
+        {
+            shown.is_resizing = crate::guard!(CHMOD_SHOWS_OLD_SIZE, true);
+        }
+    }
+
     /// Calls `act` on the record of a file; `None` if the kernel has neither a descriptor nor a page of it.
     pub fn file<T>(&self, ino: InodeId, act: impl FnOnce(&mut FileState) -> T) -> Option<T> {
         match &mut self.shard(ino).records.get_mut(&ino)?.content {

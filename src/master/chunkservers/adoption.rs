@@ -101,6 +101,7 @@ async fn give_up_moved(shared: &Shared, server: u64, ids: &[pb::ReplicaId]) -> R
             begun.filter(|it| crate::guard!(MOVED_HALF_REPLICA_STAYS, it.server != server))
             && let Some(chunk) = view.get::<Chunks>(&chunk).map_err(shared.stops())?
         {
+            crate::mark!("unfinished replica has moved with its disk");
             repair::drop_replica(shared, &chunk, &begun).await?;
         }
     }

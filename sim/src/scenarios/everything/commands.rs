@@ -286,7 +286,13 @@ impl Tenant {
                 (was.get(path), is.get(path), found.get(&self.typed(&format!("{home}{path}"))));
             let is_right = match (old, new, found) {
                 (None, _, Some(Change::Added)) | (_, None, Some(Change::Removed)) => true,
-                (Some(old), Some(new), Some(Change::Changed)) => !Arc::ptr_eq(&old.1, &new.1),
+                (Some(old), Some(new), Some(Change::Changed)) => {
+                    mooseng::maybe!(
+                        old.0 == new.0 && is_same(Some(old), Some(new)),
+                        "snapshot lacks only the times of a file"
+                    );
+                    !Arc::ptr_eq(&old.1, &new.1)
+                }
                 (Some(_), Some(_), None) => is_same(old, new),
                 _ => false,
             };

@@ -12,6 +12,7 @@
 
 mod administrator;
 mod audit;
+mod coincidences;
 mod commands;
 mod features;
 mod mount;
@@ -68,7 +69,7 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 pub(super) static SUBJECT: Subject =
-    Subject { scenarios: &[SCENARIO], planted: mutants::ALL, shares: &[] };
+    Subject { scenarios: &[SCENARIO, coincidences::SCENARIO], planted: mutants::ALL, shares: &[] };
 
 /// The paths of the volumes, outer ones first.
 const VOLUMES: [&str; 4] = ["", "/a", "/a/in", "/b"];

@@ -57,18 +57,14 @@ pub(super) const ALL: &[Planted] = planted! {
         "a directory of a snapshot lists as empty once the snapshot is deleted";
     DIFF_OUTLIVES_SNAPSHOT in [everything 1000]:
         "`diff` reports names as added when their snapshot is deleted meanwhile";
-    UNDO_RESTORES_HALF_FILE in [everything 20_000]:
+    UNDO_RESTORES_HALF_FILE in [coincidences 20]:
         "`undo --to` brings back the unfinished copy of an earlier undo, under the name of its own";
-    EXPORT_LISTS_OLDER_SNAPSHOT in [everything 20_000]:
+    EXPORT_LISTS_OLDER_SNAPSHOT in [coincidences 20]:
         "an export lists a snapshot from before its volume, which it cannot read";
-    LOST_SERVER_KEEPS_ADDRESS in [everything 20_000]:
+    LOST_SERVER_KEEPS_ADDRESS in [coincidences 20]:
         "after a restore the servers of a whole region cannot bring their disks back, although they are named as lost";
-    READ_GIVES_UP_MOVED_REPLICA in [everything 20_000]:
-        "a read fails at once if one replica is damaged and the other one's disk has just moved";
-    DROPPED_FLUSH_COUNTS in [everything 20_000]:
+    DROPPED_FLUSH_COUNTS in [coincidences 20]:
         "a snapshot just after the start of an only master waits for no mount, and names none";
-    MOVED_HALF_REPLICA_STAYS in [everything 20_000]:
+    MOVED_HALF_REPLICA_STAYS in [coincidences 20]:
         "an unfinished replica stays on a disk that has moved";
-    DONOR_ENDS_CONVERSION in [everything 20_000]:
-        "a conversion counts as done although some of its bytes lie in a chunk that the mover has just filled";
 };

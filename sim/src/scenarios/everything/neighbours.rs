@@ -91,7 +91,7 @@ impl Tenant {
             let now = &truth.model().now;
             let is_same = now.tree.node(removed.ino).content.difference(&content.bytes()).is_none();
             mooseng::maybe!(
-                now.tree.node(removed.dir).names == 0 && !dir.is_empty(),
+                now.tree.find(ROOT, dir).is_some_and(|it| it != removed.dir),
                 "trash loses its directory"
             );
             is_same

@@ -5,6 +5,8 @@ use crate::harness::Planted;
 pub(super) const ALL: &[Planted] = planted! {
     READ_WAITS_FOR_SLOW_SERVER in [slow_server 4]:
         "a read waits for a slow server although another one has the bytes";
+    DATA_SHARD_FETCHED_TWICE in [slow_mount_links 20]:
+        "a read fetches its data shards once more to compute a lost one";
     WRITER_WAITS_FOR_SLOW_SERVER in [slow_server 4]:
         "a writer keeps a chunk whose server holds it up";
     BUSY_DISKS_HIDE_STOPPED_SERVER in [slow_server 8]:

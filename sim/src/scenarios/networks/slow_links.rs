@@ -111,12 +111,28 @@ async fn reads(machine: Machine, mbits: u64) -> Arc<Client> {
     machine.steps.wait_for(CLOSED).await;
     let handle = open(&client, "large", READ_ONLY).await;
     let transfer = Transfer::begin(&world, "c2", Direction::In);
-    for off in (0..FILE_BYTES).step_by(CALL_BYTES) {
-        if calm(client.read(handle, off as u64, CALL_BYTES).await).concat() != content(off) {
-            violation("O3", format!("the file has other bytes at offset {off}"));
+    let read_all = async || {
+        for off in (0..FILE_BYTES).step_by(CALL_BYTES) {
+            if calm(client.read(handle, off as u64, CALL_BYTES).await).concat() != content(off) {
+                violation("O3", format!("the file has other bytes at offset {off}"));
+            }
+        }
+        world.carried("c2")[Direction::In as usize]
+    };
+    let before = read_all().await;
+    transfer.check(&world, FILE_BYTES as u64, mbits);
+    if world.options.data == 4 {
+        // A lost shard costs further bytes only where a read covers a part of a stripe.
+        world.cut(&["c2".to_owned()], &["s1".to_owned()]);
+        client.drop_caches();
+        let percent = (read_all().await - before) * 100 / FILE_BYTES as u64;
+        if percent > 150 {
+            violation(
+                "O18",
+                format!("without one server, reading takes {percent} % of the file's bytes"),
+            );
         }
     }
-    transfer.check(&world, FILE_BYTES as u64, mbits);
     machine.steps.reach(READ);
     client
 }

@@ -1,7 +1,7 @@
 //! A mount writes small files below a roomy quota. Then it closes one while the chunkservers stand still, and another mount takes
 //! all the room that is left.
 //!
-//! Checked (O22): the quota makes few calls wait; the closed file keeps its room; an idle mount gives its allowance back, and
+//! Checked (O22): the quota makes few calls wait; the closed file keeps its room, also if it is written again; an idle mount gives its allowance back, and
 //! asks no more. Not checked: many mounts, and faults (`quotas`).
 
 use super::load::PATIENCE;
@@ -64,6 +64,16 @@ async fn store(client: &Arc<Client>, name: &str) -> bool {
     has_waited
 }
 
+/// Closes a descriptor of a new file, and at once writes more through its duplicate. The quota refuses that, sooner or later.
+async fn extend(client: Arc<Client>, name: &str) {
+    let (_, handle) = create(&client, name).await;
+    calm(client.write(handle, 0, written(name).into()).await);
+    calm(client.flush(handle).await);
+    let _ = client.write(handle, FILE_BYTES as u64, vec![1; 400_000].into()).await;
+    let _ = client.flush(handle).await;
+    client.release(handle).await;
+}
+
 async fn promises(mut machine: Machine) -> [Arc<Client>; 2] {
     // The seed may have drawn a mount that holds no leases, and so answers nothing early.
     Arc::make_mut(&mut machine.config.limits).inodes_held_max = 1_000;
@@ -81,6 +91,7 @@ async fn promises(mut machine: Machine) -> [Arc<Client>; 2] {
     }
     world.names(Role::Chunkserver).iter().for_each(|name| world.pause(name));
     store(&client, "promised").await;
+    let extends = mooseng::seam::spawn(extend(client.clone(), "extended"));
     // The mount has asked for a smaller allowance by then.
     sleep(Duration::from_millis(2_500)).await;
     let mut size = len;
@@ -88,7 +99,9 @@ async fn promises(mut machine: Machine) -> [Arc<Client>; 2] {
         size += other.clone_range((filler, 0), (filler, size), piece, false).await.unwrap_or(0);
     }
     world.names(Role::Chunkserver).iter().for_each(|name| world.resume(name));
+    extends.await.expect("the write ends");
     calm(client.sync_all().await.map_err(|lost| lost.errno));
     read(&other, "promised").await;
+    read(&other, "extended").await;
     [client, other]
 }

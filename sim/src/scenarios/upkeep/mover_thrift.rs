@@ -237,6 +237,21 @@ impl Cases {
         .await;
         self.moves("copies that fill a stripe together", 1..=1, 32..=32).await;
         within("coded blocks", self.blocks_in(1, CODED), 416..=416);
+        self.convert_beside_donor().await;
+    }
+
+    /// The master dies just after a move, so the donor stays until its session ends. A request of that time outlasts it.
+    async fn convert_beside_donor(&self) {
+        self.prepare(false, async |client| convert(client, "stays", 2).await).await;
+        set(&self.day, UNLIMITED).await;
+        while self.blocks_in(2, COPIES) == 120 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        self.day.world.kill("m1");
+        self.day.world.restart("m1").await;
+        with_mount(&self.day, async |client| convert(&client, "stays", 0).await).await;
+        sleep(self.day.world.limits().session_ttl * 3).await;
+        within("blocks that have gone back to their class", self.blocks_in(0, COPIES), 3..=3);
     }
 
     /// A request outlasts a pause, and is then carried out at 64 blocks a second.

@@ -35,6 +35,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "references move to a chunk that has no copy in the other region yet";
     READ_FORGETS_ONE_CHUNK in [converted 2]:
         "a read asks for the extents anew once for each chunk that has gone";
+    DONOR_ENDS_CONVERSION in [mover_thrift 4]:
+        "a conversion counts as done although some of its bytes lie in a chunk that the mover has just filled";
     AGED_BYTES_GO_BACK in [converted 2]:
         "bytes that were converted for their age count as young, and are converted back";
     TRASH_FORGETS_CLOSED_PARENT in [trashed 1]:
@@ -47,6 +49,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a write to a full volume succeeds, and only its close fails";
     MOVED_DIRECTORY_LEAVES_SUM in [quotas 4]:
         "a directory that moves leaves its sum in its old parent";
+    WRITE_JOINS_PROMISED_BYTES in [allowances 4]:
+        "a quota refuses the bytes of a closed file together with those of a later write";
     PROMISED_ROOM_IS_FREE in [quotas 8]:
         "a commit takes the room that another mount's allowance has";
     EARLY_ANSWER_WITHOUT_ALLOWANCE in [quotas 2]:

@@ -30,6 +30,12 @@ fn growth(state: &mut InodeState, (off, len): Span) -> (u64, u64) {
     })
 }
 
+/// Whether a close has promised uncommitted bytes of the file. A quota refuses a commit as a whole, so later bytes must not
+/// join these (rule Q2).
+fn has_promise(state: &mut InodeState) -> bool {
+    crate::guard!(WRITE_JOINS_PROMISED_BYTES, state.file().uncommitted.promised() > 0)
+}
+
 fn volume_of(inode: &Inode) -> Option<u64> {
     inode.lock().attr.map(|attr| attr.volume)
 }
@@ -46,7 +52,7 @@ impl Client {
         let (_, most) = growth(&mut state, span);
         // The first part of a record holds the file's bytes back until the rest has come.
         most == 0
-            || lease.allowances.take_room(attr.volume, most)
+            || (!has_promise(&mut state) && lease.allowances.take_room(attr.volume, most))
             || state.file().uncommitted.is_unfinished()
     }
 
@@ -61,6 +67,14 @@ impl Client {
     }
 
     async fn ask_quota(&self, open: &OpenFile, span: Span) -> Result<(), Errno> {
+        if has_promise(&mut open.inode.lock()) {
+            crate::mark!("write waits for promised bytes");
+            // The file's descriptors report an error.
+            let _ = self.writeback.commit_all(&open.inode).await;
+            if self.fits_quota(open, span) {
+                return Ok(());
+            }
+        }
         let volume = volume_of(&open.inode).unwrap_or_default();
         let asked = tokio::time::timeout(self.limits.server_suspect, self.hear_room(volume));
         if !matches!(asked.await, Ok(Ok(_))) {

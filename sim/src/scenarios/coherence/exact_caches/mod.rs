@@ -455,9 +455,13 @@ async fn use_files(machine: Machine, shared: Arc<Shared>) -> Arc<Mount> {
     // The mount may ask for extents when it moves the pieces that it has logged.
     sleep(Duration::from_secs(2)).await;
     // The first looks make the mounts give back their leases. The second ones fill the caches.
-    for _ in 0..2 {
+    for fills in [false, true] {
         shared.all_mounts.wait().await;
         sleep(Duration::from_millis(500)).await;
+        // A mount learns where its own bytes lie only when the kernel asks for them.
+        if fills {
+            mount.kernel.reclaim().await;
+        }
         program.look_at_all().await;
     }
     // Small limits let a mount cache only a few inodes.

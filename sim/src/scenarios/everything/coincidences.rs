@@ -1,0 +1,225 @@
+//! Meetings of features that `everything` draws once in thousands of seeds. Each seed arranges one of them, so that no change of
+//! timing can make it a harmless run.
+//!
+//! Checked: what the function of each case says. Not checked: other faults meanwhile (`everything`).
+
+use super::administrator::{about_history, upkeep};
+use super::mount::Mount;
+use crate::cluster::administrator::Administrator;
+use crate::cluster::full::connect_to;
+use crate::cluster::rows::{chunks_with_data, machine};
+use crate::disk::{DISK_BYTES, SimDisk};
+use crate::failure::violation;
+use crate::harness::Scenario;
+use crate::kernel::O_CREAT;
+use crate::oracles::chunks;
+use crate::oracles::liveness::{CONVERGED, within};
+use crate::rng::Ratio;
+use crate::scenarios::disks::moved_disks;
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, silence_client};
+use crate::scenarios::support::files::{MADE, REPAIRED, calm, makes_and_reads_long};
+use crate::scenarios::support::strikes::masters_know_rules;
+use crate::world::Role;
+use crate::world::newcomers::Identified;
+use crate::world::ports::PortOptions;
+use crate::{plan, stats, trace};
+use mooseng::backup::{self, Backup};
+use mooseng::ids::ServerId;
+use mooseng::namespace::tables::Servers;
+use mooseng::pb::{self, access_request::Kind, admin_answer::Answer, admin_call::Call};
+use mooseng::posix::HISTORY_DIR;
+use mooseng::seam::OpenMode;
+use mooseng::tables::Read;
+use mooseng::trees::snapshots;
+use mooseng::wire::Direction;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+pub const SCENARIO: Scenario = Scenario {
+    name: "coincidences",
+    about: "rare meetings of features are arranged, one in each seed",
+    seeds: 4,
+    limit: Duration::from_secs(600),
+    must_count: &[ARRANGED],
+    run: |seed| Box::pin(run(seed)),
+};
+
+const ARRANGED: &str = "coincidences arranged";
+
+async fn run(seed: u64) {
+    let plan = CalmDay::new(seed).clocks_off_ms(50);
+    match seed % 4 {
+        1 => old_snapshot(plan.prepare()).await,
+        2 => snapshot_after_a_start(plan.begin().await).await,
+        3 => lost_region(plan.chunkservers(6).spread(true).begin().await).await,
+        _ => moved_half_replica(plan).await,
+    }
+    stats::count(ARRANGED);
+}
+
+/// Takes a snapshot as soon as a master leads. Returns the mounts that it names as silent.
+async fn take(day: &Day, name: &'static str) -> Vec<String> {
+    let new = pb::SnapshotRow { name: name.into(), ..Default::default() };
+    let call = about_history("", pb::snapshot_cmd::Kind::Take(new));
+    loop {
+        match day.cluster.ask(&day.world, call.clone()).await {
+            Ok(Answer::Snapshots(reply)) => return reply.silent,
+            _ => sleep(Duration::from_millis(1)).await,
+        }
+    }
+}
+
+/// O23: `undo` leaves out the half file that a snapshot has of an earlier one. The directory then becomes a volume, whose
+/// export lists only the later snapshots.
+async fn old_snapshot(day: Day) {
+    let administrator = Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
+    day.form().await;
+    masters_know_rules(&day).await;
+    let lists = async |mount: &mut Mount, dir: &str, right: &[&str]| {
+        let found = calm(mount.list(dir).await);
+        if found != right {
+            violation("O23", format!("{dir} has {found:?}, where {right:?} are right"));
+        }
+    };
+    let program = day.program(1, move |machine: Machine| async move {
+        let mut mount = Mount::new(machine.mount().await, "")
+            .with_kernel(Duration::ZERO, machine.rng("kernel"));
+        calm(mount.mkdir("/a").await);
+        let half = calm(mount.open("/a/.mooseng-undo-7", O_CREAT).await);
+        calm(mount.close(half).await);
+        machine.steps.reach(1);
+        machine.steps.wait_for(2).await;
+        calm(mount.remove("/a/.mooseng-undo-7", false).await);
+        let asked = snapshots::Asked { deletes: false, reopens: false, is_dry: false };
+        let undone =
+            mount.process().run(true, move || snapshots::undo("/a".as_ref(), "old", asked)).await.0;
+        assert!(undone.is_ok_and(|it| it.failure.is_none()), "nothing hinders the undo");
+        lists(&mut mount, "/a", &[]).await;
+        machine.steps.reach(3);
+        machine.steps.wait_for(4).await;
+        let mut exported = Mount::new(connect_to(&machine.context, &machine.config, "a").await, "");
+        lists(&mut exported, &format!("/{HISTORY_DIR}"), &["new"]).await;
+    });
+    day.steps.wait_for(1).await;
+    take(&day, "old").await;
+    day.steps.reach(2);
+    day.steps.wait_for(3).await;
+    let volume = pb::CreateVolumeRequest { path: "/a".into(), ..Default::default() };
+    administrator.run(Kind::CreateVolume(volume)).await;
+    let export = Some(pb::ExportRow { name: "a".to_owned(), ..Default::default() });
+    let export = pb::CreateExportRequest { export, path: "/a".into(), ..Default::default() };
+    administrator.run(Kind::CreateExport(export)).await;
+    take(&day, "new").await;
+    day.steps.reach(4);
+    program.ends(CONVERGED, "the export is not listed").await;
+}
+
+/// O23: an only master that has just started waits for the mounts before it takes a snapshot.
+async fn snapshot_after_a_start(day: Day) {
+    masters_know_rules(&day).await;
+    // After a checkpoint the master applies no entry at its start.
+    plan::choose_point("raft: checkpoint early", Ratio::ALWAYS);
+    let mounts = day.program(1, |machine: Machine| async move { machine.mount().await });
+    mounts.ends(CONVERGED, "no mount begins").await;
+    sleep(Duration::from_secs(1)).await;
+    silence_client(&day.world);
+    day.world.kill("m1");
+    day.world.restart("m1").await;
+    let first_entry = async {
+        sleep(Duration::from_secs(1)).await;
+        day.cluster
+            .ask(&day.world, upkeep(pb::upkeep_cmd::Kind::KeepMs(1)))
+            .await
+            .expect("a leader");
+    };
+    if tokio::join!(take(&day, "early"), first_entry).0.is_empty() {
+        violation("O23", "a snapshot after the master's start does not name the silent mount");
+    }
+}
+
+/// O7: all chunkservers of a region are called lost in a restore, and their machines bring the disks back as new servers.
+async fn lost_region(day: Day) {
+    let Day { world, cluster, .. } = &day;
+    masters_know_rules(&day).await;
+    let servers = || {
+        cluster.leader_view(world).map(|view| {
+            Vec::from_iter(view.range::<Servers>(&ServerId(0), None).flatten().map(|it| it.0))
+        })
+    };
+    let (mut lost, region) = (servers().expect("a leader"), ["s3", "s6"]);
+    lost.retain(|id| region.contains(&&*machine(world, &cluster.calm_view(world), *id)));
+    let (disk, ask) = (SimDisk::new("backups", DISK_BYTES, 0).handle(0), |request| {
+        cluster.backup_piece(world, request)
+    });
+    let first = ask(Default::default()).await.expect("a leader");
+    backup::write((disk.clone(), "b"), first, ask).await.expect("a leader").expect("room");
+    let backup = Backup::open(disk.open("b", OpenMode::Read).expect("a file")).expect("a backup");
+    world.names(Role::Master).iter().for_each(|name| world.power_loss(name));
+    world.empty_disk("m1", 0);
+    let (plan, appliers) = Default::default();
+    cluster
+        .survivors
+        .restore(world, "m1", Arc::new(backup), plan, appliers)
+        .await
+        .expect("a restore");
+    world.names(Role::Chunkserver).iter().for_each(|name| world.kill(name));
+    region.iter().for_each(|name| moved_disks::prepare(world, name, &[]));
+    day.restart(&world.names(Role::Chunkserver)).await;
+    sleep(world.limits().server_dead * 2).await;
+    let finish = pb::FinishRestoreRequest {
+        lost: lost.iter().map(|id| id.get()).collect(),
+        confirmed: false,
+    };
+    cluster.ask(world, Call::FinishRestore(finish)).await.expect("the others have reported");
+    let has_joined =
+        || (servers()?.len() == 8).then_some(()).ok_or("s3 and s6 cannot join".to_owned());
+    within("ms until a lost server's disk was back", CONVERGED, trace::now_ns(), has_joined).await;
+}
+
+/// O6: a disk moves to another chunkserver with a rebuilt replica of which the leader has not heard. The file does not stay.
+async fn moved_half_replica(plan: CalmDay) {
+    let plan = plan.server_disks(2);
+    let day = plan.frames(|net| net.ports = Some(PortOptions::GIGABIT)).begin().await;
+    let Day { world, cluster, steps } = &day;
+    day.program(1, |machine| makes_and_reads_long(machine, 1, 60_000));
+    steps.wait_for(MADE).await;
+    let view = cluster.calm_view(world);
+    let (_, homes) = chunks_with_data(&view).pop_first().expect("the file was synced");
+    let homes = Vec::from_iter(homes.iter().map(|id| machine(world, &view, *id)));
+    drop(view);
+    let target = world.names(Role::Chunkserver).into_iter().find(|name| !homes.contains(name));
+    let pair @ [source, target] = &[homes[1].clone(), target.expect("three servers, two copies")];
+    let holder = |name| {
+        world
+            .disks(name)
+            .iter()
+            .position(|disk| disk.paths().iter().any(|path| path.ends_with(".dat")))
+    };
+    world.narrow(source, Some(2));
+    world.kill(&homes[0]);
+    let sent = || world.carried(source)[Direction::Out as usize];
+    let midway = sent() + 20_000;
+    let has_begun = || (sent() > midway).then_some(()).ok_or("no repair begins".to_owned());
+    within("ms until a repair had begun", CONVERGED, trace::now_ns(), has_begun).await;
+    world.hole(pair, &world.names(Role::Master));
+    sleep(Duration::from_millis(400)).await;
+    let [used, built] = [source, target].map(|name| holder(name).expect("a replica"));
+    pair.iter().for_each(|name| world.power_loss(name));
+    let ids = pair.each_ref().map(|name| moved_disks::ids(world, name));
+    let displaced = world.replace_disk(source, 1 - used, world.disks(target)[built].clone());
+    world.replace_disk(target, built, displaced);
+    pair.iter().zip(&ids).for_each(|(name, ids)| moved_disks::prepare(world, name, ids));
+    world.no_holes();
+    world.restart(source).await;
+    sleep(Duration::from_secs(1)).await;
+    // After another start the server no longer says that it has adopted a disk.
+    world.kill(source);
+    day.restart(pair).await;
+    sleep(world.limits().server_dead).await;
+    steps.reach(REPAIRED);
+    world.narrow(source, None);
+    day.restart(&homes).await;
+    cluster.converge(world).await;
+    chunks::check(world, cluster).await;
+}
