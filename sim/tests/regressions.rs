@@ -69,5 +69,7 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("the_audit_waits_for_a_long_purge", "everything", 19883, Mark("purging takes half a minute")),
     ("a_late_answer_to_a_chmod_hides_no_growth", "exact_caches", 69, Bug("CHMOD_SHOWS_OLD_SIZE")),
     ("a_writer_has_read_its_own_bytes_before_queries_count", "exact_caches", 480, Mark("sites of a chunk asked for again")),
-    ("a_server_that_seems_slow_costs_no_further_bytes", "slow_mount_links", 11, Bug("DATA_SHARD_FETCHED_TWICE")),
+    ("a_server_that_seems_slow_costs_no_further_bytes", "slow_mount_links", 1, Bug("DATA_SHARD_FETCHED_TWICE")),
+    ("a_read_of_many_extents_ends_beside_a_writer", "coincidences", 5, Bug("WRITER_STARVES_READER")),
+    ("a_far_follower_gets_its_snapshot_in_time", "everything", 15702, Mark("raft: snapshot piece waits for its turn")),
 ];

@@ -21,6 +21,7 @@ use crate::tables::View;
 use crate::wire::{CallError, Direction, FIRST_PIECE_BYTES, Pool, calls};
 use crate::{fault, mark};
 use bytes::Bytes;
+use futures_util::stream::{FuturesOrdered, StreamExt};
 use openraft::entry::EntryPayload;
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -38,6 +39,9 @@ use std::time::Duration;
 
 /// How often one piece is sent again before the whole snapshot is given up.
 const SNAPSHOT_RETRIES: u32 = 8;
+
+/// Most pieces of a snapshot under way. Together they are at most as long as one piece of the link (rule N2).
+const SNAPSHOT_PIECES_MAX: usize = 16;
 
 type AppendError = RPCError<u64, Master, RaftError<u64>>;
 
@@ -377,7 +381,7 @@ impl Link {
         }
     }
 
-    /// Sends a snapshot piece by piece. Returns the follower's vote.
+    /// Sends a snapshot in pieces. Returns the follower's vote.
     async fn send_snapshot(
         &self,
         vote: Vote,
@@ -400,43 +404,57 @@ impl Link {
             to_incarnation: self.master.incarnation.bytes(),
             epoch: self.peers.epoch.own,
         };
-        let mut after = Vec::new();
+        let (mut after, mut received, mut sent) = (Some(Vec::new()), 0, FuturesOrdered::new());
         loop {
-            // On a full disk a checkpoint may have to wait until this view is dropped. Without the checkpoint the log
-            // is not purged, and the disk stays full. The next attempt sends a newer state.
-            if view.is_in_the_way() {
-                mark!("raft: snapshot given up for a checkpoint");
-                let why = CallError::NotSent(
-                    "a checkpoint needs the disk space of this snapshot".to_owned(),
-                );
-                return Err(unreachable(&why).into());
+            let link = self.peers.piece(self.target, &self.master.address);
+            let bytes = self.peers.limits.snapshot_piece_bytes.min(link);
+            let fits = sent.len() < SNAPSHOT_PIECES_MAX
+                && (request.offset - received) as usize + bytes <= link;
+            if let Some(from) = after.take_if(|_| fits) {
+                let (piece, last) = cut(view.clone(), from, bytes).await?;
+                let this = pb::RaftSnapshotRequest { done: last.is_none(), ..request.clone() };
+                (after, request.offset) = (last, request.offset + piece.len() as u64);
+                sent.push_back(async move { (self.send_piece(&this, &piece).await, this, piece) });
+                continue;
             }
-            let (view, from) = (view.clone(), after.clone());
-            let short = fault!("raft: snapshot piece cut short");
-            let piece = self.peers.piece(self.target, &self.master.address);
-            let bytes = if short { 1 } else { self.peers.limits.snapshot_piece_bytes.min(piece) };
-            let cut = seam::blocking(move || view.piece(&from, bytes)).await;
-            let (piece, last) = cut.map_err(|error| {
-                let error = openraft::AnyError::error(error);
-                openraft::StorageError::from(openraft::StorageIOError::read_snapshot(None, error))
-            })?;
-            request.done = last.is_none();
-            let reply = self.send_piece(&request, &piece).await;
-            let reply = reply.map_err(|error| unreachable(&error))?;
-            let theirs = vote_from_pb(&reply.vote).map_err(malformed)?;
-            if theirs > vote || request.done && reply.installed {
-                return Ok(theirs);
-            }
-            request.offset += piece.len() as u64;
-            if reply.next_offset != request.offset {
-                return Err(malformed(format!("expects offset {}", reply.next_offset)).into());
-            }
-            let Some(last) = last else {
+            let Some((mut reply, this, piece)) = sent.next().await else {
                 return Err(malformed("the snapshot was not installed".to_owned()).into());
             };
-            after = last;
+            if reply.as_ref().is_ok_and(|reply| reply.next_offset < this.offset) {
+                mark!("raft: snapshot piece has come before its turn");
+                reply = self.send_piece(&this, &piece).await;
+            }
+            let reply = reply.map_err(|error| unreachable(&error))?;
+            let theirs = vote_from_pb(&reply.vote).map_err(malformed)?;
+            if theirs > vote || this.done && reply.installed {
+                return Ok(theirs);
+            }
+            received += piece.len() as u64;
+            if reply.next_offset < received {
+                return Err(malformed(format!("expects offset {}", reply.next_offset)).into());
+            }
         }
     }
+}
+
+/// The rows after the key `from`, about so many bytes of them, and the key of the last one unless they end the snapshot.
+async fn cut(
+    view: View,
+    from: Vec<u8>,
+    bytes: usize,
+) -> Result<(Bytes, Option<Vec<u8>>), StreamingError<Types, Fatal<u64>>> {
+    // On a full disk a checkpoint may have to wait until this view is dropped. Without the checkpoint the log
+    // is not purged, and the disk stays full. The next attempt sends a newer state.
+    if view.is_in_the_way() {
+        mark!("raft: snapshot given up for a checkpoint");
+        let why = "a checkpoint needs the disk space of this snapshot".to_owned();
+        return Err(unreachable(&CallError::NotSent(why)).into());
+    }
+    let bytes = if fault!("raft: snapshot piece cut short") { 1 } else { bytes };
+    seam::blocking(move || view.piece(&from, bytes)).await.map_err(|error| {
+        let error = openraft::AnyError::error(error);
+        openraft::StorageError::from(openraft::StorageIOError::read_snapshot(None, error)).into()
+    })
 }
 
 impl RaftNetwork<Types> for Link {

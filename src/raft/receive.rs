@@ -22,6 +22,7 @@ use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use openraft::{Raft, Snapshot};
 use std::sync::Arc;
+use tokio::sync::{MutexGuard, oneshot};
 use tokio::task::JoinHandle;
 
 /// The snapshot that is being received, or the last one that was.
@@ -36,6 +37,8 @@ pub struct Receiving {
     /// Installs the snapshot after its last piece. This may take longer than a call: if the sender repeats the last
     /// piece, that call waits for the same task.
     finishing: Option<JoinHandle<Result<Vote, Refusal>>>,
+    /// Dropping these wakes the calls whose pieces have come before their turn.
+    early: Vec<oneshot::Sender<()>>,
 }
 
 impl Receiving {
@@ -242,8 +245,7 @@ impl Core {
         let last = last.ok_or_else(|| bad("the snapshot covers no entry".to_owned()))?;
         let members = meta.membership.as_ref().map(membership_from_pb).transpose();
         let members = members.map_err(bad)?.unwrap_or_default();
-        // One piece at a time: further calls wait here.
-        let mut receiving = self.receiving.lock().await;
+        let mut receiving = self.turn(&meta.id, request.offset).await;
         if request.offset == 0 && receiving.id != meta.id {
             self.begin_receiving(&mut receiving, &meta.id).await?;
         }
@@ -255,6 +257,7 @@ impl Core {
             let install =
                 pushed.unwrap_or_else(|| Err(stopping())).inspect_err(|_| receiving.id.clear())?;
             receiving.offset += incoming.payload.len() as u64;
+            receiving.early.clear();
             if request.done {
                 let (raft, shared) = (self.raft.clone(), self.shared.clone());
                 let finishing =
@@ -270,6 +273,24 @@ impl Core {
         }
         let next_offset = if receiving.id == meta.id { receiving.offset } else { 0 };
         Ok(reply(vote_now, next_offset, self.has_applied(last)))
+    }
+
+    /// Waits until the pieces before this offset are here, or none has come for a while.
+    async fn turn(&self, id: &str, offset: u64) -> MutexGuard<'_, Receiving> {
+        let mut is_moving = true;
+        loop {
+            let mut receiving = self.receiving.lock().await;
+            if !is_moving || offset == 0 || (receiving.id == id && offset <= receiving.offset) {
+                return receiving;
+            }
+            mark!("raft: snapshot piece waits for its turn");
+            let (early, moved) = oneshot::channel();
+            receiving.early.retain(|call| !call.is_closed());
+            receiving.early.push(early);
+            drop(receiving);
+            // In this time the sender repeats a lost piece.
+            is_moving = tokio::time::timeout(self.limits.election_max * 2, moved).await.is_ok();
+        }
     }
 
     /// Begins to receive the snapshot `id`. If the one before it is complete, waits until that is installed; otherwise

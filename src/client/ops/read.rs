@@ -82,13 +82,13 @@ impl Client {
     pub(super) async fn read_range(
         &self,
         inode: &Arc<Inode>,
-        off: u64,
-        len: u64,
+        mut off: u64,
+        mut len: u64,
     ) -> Result<Vec<Bytes>, Errno> {
         let (mut age, mut stale) = (self.limits.follower_age(), None);
-        let (mut attempts, mut asked) = (0, None);
+        let (mut attempts, mut asked, mut head) = (0, None, Vec::new());
         while attempts < ATTEMPTS_MAX {
-            let parts = plan(&mut inode.lock(), off, len);
+            let mut parts = plan(&mut inode.lock(), off, len);
             let unknown = parts.iter().find_map(|part| match part {
                 Part::Unknown(at) => Some(*at),
                 _ => None,
@@ -99,12 +99,23 @@ impl Client {
                 crate::guard!(PAGE_OF_EXTENTS_IS_ATTEMPT, asked.is_some() && unknown > asked);
             (attempts, asked) = (attempts + u32::from(!is_next_page), unknown);
             if let Some(at) = unknown {
-                self.loader.load_gap(inode, (at, is_short), age).await?;
-                continue;
+                if !crate::guard!(WRITER_STARVES_READER, attempts >= ATTEMPTS_MAX / 2 && at > off) {
+                    self.loader.load_gap(inode, (at, is_short), age).await?;
+                    continue;
+                }
+                // Another mount changes the file between any two pages of extents, so the read goes on page by page.
+                parts.truncate(
+                    parts.iter().take_while(|part| !matches!(part, Part::Unknown(_))).count(),
+                );
             }
             self.read_neighbours(inode, &parts);
             match self.gather(parts).await {
-                Ok(found) => return Ok(found),
+                Ok(found) if head.is_empty() && unknown.is_none() => return Ok(found),
+                Ok(found) => {
+                    head.extend(found);
+                    let Some(at) = unknown else { return Ok(head) };
+                    (off, len, attempts) = (at, len - (at - off), ATTEMPTS_MAX / 2);
+                }
                 Err((chunk, ReadError::Stale)) => {
                     // These bytes are gone from the chunk, but the file may refer to other ones by now (rules A5 and
                     // A6). So the read starts again with new extents.

@@ -17,7 +17,7 @@ use crate::oracles::liveness::{CONVERGED, within};
 use crate::rng::Ratio;
 use crate::scenarios::disks::moved_disks;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, silence_client};
-use crate::scenarios::support::files::{MADE, REPAIRED, calm, makes_and_reads_long};
+use crate::scenarios::support::files::{MADE, REPAIRED, calm, create, makes_and_reads_long};
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::world::Role;
 use crate::world::newcomers::Identified;
@@ -39,7 +39,7 @@ use tokio::time::sleep;
 pub const SCENARIO: Scenario = Scenario {
     name: "coincidences",
     about: "rare meetings of features are arranged, one in each seed",
-    seeds: 4,
+    seeds: 5,
     limit: Duration::from_secs(600),
     must_count: &[ARRANGED],
     run: |seed| Box::pin(run(seed)),
@@ -49,11 +49,12 @@ const ARRANGED: &str = "coincidences arranged";
 
 async fn run(seed: u64) {
     let plan = CalmDay::new(seed).clocks_off_ms(50);
-    match seed % 4 {
+    match seed % 5 {
         1 => old_snapshot(plan.prepare()).await,
         2 => snapshot_after_a_start(plan.begin().await).await,
         3 => lost_region(plan.chunkservers(6).spread(true).begin().await).await,
-        _ => moved_half_replica(plan).await,
+        4 => moved_half_replica(plan).await,
+        _ => restless_file(plan.shares(false).begin().await).await,
     }
     stats::count(ARRANGED);
 }
@@ -177,7 +178,8 @@ async fn lost_region(day: Day) {
     within("ms until a lost server's disk was back", CONVERGED, trace::now_ns(), has_joined).await;
 }
 
-/// O6: a disk moves to another chunkserver with a rebuilt replica of which the leader has not heard. The file does not stay.
+/// O6: a disk moves to another chunkserver with a rebuilt replica of which the leader has not heard. Its first report has the
+/// file deleted, before a repair can go on elsewhere under the same name.
 async fn moved_half_replica(plan: CalmDay) {
     let plan = plan.server_disks(2);
     let day = plan.frames(|net| net.ports = Some(PortOptions::GIGABIT)).begin().await;
@@ -213,13 +215,38 @@ async fn moved_half_replica(plan: CalmDay) {
     world.no_holes();
     world.restart(source).await;
     sleep(Duration::from_secs(1)).await;
-    // After another start the server no longer says that it has adopted a disk.
-    world.kill(source);
-    day.restart(pair).await;
-    sleep(world.limits().server_dead).await;
+    world.restart(target).await;
+    sleep(Duration::from_secs(3)).await;
+    if world.disks(source)[1 - used].paths().iter().any(|path| path.ends_with(".dat")) {
+        violation("O6", "an unfinished replica outlasts the first report of its moved disk");
+    }
     steps.reach(REPAIRED);
     world.narrow(source, None);
     day.restart(&homes).await;
     cluster.converge(world).await;
     chunks::check(world, cluster).await;
+}
+
+/// O7: a read that needs many pages of extents ends, although another mount changes the file between any two of them.
+async fn restless_file(day: Day) {
+    const PIECES: usize = 100;
+    plan::choose_point("size: mooseng::client::loader::EXTENTS_ASKED", Ratio::ALWAYS);
+    let program = day.program(1, |machine: Machine| async move {
+        let (writer, reader) = (machine.mount().await, machine.mount().await);
+        let (_, written) = create(&writer, "f").await;
+        let write = async |nth: usize| {
+            calm(writer.write(written, nth as u64 * 2 + 1, vec![nth as u8].into()).await);
+            calm(writer.fsync(written, false).await);
+        };
+        for nth in 0..PIECES {
+            write(nth).await;
+        }
+        let (_, read) = create(&reader, "f").await;
+        let changes = async { loop { write(0).await } };
+        let found = tokio::select! { biased; found = reader.read(read, 0, 1 << 20) => calm(found), never = changes => never };
+        if !found.concat().into_iter().eq((0..PIECES).flat_map(|nth| [0, nth as u8])) {
+            violation("O3", "a file that keeps changing gives other bytes than were written");
+        }
+    });
+    program.ends(CONVERGED, "a writer starves a reader").await;
 }

@@ -61,6 +61,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "`undo --to` brings back the unfinished copy of an earlier undo, under the name of its own";
     EXPORT_LISTS_OLDER_SNAPSHOT in [coincidences 20]:
         "an export lists a snapshot from before its volume, which it cannot read";
+    WRITER_STARVES_READER in [coincidences 20]:
+        "a read of many extents starts again at each change of the file, and ends with EIO";
     LOST_SERVER_KEEPS_ADDRESS in [coincidences 20]:
         "after a restore the servers of a whole region cannot bring their disks back, although they are named as lost";
     DROPPED_FLUSH_COUNTS in [coincidences 20]:

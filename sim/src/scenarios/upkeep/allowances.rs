@@ -1,8 +1,8 @@
 //! A mount writes small files below a roomy quota. Then it closes one while the chunkservers stand still, and another mount takes
 //! all the room that is left.
 //!
-//! Checked (O22): the quota makes few calls wait; the closed file keeps its room, also if it is written again; an idle mount gives its allowance back, and
-//! asks no more. Not checked: many mounts, and faults (`quotas`).
+//! Checked (O22): the quota makes few calls wait; the closed file keeps its room, also if it is written again; an idle mount
+//! gives its allowance back, and asks no more. Not checked: many mounts, and faults (`quotas`).
 
 use super::load::PATIENCE;
 use crate::failure::violation;
