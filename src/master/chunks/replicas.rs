@@ -3,10 +3,10 @@
 use crate::erasure::Layout;
 use crate::ids::ServerId;
 use crate::master::Shared;
-use crate::master::leadership::is_restoring;
+use crate::master::leadership::{is_restoring, refusal};
 use crate::pb;
 use crate::tables::Read;
-use crate::wire::{CallError, RefusalCode, Role, calls};
+use crate::wire::{CallError, Refusal, RefusalCode, Role, calls};
 
 /// Length that each replica of the chunk must have on disk: exactly this if the chunk is sealed, at least this if it is
 /// open.
@@ -56,4 +56,23 @@ pub(crate) async fn delete_at(shared: &Shared, server: ServerId, id: pb::Replica
         Err(CallError::Refused(refusal)) => refusal.code == RefusalCode::NoSuchReplica,
         Err(_) => false,
     }
+}
+
+/// The command that drops a replica.
+pub(crate) fn dropping(chunk: &pb::Chunk, replica: &pb::Replica) -> pb::proposal::Kind {
+    pb::proposal::Kind::DropReplica(pb::DropReplicaCmd {
+        chunk: chunk.id,
+        epoch: chunk.epoch,
+        r#gen: replica.r#gen,
+        shard: replica.shard,
+    })
+}
+
+/// Commits that command.
+pub(crate) async fn drop_replica(
+    shared: &Shared,
+    chunk: &pb::Chunk,
+    replica: &pb::Replica,
+) -> Result<(), Refusal> {
+    shared.propose(dropping(chunk, replica)).await.map_err(refusal).map(drop)
 }

@@ -4,7 +4,6 @@
 use crate::ids::{ChunkId, ServerId};
 use crate::master::Shared;
 use crate::master::chunks::{bad_replicas, replicas};
-use crate::master::jobs::repair;
 use crate::master::leadership::{is_restoring, refusal};
 use crate::namespace;
 use crate::namespace::tables::{Chunks, PendingReplicas};
@@ -102,7 +101,7 @@ async fn give_up_moved(shared: &Shared, server: u64, ids: &[pb::ReplicaId]) -> R
             && let Some(chunk) = view.get::<Chunks>(&chunk).map_err(shared.stops())?
         {
             crate::mark!("unfinished replica has moved with its disk");
-            repair::drop_replica(shared, &chunk, &begun).await?;
+            replicas::drop_replica(shared, &chunk, &begun).await?;
         }
     }
     Ok(())

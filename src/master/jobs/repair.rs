@@ -9,7 +9,7 @@ use crate::master::Shared;
 use crate::master::access::authority;
 use crate::master::chunks::bad_replicas::{forget_bad, found_bad, known_bad, recheck_bad};
 use crate::master::chunks::claims::{self, Claim, Load, claim_chunk};
-use crate::master::chunks::replicas::{address, replica_id, shard_len};
+use crate::master::chunks::replicas::{address, drop_replica, dropping, replica_id, shard_len};
 use crate::master::chunks::seals::{seal, send_seals};
 use crate::master::chunkservers;
 use crate::master::cursor::Cursor;
@@ -237,24 +237,6 @@ fn chunks_to_check(
         }
     }
     Ok(chunks)
-}
-
-/// The command that drops a replica.
-fn dropping(chunk: &pb::Chunk, replica: &pb::Replica) -> pb::proposal::Kind {
-    pb::proposal::Kind::DropReplica(pb::DropReplicaCmd {
-        chunk: chunk.id,
-        epoch: chunk.epoch,
-        r#gen: replica.r#gen,
-        shard: replica.shard,
-    })
-}
-
-pub(crate) async fn drop_replica(
-    shared: &Shared,
-    chunk: &pb::Chunk,
-    replica: &pb::Replica,
-) -> Result<(), Refusal> {
-    shared.propose(dropping(chunk, replica)).await.map_err(refusal).map(drop)
 }
 
 /// A replica or copy to build.

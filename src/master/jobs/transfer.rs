@@ -6,6 +6,7 @@ use crate::ids::{ChunkId, ServerId};
 use crate::limits::BLOCK_BYTES;
 use crate::master::Shared;
 use crate::master::chunks::claims::Claim;
+use crate::master::chunks::replicas::drop_replica;
 use crate::master::chunks::{bad_replicas, replicas};
 use crate::master::chunkservers;
 use crate::namespace::tables::{Chunks, RegionSettings};
@@ -125,7 +126,7 @@ pub(super) async fn build(
             Ok(reply) => reply,
             Err(CallError::Refused(refusal)) if refusal.code != RefusalCode::Busy => {
                 // The next attempt must not come back to a disk that is full or has failed.
-                let _ = repair::drop_replica(shared, &work.chunk, &replica).await;
+                let _ = drop_replica(shared, &work.chunk, &replica).await;
                 return Err(refusal.to_string());
             }
             Err(error) => return Err(error.to_string()),

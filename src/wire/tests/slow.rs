@@ -62,6 +62,15 @@ async fn a_reply_that_stops_is_given_up() {
 /// The handler of one call hangs, as on a dead disk, while the replies to others never stop.
 #[tokio::test]
 async fn the_replies_of_other_calls_do_not_keep_a_call_alive() {
+    hanging_call_ends(false).await;
+}
+
+#[tokio::test]
+async fn a_call_ends_although_its_pong_is_lost() {
+    hanging_call_ends(true).await;
+}
+
+async fn hanging_call_ends(mut loses_pong: bool) {
     let ((address, accept), pool) = (raw_server().await, pool());
     let read = read(&pool, &address);
     let mut raw = accept.await;
@@ -73,6 +82,7 @@ async fn the_replies_of_other_calls_do_not_keep_a_call_alive() {
             let mut bytes = end.to_vec();
             if let Ok(Some(frame)) = tokio::time::timeout(ms(50), raw.receive()).await
                 && frame.kind == Kind::Ping
+                && !std::mem::take(&mut loses_pong)
             {
                 bytes.extend(encode(Head::bare(Kind::Pong, frame.id), &[]));
             }

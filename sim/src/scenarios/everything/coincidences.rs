@@ -17,20 +17,22 @@ use crate::oracles::liveness::{CONVERGED, within};
 use crate::rng::Ratio;
 use crate::scenarios::disks::moved_disks;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, silence_client};
-use crate::scenarios::support::files::{MADE, REPAIRED, calm, create, makes_and_reads_long};
+use crate::scenarios::support::files::{
+    MADE, REPAIRED, calm, create, make_long, makes_and_reads_long,
+};
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::world::Role;
 use crate::world::newcomers::Identified;
 use crate::world::ports::PortOptions;
 use crate::{plan, stats, trace};
 use mooseng::backup::{self, Backup};
-use mooseng::ids::ServerId;
+use mooseng::ids::{ROOT, ServerId};
 use mooseng::namespace::tables::Servers;
 use mooseng::pb::{self, access_request::Kind, admin_answer::Answer, admin_call::Call};
 use mooseng::posix::HISTORY_DIR;
 use mooseng::seam::OpenMode;
 use mooseng::tables::Read;
-use mooseng::trees::snapshots;
+use mooseng::trees::{clone, snapshots};
 use mooseng::wire::Direction;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +41,7 @@ use tokio::time::sleep;
 pub const SCENARIO: Scenario = Scenario {
     name: "coincidences",
     about: "rare meetings of features are arranged, one in each seed",
-    seeds: 5,
+    seeds: 8,
     limit: Duration::from_secs(600),
     must_count: &[ARRANGED],
     run: |seed| Box::pin(run(seed)),
@@ -49,14 +51,21 @@ const ARRANGED: &str = "coincidences arranged";
 
 async fn run(seed: u64) {
     let plan = CalmDay::new(seed).clocks_off_ms(50);
-    match seed % 5 {
+    match seed % 8 {
         1 => old_snapshot(plan.prepare()).await,
         2 => snapshot_after_a_start(plan.begin().await).await,
         3 => lost_region(plan.chunkservers(6).spread(true).begin().await).await,
         4 => moved_half_replica(plan).await,
-        _ => restless_file(plan.shares(false).begin().await).await,
+        5 => restless_file(plan.shares(false).begin().await).await,
+        6 => vanishing_snapshot(plan.latency_us(2_000, 3_000).begin().await).await,
+        7 => quota_at_close(plan.begin().await).await,
+        _ => clock_behind(plan.begin().await).await,
     }
     stats::count(ARRANGED);
+}
+
+async fn with_kernel(machine: &Machine) -> Mount {
+    Mount::new(machine.mount().await, "").with_kernel(Duration::ZERO, machine.rng("kernel"))
 }
 
 /// Takes a snapshot as soon as a master leads. Returns the mounts that it names as silent.
@@ -84,8 +93,7 @@ async fn old_snapshot(day: Day) {
         }
     };
     let program = day.program(1, move |machine: Machine| async move {
-        let mut mount = Mount::new(machine.mount().await, "")
-            .with_kernel(Duration::ZERO, machine.rng("kernel"));
+        let mut mount = with_kernel(&machine).await;
         calm(mount.mkdir("/a").await);
         let half = calm(mount.open("/a/.mooseng-undo-7", O_CREAT).await);
         calm(mount.close(half).await);
@@ -249,4 +257,97 @@ async fn restless_file(day: Day) {
         }
     });
     program.ends(CONVERGED, "a writer starves a reader").await;
+}
+
+/// O23: a snapshot is deleted under `diff` and before a listing. Neither takes it for empty.
+async fn vanishing_snapshot(day: Day) {
+    masters_know_rules(&day).await;
+    let program = day.program(1, |machine: Machine| async move {
+        let (mount, other) = (with_kernel(&machine).await, Mount::new(machine.mount().await, ""));
+        calm(mount.mkdir("/a").await);
+        for nth in 0..40 {
+            calm(mount.mkdir(&format!("/a/{nth}")).await);
+        }
+        machine.steps.reach(1);
+        machine.steps.wait_for(2).await;
+        let dir = calm(other.find(&format!("/a/{HISTORY_DIR}/old")).await);
+        machine.steps.reach(3);
+        let diff = || {
+            let (mut changes, old) = (0, snapshots::Wanted { word: "old", time_ns: None });
+            let _ = snapshots::diff("/a".as_ref(), old, None, |_, _| changes += 1);
+            changes
+        };
+        let (changes, _) = mount.process().run(true, diff).await;
+        let listed =
+            async { other.client.list(&other.client.open_dir(dir).await?, 2, 100, false).await };
+        let names = listed.await.map(|all| all.len());
+        if changes > 0 || names == Ok(0) {
+            violation(
+                "O23",
+                format!("a deleted snapshot gives {changes} changes and {names:?} names"),
+            );
+        }
+    });
+    day.steps.wait_for(1).await;
+    take(&day, "old").await;
+    day.steps.reach(2);
+    day.steps.wait_for(3).await;
+    sleep(Duration::from_millis(day.world.rng("deletion").range(100, 300))).await;
+    day.cluster
+        .ask(&day.world, about_history("", pb::snapshot_cmd::Kind::Delete("old".into())))
+        .await
+        .expect("a leader");
+    program.ends(CONVERGED, "diff does not end").await;
+}
+
+/// O23: `clone` fails if a quota, of which its mount has not heard yet, refuses the bytes at close(2).
+async fn quota_at_close(day: Day) {
+    masters_know_rules(&day).await;
+    let quota = async |bytes| {
+        let request = pb::QuotaRequest { bytes: Some(bytes), ..Default::default() };
+        day.cluster.ask(&day.world, Call::Quota(request)).await.expect("a leader");
+    };
+    quota(1 << 30).await;
+    let layout = Some(pb::Layout { data: 1, parity: 2 });
+    let class = pb::CreateClassRequest { name: "other".to_owned(), layout, ..Default::default() };
+    day.cluster.ask(&day.world, Call::CreateClass(class)).await.expect("a leader");
+    let program = day.program(1, |mut machine: Machine| async move {
+        // A mount without leases has no allowance.
+        Arc::make_mut(&mut machine.config.limits).inodes_held_max = 0;
+        let mount = with_kernel(&machine).await;
+        make_long(&mount.client, "f", 3_000).await;
+        // A clone into another class copies the bytes.
+        calm(mount.mkdir("/a").await);
+        calm(mount.client.convert(calm(mount.find("/a").await), 1).await);
+        machine.steps.reach(1);
+        machine.steps.wait_for(2).await;
+        let (cloned, _) =
+            mount.process().run(true, || clone::tree("/f".as_ref(), "/a/f".as_ref())).await;
+        if cloned.is_ok_and(|it| it.failure.is_none()) {
+            violation("O23", "clone succeeds although the quota has no room for it");
+        }
+    });
+    day.steps.wait_for(1).await;
+    quota(5_000).await;
+    day.steps.reach(2);
+    program.ends(CONVERGED, "clone does not end").await;
+}
+
+/// O23: `diff` finds an extended attribute by ctime, so that rises also while the clocks are behind.
+async fn clock_behind(day: Day) {
+    masters_know_rules(&day).await;
+    let program = day.program(1, |machine: Machine| async move {
+        let (mount, world) = (Mount::new(machine.mount().await, ""), machine.world());
+        let ctime = async || calm(machine.mount().await.lookup(ROOT, b"f").await).ctime_ns;
+        make_long(&mount.client, "f", 1).await;
+        world.all_names().iter().for_each(|name| world.step_clock(name, -3_600_000));
+        sleep(Duration::from_secs(30)).await;
+        calm(mount.set_xattr("/f", "user.note", b"old").await);
+        let before = ctime().await;
+        calm(mount.set_xattr("/f", "user.note", b"new").await);
+        if ctime().await <= before {
+            violation("O23", "a new extended attribute leaves ctime as it was");
+        }
+    });
+    program.ends(CONVERGED, "the attribute is not set").await;
 }

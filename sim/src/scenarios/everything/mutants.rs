@@ -41,9 +41,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a read fails if its range has more pages of extents than it has attempts";
     MOVER_STARVES_LATER_CHUNKS in [everything 100]:
         "the mover always notes the same chunks, although their bytes cannot move";
-    LATE_BYTES_STAY_UNCONVERTED in [everything 1000]:
-        "bytes that a mount commits long after the request for conversion stay in the old class";
-    XATTR_KEEPS_CTIME in [everything 1000]:
+    XATTR_KEEPS_CTIME in [coincidences 20]:
         "a new extended attribute leaves ctime as it is while the clocks are behind, so `diff` misses it";
     UNDO_KEEPS_NEWER_NAMES in [everything 100]:
         "`undo --to --delete` leaves the names that the snapshot lacks";
@@ -51,11 +49,11 @@ pub(super) const ALL: &[Planted] = planted! {
         "of several files that had one name, `undo` brings the first one back";
     CLONE_SPLITS_HARD_LINKS in [everything 20]:
         "`clone` makes a file of its own for each name of a file";
-    COPY_IGNORES_CLOSE in [everything 1000]:
+    COPY_IGNORES_CLOSE in [coincidences 20]:
         "`clone` and `undo` report success although a quota has refused a file's bytes at its close";
-    DELETED_SNAPSHOT_LISTS_EMPTY in [everything 1000]:
+    DELETED_SNAPSHOT_LISTS_EMPTY in [coincidences 20]:
         "a directory of a snapshot lists as empty once the snapshot is deleted";
-    DIFF_OUTLIVES_SNAPSHOT in [everything 1000]:
+    DIFF_OUTLIVES_SNAPSHOT in [coincidences 20]:
         "`diff` reports names as added when their snapshot is deleted meanwhile";
     UNDO_RESTORES_HALF_FILE in [coincidences 20]:
         "`undo --to` brings back the unfinished copy of an earlier undo, under the name of its own";

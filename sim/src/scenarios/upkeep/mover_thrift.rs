@@ -238,6 +238,29 @@ impl Cases {
         self.moves("copies that fill a stripe together", 1..=1, 32..=32).await;
         within("coded blocks", self.blocks_in(1, CODED), 416..=416);
         self.convert_beside_donor().await;
+        self.convert_late_bytes().await;
+    }
+
+    /// A mount commits bytes in the old class, after the mover has found none for the request.
+    async fn convert_late_bytes(&self) {
+        let program = |mut machine: Machine| async move {
+            Arc::make_mut(&mut machine.config.limits).inodes_held_max = 0;
+            let (client, other, world) =
+                (machine.mount().await, machine.mount().await, machine.world());
+            let (own, servers) = (["c1".to_owned()], world.names(crate::world::Role::Chunkserver));
+            calm(client.convert(ROOT, 0).await);
+            world.cut(&own, &servers);
+            let converts = async {
+                sleep(Duration::from_secs(1)).await;
+                convert(&other, "late", 2).await;
+                sleep(Duration::from_secs(8)).await;
+                world.join(&own, &servers);
+            };
+            tokio::join!(write(&client, "late", 5), converts);
+            sleep(Duration::from_secs(8)).await;
+        };
+        self.day.program(1, program).ends(PATIENCE, "the late bytes are not written").await;
+        within("blocks after a late commit", self.blocks_in(2, COPIES), 125..=125);
     }
 
     /// The master dies just after a move, so the donor stays until its session ends. A request of that time outlasts it.

@@ -37,6 +37,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a read asks for the extents anew once for each chunk that has gone";
     DONOR_ENDS_CONVERSION in [mover_thrift 4]:
         "a conversion counts as done although some of its bytes lie in a chunk that the mover has just filled";
+    LATE_BYTES_STAY_UNCONVERTED in [mover_thrift 4]:
+        "bytes that a mount commits long after the request for conversion stay in the old class";
     AGED_BYTES_GO_BACK in [converted 2]:
         "bytes that were converted for their age count as young, and are converted back";
     TRASH_FORGETS_CLOSED_PARENT in [trashed 1]:
