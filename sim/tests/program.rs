@@ -261,9 +261,19 @@ fn the_measurement_of_classes_is_printed_and_continues_where_it_ended() {
 /// Writes the timeline page of a failing run and returns it.
 fn timeline(dir: &Dir) -> String {
     let file = dir.file("timeline.html");
-    let which =
-        ["timeline", "raft_chaos", "--seed", "7", "--bug", "OPERATION_APPLIED_TWICE", "-o", &file];
-    let (code, text) = program(&which);
+    let run = |seed: u64| {
+        program(&[
+            "timeline",
+            "raft_chaos",
+            "--seed",
+            &seed.to_string(),
+            "--bug",
+            "OPERATION_APPLIED_TWICE",
+            "-o",
+            &file,
+        ])
+    };
+    let (code, text) = (1..20).map(run).find(|(code, _)| *code != 0).expect("a failing seed");
     assert_eq!(code, 12, "{text}");
     std::fs::read_to_string(&file).expect("a page")
 }

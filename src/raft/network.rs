@@ -373,6 +373,13 @@ impl Link {
                 deadline,
             );
             match call.await {
+                // The piece has overtaken an earlier one.
+                Ok((reply, _))
+                    if (1..request.offset).contains(&reply.next_offset)
+                        && retries < SNAPSHOT_RETRIES =>
+                {
+                    retries += 1
+                }
                 Ok((reply, _)) => return Ok(reply),
                 Err(error) if retries == SNAPSHOT_RETRIES => return Err(error),
                 Err(_) => retries += 1,
@@ -408,7 +415,9 @@ impl Link {
         loop {
             let link = self.peers.piece(self.target, &self.master.address);
             let bytes = self.peers.limits.snapshot_piece_bytes.min(link);
-            let fits = sent.len() < SNAPSHOT_PIECES_MAX
+            // Pieces that wait for a lost one must leave it a call.
+            let most = SNAPSHOT_PIECES_MAX.min(self.peers.limits.requests_in_flight_max - 1);
+            let fits = (sent.is_empty() || (received > 0 && sent.len() < most))
                 && (request.offset - received) as usize + bytes <= link;
             if let Some(from) = after.take_if(|_| fits) {
                 let (piece, last) = cut(view.clone(), from, bytes).await?;
@@ -417,13 +426,9 @@ impl Link {
                 sent.push_back(async move { (self.send_piece(&this, &piece).await, this, piece) });
                 continue;
             }
-            let Some((mut reply, this, piece)) = sent.next().await else {
+            let Some((reply, this, piece)) = sent.next().await else {
                 return Err(malformed("the snapshot was not installed".to_owned()).into());
             };
-            if reply.as_ref().is_ok_and(|reply| reply.next_offset < this.offset) {
-                mark!("raft: snapshot piece has come before its turn");
-                reply = self.send_piece(&this, &piece).await;
-            }
             let reply = reply.map_err(|error| unreachable(&error))?;
             let theirs = vote_from_pb(&reply.vote).map_err(malformed)?;
             if theirs > vote || this.done && reply.installed {

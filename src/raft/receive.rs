@@ -280,7 +280,7 @@ impl Core {
         let mut is_moving = true;
         loop {
             let mut receiving = self.receiving.lock().await;
-            if !is_moving || offset == 0 || (receiving.id == id && offset <= receiving.offset) {
+            if !is_moving || receiving.id != id || offset <= receiving.offset {
                 return receiving;
             }
             mark!("raft: snapshot piece waits for its turn");
@@ -288,8 +288,8 @@ impl Core {
             receiving.early.retain(|call| !call.is_closed());
             receiving.early.push(early);
             drop(receiving);
-            // In this time the sender repeats a lost piece.
-            is_moving = tokio::time::timeout(self.limits.election_max * 2, moved).await.is_ok();
+            // The call holds memory that the missing piece may need.
+            is_moving = tokio::time::timeout(self.limits.election_min, moved).await.is_ok();
         }
     }
 

@@ -95,8 +95,7 @@ impl Client {
             });
             let is_short = attempts == 0 && len <= SHORT_BYTES;
             // The range may have any number of extents, so their next page is no new attempt.
-            let is_next_page =
-                crate::guard!(PAGE_OF_EXTENTS_IS_ATTEMPT, asked.is_some() && unknown > asked);
+            let is_next_page = asked.is_some() && unknown > asked;
             (attempts, asked) = (attempts + u32::from(!is_next_page), unknown);
             if let Some(at) = unknown {
                 if !crate::guard!(WRITER_STARVES_READER, attempts >= ATTEMPTS_MAX / 2 && at > off) {

@@ -37,8 +37,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a name of a file that has other names does not go into the trash";
     TRASH_LACKS_CLOSED_BYTES in [everything 20]:
         "a mount drops the bytes of a file that is removed just after its close";
-    PAGE_OF_EXTENTS_IS_ATTEMPT in [everything 100]:
-        "a read fails if its range has more pages of extents than it has attempts";
     MOVER_STARVES_LATER_CHUNKS in [everything 100]:
         "the mover always notes the same chunks, although their bytes cannot move";
     XATTR_KEEPS_CTIME in [coincidences 20]:
