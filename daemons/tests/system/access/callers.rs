@@ -179,7 +179,8 @@ fn each_call_is_answered_only_for_those_who_may_make_it() {
     let session = trial.open("owner", 3);
     let before = until("the cluster is idle", 30, || {
         let first = trial.applied();
-        pause(600);
+        // The leader sums directories up once a second.
+        pause(2_000);
         (trial.applied() == first).then_some(first)
     });
     calls_of_mounts(&mut trial, session, inode);
