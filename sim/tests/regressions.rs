@@ -37,7 +37,7 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_reader_gets_no_bytes_of_an_own_cut_in_a_third_case", "appended_parts", 7_000_884, Mark("kernel's size uncovers an own cut")),
     ("a_mount_without_shares_asks_for_the_file_that_fills_the_quota", "quotas", 9015, Mark("other mount lacks a new name")),
     ("an_inode_that_was_created_early_reaches_the_other_mount_later", "acls", 551_032_917, Mark("inode is asked for before its create")),
-    ("a_late_request_for_a_new_key_locks_no_chunkserver_out", "everything", 175, Mark("new key asked for again")),
+    ("a_late_request_for_a_new_key_locks_no_chunkserver_out", "everything", 20023, Mark("new key asked for again")),
     ("a_read_waits_for_the_report_of_a_moved_disk", "everything", 171, Mark("read waits for a chunk that its servers deny")),
     ("chunks_that_cannot_move_starve_no_others", "everything", 5, Bug("MOVER_STARVES_LATER_CHUNKS")),
     ("diff_finds_an_attribute_that_was_set_while_the_clock_was_behind", "coincidences", 16, Bug("XATTR_KEEPS_CTIME")),
