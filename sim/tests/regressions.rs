@@ -64,4 +64,5 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_server_that_seems_slow_costs_no_further_bytes", "slow_mount_links", 1, Bug("DATA_SHARD_FETCHED_TWICE")),
     ("a_read_of_many_extents_ends_beside_a_writer", "coincidences", 5, Bug("WRITER_STARVES_READER")),
     ("a_far_follower_gets_its_snapshot_in_time", "everything", 15702, Mark("raft: snapshot piece waits for its turn")),
+    ("a_removal_frees_what_the_writers_need", "servers_full_then_freed", 877_846_910, Mark("half of the files would free too little")),
 ];

@@ -1,4 +1,4 @@
-//! Several writers on two mounts fill small chunkservers. Then half of the files are removed, and all writers write
+//! Several writers on two mounts fill small chunkservers. Then at least half of the files are removed, and all writers write
 //! again.
 //!
 //! Checked: a writer's calls end soon, and with no other error than ENOSPC (O7). Synced files are whole, also for the
@@ -64,7 +64,7 @@ async fn fill_twice(machine: Machine) -> [Arc<Client>; 2] {
     mounts
 }
 
-/// Several writers fill the disks. Half of the files are removed, and all writers write again.
+/// Several writers fill the disks. At least half of the files are removed, and all writers write again.
 async fn fill_and_remove(machine: &Machine, mounts: &[Arc<Client>; 2], round: usize) {
     let full = plan::strikes(FaultClass::FullDisk);
     let writers = (0..WRITERS * 2).map(|writer| (&mounts[writer % 2], format!("{round}-{writer}")));
@@ -76,7 +76,10 @@ async fn fill_and_remove(machine: &Machine, mounts: &[Arc<Client>; 2], round: us
     let mut files: Vec<String> = filled.into_iter().flatten().collect();
     stats::add("files that fit", files.len() as u64);
     check(&mounts[round], &files).await;
-    let kept = files.split_off(files.len() / 2);
+    // All writers go on at once, so the removal must free more than they need.
+    let least = files.len().min(writers.len() + 1);
+    mooseng::maybe!(files.len() / 2 < least, "half of the files would free too little");
+    let kept = files.split_off(least.max(files.len() / 2));
     join_all(files.iter().map(|name| remove(&mounts[1], name))).await;
     let removed = trace::now_ns();
     join_all(writers.iter().map(|(client, name)| write_again(client, name, removed))).await;
