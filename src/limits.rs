@@ -204,7 +204,7 @@ pub struct Limits {
     pub flush_bytes: usize,
     /// Age at which dirty data is flushed.
     pub dirty_age_max: Duration,
-    /// Bytes that a client reads ahead.
+    /// Bytes read ahead for each chunkserver beyond two.
     pub readahead_bytes: usize,
     /// Bytes of file data that a client keeps in its cache.
     pub data_cache_bytes: usize,
@@ -227,6 +227,7 @@ pub struct Limits {
     pub connections_max: usize,
     /// Most bytes of long requests that a server holds in memory. Further long requests wait in their sockets. A
     /// request counts from its first byte until its reply; an append counts only until it is in the queue of its disk.
+    /// A chunkserver has room for one more of the longest requests for each of its disks.
     pub receive_bytes_max: usize,
     /// Deadline of connect and handshake.
     pub connect_deadline: Duration,

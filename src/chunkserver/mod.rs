@@ -23,7 +23,7 @@ pub use link::REFUSED_PAUSE;
 use crate::admission::{Admission, Keeper, Keeping, NotAdmitted, Process};
 use crate::ids::{Incarnation, ServerId, Uuid};
 use crate::latency::{Histogram, Latency};
-use crate::limits::Limits;
+use crate::limits::{Limits, REQUEST_BODY_BYTES_MAX, REQUEST_PAYLOAD_BYTES_MAX};
 use crate::pb;
 use crate::seam::{self, BoxFuture, Disk, Mutex, rng, work::JoinHandle};
 use crate::store::{
@@ -232,7 +232,9 @@ impl Chunkserver {
             counters: Counters::default(),
         });
         let handler = Arc::new(handler::Answers(shared.clone()));
-        let limits = config.limits.clone();
+        let for_disks = shared.writers.len() * (REQUEST_BODY_BYTES_MAX + REQUEST_PAYLOAD_BYTES_MAX);
+        let receive_bytes_max = config.limits.receive_bytes_max + for_disks;
+        let limits = Arc::new(Limits { receive_bytes_max, ..(*config.limits).clone() });
         let listen = address::to_bind(&config.listen, shared.pool.trust());
         let server = Arc::new(Server::start(&listen, identity, limits, handler).await?);
         let (stop, stopped) = watch::channel(false);

@@ -52,7 +52,7 @@ async fn replica(shared: &Shared, store: &Arc<Store>, id: ReplicaId) {
         let begun = seam::now();
         let reading = store.clone();
         let check = move || {
-            let call = reading.begin_read();
+            let call = reading.begin_call();
             (reading.verify_piece(id, at, &mut Vec::new()), call)
         };
         let (checked, call): (Result<_, StoreError>, _) = seam::blocking(check).await;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// A disk that has kept a call waiting for longer than this gets no new replica while another disk has room.
 const LAG: Duration = Duration::from_secs(1);
-/// Number of the writer's batch among the calls; reads are numbered from 1.
+/// Number of the batch of deletes among the calls; the others are numbered from 1.
 const BATCH: u64 = 0;
 
 /// The calls that the disk has not answered yet.
@@ -18,7 +18,7 @@ const BATCH: u64 = 0;
 pub(super) struct Calls {
     /// The number of each call, and when the call began.
     begun: BTreeMap<u64, Mono>,
-    reads: u64,
+    count: u64,
     /// Whether a call was overdue at the last [`Store::watch`].
     overdue: bool,
 }
@@ -51,12 +51,12 @@ impl Store {
         Call { store: self.clone(), number }
     }
 
-    /// The writer begins a batch.
-    pub(super) fn begin_batch(self: &Arc<Store>) -> Call {
+    /// The writer begins a batch of deletes.
+    pub(super) fn begin_deletes(self: &Arc<Store>) -> Call {
         self.begin(|_| BATCH)
     }
 
-    /// The writer begins the next step of its batch, so the disk has answered the last one. The time is measured anew
+    /// The writer begins the next delete of its batch, so the disk has answered the last one. The time is measured anew
     /// from here: a batch may take long as a whole, a single step may not.
     pub(super) fn begin_step(&self) {
         if let Some(begun) = self.calls.lock().begun.get_mut(&BATCH) {
@@ -64,11 +64,11 @@ impl Store {
         }
     }
 
-    /// A short read begins, which a working disk answers soon.
-    pub fn begin_read(self: &Arc<Store>) -> Call {
+    /// A short read or change begins, which a working disk answers soon.
+    pub fn begin_call(self: &Arc<Store>) -> Call {
         self.begin(|calls| {
-            calls.reads += 1;
-            calls.reads
+            calls.count += 1;
+            calls.count
         })
     }
 

@@ -1,4 +1,4 @@
-//! The calls that change a replica: append, sync, seal, delete. Only one thread at a time makes them.
+//! The calls that change a replica: append, sync, seal, delete. One thread at a time changes a replica, and one deletes.
 
 use super::format::{self, BLOCK, CHUNKS, Recorded, ReplicaId};
 use super::replica::{Progress, Replica};
@@ -322,7 +322,6 @@ impl Store {
             replica.update(|progress| progress.recorded = now.durable);
         }
         self.syncs.fetch_add(1, Ordering::Relaxed);
-        self.begin_step();
         file.sync_data().map_err(|e| self.fence("sync", &e))?;
         Ok((replica, now.length))
     }
@@ -347,7 +346,8 @@ impl Store {
         for dir in dirs {
             self.disk().sync_dir(dir).map_err(failed)?;
         }
-        Ok(())
+        // The kernel may have given a directory's error to another thread.
+        self.usable()
     }
 
     /// Fixes the replica's length at `length`, rounded up to a block, durably; what lies beyond is cut off.

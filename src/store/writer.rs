@@ -1,5 +1,6 @@
-//! The queue in front of a disk. All requests that wait when the disk becomes free are one batch: the writer carries
-//! them out in order, then makes their replicas durable with one sync each, then answers them.
+//! The queue in front of a disk. The requests that wait for one replica are a batch: the writer carries them out in order,
+//! makes the replica durable with one sync, and answers them. Batches of different replicas run at once, so that none waits for
+//! another's sync. Deletes make one batch together, because they share the syncs of directories.
 
 use super::{Append, Blocks, ReplicaId, Store, StoreError};
 use crate::pb::Hole;
@@ -19,6 +20,9 @@ const REORDER_WAIT: Duration = Duration::from_millis(100);
 /// another thread costs little in comparison to its own work.
 const HERE_BYTES_MAX: usize = 64 << 10;
 
+/// Most batches under way on one disk. Each takes a thread.
+const BATCHES_MAX: usize = 16;
+
 enum Job {
     /// The flag is set if the bytes must be durable before the answer.
     Append(Admitted, bool),
@@ -29,6 +33,24 @@ enum Job {
     Punch(ReplicaId, Vec<Hole>),
     Delete(ReplicaId),
     Review(ReplicaId),
+}
+
+impl Job {
+    fn replica(&self) -> ReplicaId {
+        match self {
+            Job::Append(job, _) => job.append.id(),
+            Job::Sync(id, _)
+            | Job::Seal(id, _)
+            | Job::Punch(id, _)
+            | Job::Delete(id)
+            | Job::Review(id) => *id,
+        }
+    }
+
+    /// Jobs with the same key can share a batch: their replica, or `None` for deletes.
+    fn key(&self) -> Option<ReplicaId> {
+        (!matches!(self, Job::Delete(_))).then(|| self.replica())
+    }
 }
 
 /// An append whose bytes count against the disk's queue until it has been carried out, even if the caller has stopped
@@ -47,8 +69,39 @@ struct Pending {
 #[derive(Default)]
 struct Queue {
     waiting: VecDeque<Pending>,
-    running: bool,
+    /// The replicas of each batch under way, by [`Job::key`].
+    running: BTreeMap<Option<ReplicaId>, BTreeSet<ReplicaId>>,
     closed: bool,
+}
+
+impl Queue {
+    /// Begins the batch of the oldest request that need not wait. No request overtakes another one for its replica.
+    fn take(&mut self) -> Option<Vec<Pending>> {
+        let has_room = crate::guard!(DISK_SYNCS_IN_TURN, self.running.len() < BATCHES_MAX);
+        if !has_room && !self.running.is_empty() {
+            return None;
+        }
+        let (mut batch, mut passed) = (Vec::<Pending>::new(), BTreeSet::new());
+        let is_short = self.waiting.len() > 1 && crate::fault!("store: batch cut short");
+        for _ in 0..self.waiting.len() {
+            let next = self.waiting.pop_front()?;
+            let (key, id) = (next.job.key(), next.job.replica());
+            let fits = match batch.first() {
+                Some(first) => first.job.key() == key && !is_short,
+                None => !self.running.contains_key(&key),
+            };
+            if fits && !passed.contains(&id) && !self.running.values().any(|ids| ids.contains(&id))
+            {
+                batch.push(next);
+            } else {
+                passed.insert(id);
+                self.waiting.push_back(next);
+            }
+        }
+        self.running
+            .insert(batch.first()?.job.key(), batch.iter().map(|it| it.job.replica()).collect());
+        Some(batch)
+    }
 }
 
 /// Carries out every change of the replicas of one disk, even if the caller has stopped waiting for the answer.
@@ -58,7 +111,7 @@ pub struct Writer {
     /// Number of batches in which something succeeded. An append that waits for its predecessor tries again when this
     /// changes. Its own refusals do not count, or it would try again without a pause.
     progress: watch::Sender<u64>,
-    /// Changes when no batch is under way any more.
+    /// Changes when a batch has ended.
     idle: watch::Sender<()>,
     /// Limits reads that may wait for the disk.
     reads: Arc<Semaphore>,
@@ -87,7 +140,7 @@ impl Writer {
     /// [`Store::read`], at most `READS_AT_ONCE` at a time.
     pub async fn read(&self, id: ReplicaId, offset: u64, len: u64) -> Result<Blocks, StoreError> {
         let read = move |store: &Arc<Store>| {
-            let call = store.begin_read();
+            let call = store.begin_call();
             (store.read(id, offset, len), call)
         };
         self.in_turn(read).await.0
@@ -199,11 +252,11 @@ impl Writer {
         self.queue.lock().waiting.len()
     }
 
-    /// Refuses new work, waits for the batch under way, and makes everything durable.
+    /// Refuses new work, waits for the batches under way, and makes everything durable.
     pub async fn close(self: &Arc<Writer>) {
         let mut idle = self.idle.subscribe();
         self.queue.lock().closed = true;
-        while self.queue.lock().running {
+        while !self.queue.lock().running.is_empty() {
             if idle.changed().await.is_err() {
                 break;
             }
@@ -218,7 +271,7 @@ impl Writer {
     async fn submit(self: &Arc<Writer>, job: Job) -> Answer {
         let limits = self.store.limits();
         let (answer, answered) = oneshot::channel();
-        let idle = {
+        let (is_idle, batch) = {
             let mut queue = self.queue.lock();
             if queue.closed {
                 return Err(StoreError::Closed);
@@ -228,58 +281,51 @@ impl Writer {
                 return Err(self.full());
             }
             queue.waiting.push_back(Pending { job, answer });
-            !std::mem::replace(&mut queue.running, true)
+            (queue.running.is_empty(), queue.take())
         };
-        if idle {
-            // The queue has a task of its own, because this caller may be dropped while others still wait for answers.
-            seam::spawn_eager(self.clone().drain());
+        if let Some(batch) = batch {
+            // The batch has a task of its own, because this caller may be dropped while others still wait for answers.
+            let here = is_idle && is_quick(&batch);
+            seam::spawn_eager(self.clone().carry_out(batch, here));
         }
         answered.await.unwrap_or(Err(StoreError::Closed))
     }
 
-    /// Carries out batches until no request waits. A small synced append that finds the disk idle is carried out on
-    /// the thread that read the request, and its answer is sent from there.
-    async fn drain(self: Arc<Writer>) {
-        let mut first = true;
-        while let Some(batch) = self.take() {
-            let store = self.store.clone();
-            let here = std::mem::take(&mut first) && is_quick(&batch);
-            let (jobs, answers): (Vec<Job>, Vec<_>) =
-                batch.into_iter().map(|pending| (pending.job, pending.answer)).unzip();
-            let work = move || {
-                let call = store.begin_batch();
-                (run(&store, jobs), call)
-            };
-            let (results, call) =
-                if here { seam::blocking_here(work).await } else { seam::blocking(work).await };
-            drop(call);
-            if results.iter().any(Result::is_ok) {
-                self.progress.send_modify(|batches| *batches += 1);
-            }
-            for (answer, result) in answers.into_iter().zip(results) {
-                let _ = answer.send(result);
-            }
+    /// Carries out a batch, if `here` on the thread that read its request. Its answer is then sent from there.
+    async fn carry_out(self: Arc<Writer>, batch: Vec<Pending>, here: bool) {
+        let (store, key) = (self.store.clone(), batch[0].job.key());
+        let (jobs, answers): (Vec<Job>, Vec<_>) =
+            batch.into_iter().map(|pending| (pending.job, pending.answer)).unzip();
+        let work = move || {
+            let call = if key.is_some() { store.begin_call() } else { store.begin_deletes() };
+            (run(&store, jobs), call)
+        };
+        let (results, call) =
+            if here { seam::blocking_here(work).await } else { seam::blocking(work).await };
+        drop(call);
+        self.end(key);
+        if results.iter().any(Result::is_ok) {
+            self.progress.send_modify(|batches| *batches += 1);
         }
-        self.idle.send_replace(());
+        for (answer, result) in answers.into_iter().zip(results) {
+            let _ = answer.send(result);
+        }
     }
 
-    /// The next batch: all requests that wait now. `None` if there are none; the queue is idle then.
-    fn take(&self) -> Option<VecDeque<Pending>> {
+    /// Ends a batch, and starts those that have waited for it.
+    fn end(self: &Arc<Writer>, key: Option<ReplicaId>) {
         let mut queue = self.queue.lock();
-        let rest = if queue.waiting.len() > 1 && crate::fault!("store: batch cut short") {
-            queue.waiting.split_off(1)
-        } else {
-            VecDeque::new()
-        };
-        let batch = std::mem::replace(&mut queue.waiting, rest);
-        queue.running = !batch.is_empty();
-        queue.running.then_some(batch)
+        queue.running.remove(&key);
+        while let Some(batch) = queue.take() {
+            seam::spawn(self.clone().carry_out(batch, false));
+        }
+        self.idle.send_replace(());
     }
 }
 
 /// Whether the batch is one small synced append. Everything else takes longer, and a thread that reads requests should
 /// not be kept busy with many of them.
-fn is_quick(batch: &VecDeque<Pending>) -> bool {
+fn is_quick(batch: &[Pending]) -> bool {
     let small =
         |job: &Job| matches!(job, Job::Append(job, true) if job.append.bytes() <= HERE_BYTES_MAX);
     batch.len() == 1 && batch.iter().all(|pending| small(&pending.job))
@@ -292,7 +338,6 @@ fn run(store: &Store, jobs: Vec<Job>) -> Vec<Answer> {
     let mut to_delete = Vec::new();
     let mut results: Vec<Answer> = Vec::with_capacity(jobs.len());
     for job in &jobs {
-        store.begin_step();
         results.push(match job {
             Job::Append(Admitted { append, .. }, sync) => {
                 let appended = store.append(append);

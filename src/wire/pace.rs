@@ -18,11 +18,16 @@ const GROWTH_MAX: usize = 4;
 /// One late call divides the piece by at most this, because the cause may be a stall of either process.
 const SHRINKAGE_MAX: usize = 8;
 /// How long a piece should occupy the link. It is well below the time for which masters wait for a heartbeat.
-const PIECE_TIME: Duration = Duration::from_millis(150);
+pub const PIECE_TIME: Duration = Duration::from_millis(150);
 /// A piece occupies a far link for so many round trips, because the link rests for one round trip between two pieces.
 const PIECE_ROUND_TRIPS: u32 = 4;
 /// A link is slow if its piece is shorter than this, bytes: below about 56 Mbit/s.
-const SLOW_PIECE_BYTES: usize = 1 << 20;
+pub const SLOW_PIECE_BYTES: usize = 1 << 20;
+/// Streams that share a link only shorten each other's pieces. There is room for more while these have so many bytes.
+pub const ROOMY_PIECE_BYTES: usize = 64 << 10;
+
+/// A link counts as crowded for so long after a call that has shown it.
+const CROWDED_FOR: Duration = Duration::from_secs(2);
 
 /// The direction in which the bytes of a call travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,18 +49,29 @@ struct State {
     round_trip: Duration,
     /// The piece for each [`Direction`], bytes.
     pieces: [usize; 2],
+    /// Until then the link counts as crowded.
+    crowded_until: Mono,
 }
 
 impl Pace {
     /// For a link of unknown speed. If it turns out to be slow, its transfers hold `clock` back.
     pub fn new(clock: Arc<PatientClock>) -> Pace {
-        let state = State { round_trip: Duration::MAX, pieces: [FIRST_PIECE_BYTES; 2] };
+        let state = State {
+            round_trip: Duration::MAX,
+            pieces: [FIRST_PIECE_BYTES; 2],
+            crowded_until: Mono(0),
+        };
         Pace { state: Mutex::new(state), clock }
     }
 
     /// Most bytes that one call should carry.
     pub fn piece(&self, direction: Direction) -> usize {
         self.state.lock().pieces[direction as usize]
+    }
+
+    /// Whether calls have lately spent much of a piece's time on the link.
+    pub fn is_crowded(&self) -> bool {
+        seam::now() < self.state.lock().crowded_until
     }
 
     /// Whether the round trip is so long that it makes the pieces longer.
@@ -83,6 +99,9 @@ impl Pace {
         if occupied > wanted / 2 && bytes < PIECE_BYTES_MIN * 2 {
             // Even the shortest pieces take long. The route may have become longer, and then they must grow again.
             state.round_trip += occupied / 16;
+        }
+        if occupied > wanted / 3 {
+            state.crowded_until = seam::now() + CROWDED_FOR;
         }
         drop(state);
         if fits < SLOW_PIECE_BYTES && occupied > PIECE_TIME / 4 {

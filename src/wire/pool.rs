@@ -207,6 +207,12 @@ impl Pool {
         pace.map_or(FIRST_PIECE_BYTES, |pace| pace.piece(direction))
     }
 
+    /// Whether calls to the peer at `address` have lately waited for the link.
+    pub fn is_crowded(&self, address: &str) -> bool {
+        let state = self.state.lock();
+        state.peers.get(address).and_then(|it| it.pace.as_ref()).is_some_and(|it| it.is_crowded())
+    }
+
     /// The clock for the deadlines of operations that need many calls.
     pub fn clock(&self) -> &PatientClock {
         &self.clock

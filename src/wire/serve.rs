@@ -31,9 +31,8 @@ const LONG_BYTES: usize = 64 << 10;
 const TICK: Duration = Duration::from_secs(1);
 /// While a request takes long to arrive, the peer is told at this interval that it moves (rule N1).
 const TOLD_EVERY: Duration = Duration::from_millis(100);
-/// A request that takes at most this part of the memory for long requests may keep it while others wait, if it arrives
-/// with [`MODEST_BYTES_PER_SECOND`].
-const MODEST_PART: usize = 16;
+/// A request of at most so many bytes may keep its memory while others wait, if it arrives with [`MODEST_BYTES_PER_SECOND`].
+const MODEST_BYTES: usize = 512 << 10;
 const MODEST_BYTES_PER_SECOND: u32 = 16 << 10;
 
 /// The result of a future that the connection's task polls.
@@ -220,7 +219,7 @@ impl Serving {
         let limits = &self.shared.limits;
         let asked = Duration::from_millis(self.decoder.deadline_ms().into());
         let bytes = self.decoder.unfinished();
-        let modest = if bytes <= limits.receive_bytes_max / MODEST_PART { bytes } else { 0 };
+        let modest = if bytes <= MODEST_BYTES { bytes } else { 0 };
         asked.max(limits.silence_max).min(limits.write_stall_max)
             + Duration::from_secs(modest as u64) / MODEST_BYTES_PER_SECOND
     }

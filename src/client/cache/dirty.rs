@@ -18,6 +18,8 @@ pub struct Dirty {
     inodes: Mutex<BTreeMap<InodeId, Arc<Inode>>>,
     /// Notified when bytes were committed or given up, and when a write-back failed.
     pub room: Notify,
+    /// Writes get room in the order in which they lock this. Otherwise one stream would take all, and the lanes of the others rest.
+    pub line: tokio::sync::Mutex<()>,
     /// Number of failed write-backs.
     pub failed: AtomicU64,
     /// Bytes that were lost while the file was not open here, so that no call could report the loss.

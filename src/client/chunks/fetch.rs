@@ -106,6 +106,7 @@ impl Fetcher {
                 crate::mark!("sites of chunks forgotten");
                 chunks.clear();
             }
+            self.replicas.learn(&info);
             chunks.insert(chunk, info);
         }
     }

@@ -4,6 +4,8 @@ pub mod block_cache;
 pub mod disk_cache;
 pub mod encode;
 pub mod fetch;
+mod jobs;
+mod lanes;
 pub mod open_chunk;
 pub mod readahead;
 pub mod replicas;

@@ -7,6 +7,9 @@ use std::time::Duration;
 /// Sequential readers are counted in periods of this length.
 const PERIOD: Duration = Duration::from_secs(1);
 
+/// Beyond one window, the client reads ahead at most so many times what the program has read.
+const GROWTH: u64 = 8;
+
 /// Counts the open files that are read sequentially, and divides the memory for read-ahead among them. If they read
 /// ahead more bytes than the cache holds, bytes would be evicted before their reader gets to them.
 #[derive(Debug)]
@@ -63,13 +66,14 @@ pub struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Records that a program reads `[off, off + len)`. Returns the range to read ahead now, at most `window` bytes.
+    /// Records that a program reads `[off, off + len)`. Returns the range to read ahead now, at most `windows` times
+    /// `window` bytes.
     /// Reads of several kernel threads arrive slightly out of order, so a read near the last one counts as sequential.
     pub fn read(
         &mut self,
         off: u64,
         len: u64,
-        window: u64,
+        (window, windows): (u64, u64),
         readers: &Readers,
     ) -> Option<(u64, u64)> {
         let end = off + len;
@@ -83,11 +87,13 @@ impl ReadAhead {
         self.next = self.next.max(end);
         self.streak = self.streak.saturating_add(1);
         let share = readers.share(&mut self.counted);
-        let ahead = (len << self.streak.min(16)).min(window).min(share);
+        // A program that reads only the head of a file wastes at most one window, or a multiple of what it has read.
+        let most = (len * u64::from(self.streak) * GROWTH).clamp(window, window * windows);
+        let ahead = (len << self.streak.min(16)).min(most).min(share);
         self.until = self.until.max(end);
-        // While the program has used less than half of the bytes that were read ahead, no more are read. So there are
+        // While the program has used less than half a window of what was read ahead, no more are read. So there are
         // few large reads instead of many small ones.
-        if ahead < len || self.until >= end + ahead / 2 {
+        if ahead < len || self.until >= end + ahead - ahead.min(window).div_ceil(2) {
             return None;
         }
         if crate::fault!("client: not read ahead") {
@@ -117,7 +123,7 @@ mod tests {
         for i in 0..64u64 {
             ahead = 0;
             for file in &mut files {
-                file.read(i * len, len, W, &readers);
+                file.read(i * len, len, (W, 1), &readers);
                 ahead += file.until - (i + 1) * len;
             }
         }
@@ -132,7 +138,7 @@ mod tests {
         let mut until = 0;
         for i in 0..64u64 {
             let off = i << 17;
-            if let Some((from, to)) = ahead.read(off, 1 << 17, W, &alone()) {
+            if let Some((from, to)) = ahead.read(off, 1 << 17, (W, 1), &alone()) {
                 assert!(from >= until && to > from);
                 until = to;
             }
@@ -144,9 +150,9 @@ mod tests {
     #[test]
     fn random_readers_cause_no_read_ahead() {
         let mut ahead = ReadAhead::default();
-        ahead.read(100 << 20, 4096, W, &alone());
+        ahead.read(100 << 20, 4096, (W, 1), &alone());
         for off in [50u64 << 20, 7 << 20, 900 << 20, 30 << 20] {
-            assert_eq!(ahead.read(off, 4096, W, &alone()), None);
+            assert_eq!(ahead.read(off, 4096, (W, 1), &alone()), None);
         }
     }
 
@@ -155,7 +161,7 @@ mod tests {
         let mut ahead = ReadAhead::default();
         let mut until = 0;
         for off in [0u64, 1, 3, 2, 5, 4, 6, 7] {
-            if let Some((_, to)) = ahead.read(off << 17, 1 << 17, W, &alone()) {
+            if let Some((_, to)) = ahead.read(off << 17, 1 << 17, (W, 1), &alone()) {
                 until = to;
             }
         }

@@ -13,18 +13,25 @@ use crate::ids::{ChunkId, ServerId};
 use crate::limits::{BLOCK_BYTES, Limits};
 use crate::pb;
 use crate::seam::{self, Mono, Mutex};
-use crate::wire::{CallError, Direction, FIRST_PIECE_BYTES, RefusalCode, calls};
+use crate::wire::{
+    CallError, Direction, FIRST_PIECE_BYTES, PIECE_TIME, ROOMY_PIECE_BYTES, RefusalCode,
+    SLOW_PIECE_BYTES, calls,
+};
 use bytes::Bytes;
 use futures_util::future::{Either, join_all, select, try_join3};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// Most pieces under way of ranges that are too long for one call on their link (rule N2).
+/// Most pieces under way on links that are crowded or unknown, because these may all be this machine's own (rule N2).
 const PIECES_MAX: usize = 8;
+/// Most long reads under way on one slow link. The second one keeps it busy between two calls of the first.
+const TURNS_MAX: usize = 2;
+/// A read of at most so many bytes waits for no turn.
+const SHORT_BYTES: u64 = 16 << 10;
 /// A read is hedged when it takes so many times as long as those of the chunk's quickest server, and at least this long.
 const HEDGE_FACTOR: u32 = 4;
 const HEDGE_AFTER_MIN: Duration = Duration::from_millis(50);
@@ -94,6 +101,25 @@ struct Fetch {
     answer: OnceCell<Result<Bytes, Bad>>,
 }
 
+/// The reads that wait for one server.
+struct Queue {
+    bytes: AtomicU64,
+    turns: Semaphore,
+    /// Whether the server has answered its last read, so that the speed of its link is known.
+    answers: AtomicBool,
+    /// Held by the one piece that is under way until then.
+    first: tokio::sync::Mutex<()>,
+}
+
+/// A read of so many bytes, which counts in its server's queue until it is dropped.
+struct Queued(Arc<Queue>, u64);
+
+impl Drop for Queued {
+    fn drop(&mut self) {
+        self.0.bytes.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
 /// Counters of reads from chunkservers.
 #[derive(Debug, Default)]
 pub struct Counts {
@@ -113,6 +139,8 @@ pub struct Replicas {
     limits: Arc<Limits>,
     /// One permit for each piece of a longer range that may be under way.
     pieces: Semaphore,
+    /// One for each server that the masters have named.
+    queues: Mutex<BTreeMap<ServerId, Arc<Queue>>>,
     /// The piece that suited the link of the last read, bytes.
     piece: AtomicU64,
     /// Servers that did not answer. They are asked last until the given time.
@@ -131,6 +159,7 @@ impl Replicas {
             masters,
             pieces: Semaphore::new(PIECES_MAX),
             piece: AtomicU64::new(FIRST_PIECE_BYTES as u64),
+            queues: Mutex::default(),
             slow: Mutex::default(),
             times: Mutex::default(),
             probe: Semaphore::new(1),
@@ -141,6 +170,39 @@ impl Replicas {
     /// How many bytes the link of the last read carries in a moment (rule N2).
     pub fn piece(&self) -> u64 {
         self.piece.load(Ordering::Relaxed)
+    }
+
+    /// Notes the servers of a chunk.
+    pub(super) fn learn(&self, info: &Info) {
+        info.sites.iter().for_each(|site| _ = self.queue(site));
+    }
+
+    /// How many windows a long stream should read ahead to keep all servers busy (rule N4). One window suffices for three, and
+    /// for any number behind a slow link of this machine.
+    pub fn windows(&self) -> u64 {
+        let is_roomy =
+            crate::guard!(READER_KEEPS_ONE_WINDOW, self.piece() >= ROOMY_PIECE_BYTES as u64);
+        if is_roomy { self.queues.lock().len().max(3) as u64 - 2 } else { 1 }
+    }
+
+    fn queue(&self, site: &Site) -> Arc<Queue> {
+        let new = || {
+            Arc::new(Queue {
+                bytes: 0.into(),
+                answers: false.into(),
+                first: ().into(),
+                turns: Semaphore::new(TURNS_MAX),
+            })
+        };
+        self.queues.lock().entry(site.server).or_insert_with(new).clone()
+    }
+
+    /// How many whole pieces this mount awaits from the server.
+    fn backlog(&self, site: &Site) -> u32 {
+        match self.queue(site).bytes.load(Ordering::Relaxed) {
+            0 => 0,
+            bytes => (bytes / self.masters.pool.piece(&site.address, Direction::In) as u64) as u32,
+        }
     }
 
     /// Reads and verifies the whole blocks `[low, high)`. Returns them in their order, each part with its offset.
@@ -192,7 +254,7 @@ impl Replicas {
         read: impl FnOnce() -> R,
         otherwise: impl FnOnce() -> F,
     ) -> Result<Bytes, Bad> {
-        let began = seam::now();
+        let (began, queued) = (seam::now(), PIECE_TIME * self.backlog(site));
         let mut first = std::pin::pin!(read());
         // The boxes keep the future of every read small.
         let _probe = tokio::select! {
@@ -201,7 +263,7 @@ impl Replicas {
                 let Err(bad) = outcome else { return outcome };
                 return Box::pin(otherwise()).await.map_err(|next| worse(bad, next));
             }
-            probe = self.is_overdue(info, site, len) => probe,
+            probe = self.is_overdue(info, site, len, queued) => probe,
         };
         crate::mark!("read hedged");
         let hedged = seam::now();
@@ -223,12 +285,20 @@ impl Replicas {
     }
 
     /// Returns when a read that begins now should be hedged. One read at a time probes whether that helps; the others follow if
-    /// it shows that their server is slow.
-    async fn is_overdue(&self, info: &Info, site: &Site, len: u64) -> Option<SemaphorePermit<'_>> {
+    /// it shows that their server is slow. The time `queued` behind this mount's other reads is no reason to probe.
+    async fn is_overdue(
+        &self,
+        info: &Info,
+        site: &Site,
+        len: u64,
+        queued: Duration,
+    ) -> Option<SemaphorePermit<'_>> {
         let began = seam::now();
         while let Some(patience) = self.patience(info, site, len) {
             let left = seam::now().until(began + patience);
-            let probe = left.is_zero().then(|| self.probe.try_acquire().ok()).flatten();
+            let probe = (seam::now() >= began + queued + patience)
+                .then(|| self.probe.try_acquire().ok())
+                .flatten();
             if probe.is_some() || (left.is_zero() && self.is_slow(site)) {
                 return probe;
             }
@@ -270,8 +340,8 @@ impl Replicas {
         crate::guard!(READ_WAITS_FOR_SLOW_SERVER, can_hedge).then_some(patience)
     }
 
-    /// Replicas in the order in which to ask them. Slow and dead servers come last, and far ones before them. Which of
-    /// the others is first depends on the chunk, so that the load is spread.
+    /// Replicas in the order in which to ask them. Slow and dead servers come last, and far ones before them. Of the
+    /// others the one with the shortest backlog is first. Among equal ones the chunk decides, so that one server caches it.
     fn order<'a>(&self, info: &'a Info) -> Vec<&'a Site> {
         let now = seam::now();
         let mut slow = self.slow.lock();
@@ -287,7 +357,12 @@ impl Replicas {
                 (last, (i + count - info.chunk.get() as usize % count) % count, site)
             })
             .collect();
-        order.sort_by_key(|(last, turn, site)| (*last, *site.region != *region, *turn));
+        drop(slow);
+        let backlog =
+            |site| Some(self.backlog(site)).filter(|_| crate::guard!(READS_USE_ONE_COPY, true));
+        order.sort_by_cached_key(|(last, turn, site)| {
+            (*last, *site.region != *region, backlog(*site), *turn)
+        });
         if crate::fault!("client: copies asked in another order") {
             order.reverse();
         }
@@ -296,18 +371,29 @@ impl Replicas {
 
     /// Reads blocks from one replica and verifies them: with one call, or piece by piece if the link is too slow.
     async fn read(&self, info: &Info, site: &Site, offset: u64, len: u64) -> Result<Bytes, Bad> {
-        if len <= self.piece_of(site) {
+        let queued = Queued(self.queue(site), len);
+        let (piece, is_known) = self.piece_of(site, &queued.0);
+        let all = queued.0.bytes.fetch_add(len, Ordering::Relaxed) + len;
+        let is_quick =
+            || piece >= SLOW_PIECE_BYTES as u64 || !self.masters.pool.is_crowded(&site.address);
+        // A short read is mostly one that a program waits for.
+        if all <= piece || len <= SHORT_BYTES.min(piece) || (len <= piece && is_known && is_quick())
+        {
             return self.read_piece(info, site, offset, len).await;
         }
         // The box keeps the future of every read small.
         Box::pin(self.read_in_pieces(info, site, offset, len)).await
     }
 
-    /// Most bytes that one call should ask of this replica.
-    fn piece_of(&self, site: &Site) -> u64 {
+    /// Most bytes that one call should ask of this replica, and whether its own link has shown that.
+    fn piece_of(&self, site: &Site, queue: &Queue) -> (u64, bool) {
         let piece = self.masters.pool.piece(&site.address, Direction::In) as u64 / BLOCK * BLOCK;
+        if !queue.answers.load(Ordering::Relaxed) {
+            // The narrow part of the other links may be this machine's own.
+            return (piece.min(self.piece()), false);
+        }
         self.piece.store(piece, Ordering::Relaxed);
-        piece
+        (piece, true)
     }
 
     async fn read_in_pieces(
@@ -319,14 +405,20 @@ impl Replicas {
     ) -> Result<Bytes, Bad> {
         let failed_until = || self.slow.lock().get(&site.server).copied();
         let (mut all, failed_before) = (Vec::with_capacity(len as usize), failed_until());
+        let queue = self.queue(site);
+        let _turn = queue.turns.acquire().await;
         while (all.len() as u64) < len {
-            let _turn = self.pieces.acquire().await;
+            let (piece, is_known) = self.piece_of(site, &queue);
+            let is_roomy = is_known && piece >= ROOMY_PIECE_BYTES as u64;
+            // On a link that may be very slow, a second call could miss its deadline behind the first.
+            let _first = if is_known { None } else { Some(queue.first.lock().await) };
+            let _piece = if is_roomy { None } else { Some(self.pieces.acquire().await) };
             if failed_until() > failed_before {
                 // The server has failed another read meanwhile. This one need not wait for a deadline of its own.
                 return Err(Bad::Silent);
             }
             let done = all.len() as u64;
-            let piece = self.piece_of(site).min(len - done);
+            let piece = self.piece_of(site, &queue).0.min(len - done);
             all.extend_from_slice(&self.read_piece(info, site, offset + done, piece).await?);
         }
         Ok(all.into())
@@ -350,6 +442,7 @@ impl Replicas {
         let deadline = self.limits.chunk_read_deadline;
         let (pool, began) = (&self.masters.pool, seam::now());
         let answer = pool.call::<calls::Read>(&site.address, &request, Vec::new(), deadline).await;
+        self.queue(site).answers.store(answer.is_ok(), Ordering::Relaxed);
         let (reply, payload) = match answer {
             Ok(answer) => answer,
             Err(error) => return Err(self.failed(chunk, site, &error)),

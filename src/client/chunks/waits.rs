@@ -21,6 +21,8 @@ const HOLDS_UP_FACTOR: u32 = 4;
 const HOLDS_UP_BY: Duration = Duration::from_millis(20);
 /// A writer leaves a chunk when calls in a row have held it up for this long together.
 const PATIENCE: Duration = Duration::from_millis(200);
+/// On a crowded link a call may take this much longer. Other writers come and go there, and packets get lost.
+const CROWDED_BY: Duration = Duration::from_secs(1);
 /// While a call takes longer than this, the writer pings the chunk's servers at this interval.
 const PING_AFTER: Duration = Duration::from_millis(40);
 const PING_DEADLINE: Duration = Duration::from_secs(2);
@@ -42,6 +44,7 @@ impl Patience {
     /// leave is missing.
     async fn gather<F: Future>(
         &self,
+        (pool, sites): (&Pool, &[Site]),
         calls: impl Iterator<Item = F>,
     ) -> (Vec<Option<F::Output>>, Vec<Duration>) {
         let numbered = calls.enumerate().map(|(nth, call)| call.map(move |reply| (nth, reply)));
@@ -50,7 +53,10 @@ impl Patience {
         let mut times = vec![Duration::MAX; calls.len()];
         while let Some(last) = replies.iter().position(Option::is_none) {
             let answer = if calls.len() == 1 && replies.len() > 1 {
-                self.last(last, seam::now().since(began), calls.next()).await.flatten()
+                let is_crowded = sites.iter().any(|site| pool.is_crowded(&site.address));
+                let least = if is_crowded { CROWDED_BY } else { HOLDS_UP_BY };
+                let free = least.max(seam::now().since(began) * (HOLDS_UP_FACTOR - 1));
+                self.last(last, free, calls.next()).await.flatten()
             } else {
                 calls.next().await
             };
@@ -73,25 +79,26 @@ impl Patience {
                 return std::future::pending().await;
             }
             let pings = sites.iter().map(|it| pool.ping(&it.address, Vec::new(), PING_DEADLINE));
-            let (pongs, _) = Box::pin(Patience(Mutex::new(whole)).gather(pings)).await;
+            let (pongs, _) =
+                Box::pin(Patience(Mutex::new(whole)).gather((pool, sites), pings)).await;
             if let Some(nth) = pongs.iter().position(Option::is_none) {
                 return nth;
             }
         }
     }
 
-    /// Waits for the answer of the last server, after the others took `usual`. `None` if the writer should leave it.
+    /// Waits for the answer of the last server, which holds the writer up after the time `free`. `None` if the writer should leave it.
     async fn last<T>(
         &self,
         nth: usize,
-        usual: Duration,
+        free: Duration,
         answer: impl Future<Output = T>,
     ) -> Option<T> {
         let left = self.0.lock().get(nth).copied().flatten();
         let Some(left) = left.filter(|_| crate::guard!(WRITER_WAITS_FOR_SLOW_SERVER, true)) else {
             return Some(answer.await);
         };
-        let (began, free) = (seam::now(), HOLDS_UP_BY.max(usual * (HOLDS_UP_FACTOR - 1)));
+        let began = seam::now();
         let answer = tokio::time::timeout(free + left, answer).await.ok()?;
         let over = seam::now().since(began).saturating_sub(free);
         let mut all = self.0.lock();
@@ -133,7 +140,8 @@ impl Waits {
         sync: bool,
         calls: impl Iterator<Item = F>,
     ) -> Result<Vec<F::Output>, ServerId> {
-        let gathered = self.unless_stopped(pool, (sites, patience), patience.gather(calls));
+        let gathered =
+            self.unless_stopped(pool, (sites, patience), patience.gather((pool, sites), calls));
         let (replies, times) = gathered.await?;
         self.compare(sites, sync, &times);
         let replies = replies.into_iter().zip(sites);

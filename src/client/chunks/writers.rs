@@ -1,8 +1,7 @@
 //! Packing: the bytes of many files go one after another into the open chunks of their storage class.
 //!
-//! Each volume, class and layout has a queue and two lanes.
-//! A lane has one open chunk and one append under way, so the appends
-//! of a chunk stay in order while both lanes work at the same time. When a server of a chunk fails, the client gives
+//! Each volume, class and layout has a queue and lanes. A lane has one open chunk and one append under way, so the appends
+//! of a chunk stay in order while all lanes work at the same time. When a server of a chunk fails, the client gives
 //! the chunk up. Bytes that were not acknowledged go back into the queue, and from there into another chunk. Bytes that
 //! were acknowledged and not committed are placed again by their flight, which keeps them until the commit (rule A3).
 //!
@@ -12,26 +11,27 @@
 //! it fails as soon as the masters answer that no server has room.
 
 use super::encode::{Packer, Rope, stripes};
+pub use super::jobs::Placed;
+use super::jobs::{Job, JobState, Segment, Taken};
+use super::lanes::{Group, LANES_MAX, Lane};
 use super::open_chunk::{ChunkFailed, NotAppended, OpenChunk, named};
 use super::waits::{AVOIDED_FOR, Patience};
 use crate::client::masters::{MasterError, Masters, jitter};
 use crate::client::session::{Current, Operation, Session};
 use crate::erasure::{Codec, Layout};
 use crate::errno::Errno;
-use crate::ids::{NthSession, ServerId};
+use crate::ids::{InodeId, NthSession, ServerId};
 use crate::limits::Limits;
 use crate::pb;
 use crate::seam::{self, Mono, Mutex};
 use crate::wire::{Direction, FIRST_PIECE_BYTES, calls};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Lanes of one class and layout.
-const LANES: usize = 2;
-/// A mount keeps at most so many pieces dirty, which its links carry in about five seconds (rule N2). It must commit
+/// A mount keeps at most so many pieces dirty for each two lanes, which its links carry in about five seconds (rule N2). It must commit
 /// them within a minute when another mount wants their file.
 const PIECES_DIRTY_MAX: usize = 32;
 /// So many bytes may be dirty on any link: two flights.
@@ -39,106 +39,12 @@ const DIRTY_BYTES_MIN: usize = 2 << 20;
 /// An append lets at most so many times its length more become dirty, because a link may let a burst through.
 const DIRTY_GROWTH: usize = 8;
 
-/// A placement: a run of bytes that every server of a chunk has acknowledged.
-#[derive(Clone, Debug)]
-pub struct Placed {
-    /// Offset of the bytes, as the caller of [`Writers::place`] gave it.
-    pub off: u64,
-    /// Their number.
-    pub len: u64,
-    /// The chunk that holds them.
-    pub chunk: Arc<OpenChunk>,
-    /// Their logical offset in the chunk.
-    pub at: u64,
-}
-
-/// One call of [`Writers::place`]. It ends when all its bytes are acknowledged.
-struct Job {
-    /// The session in which the bytes were written, as [`Current::nth`].
-    session: NthSession,
-    /// Whether its last append also syncs the chunk.
-    sync: bool,
-    /// When it began, by [`crate::wire::Pool::clock`].
-    since: Mono,
-    state: Mutex<JobState>,
-}
-
-#[derive(Default)]
-struct JobState {
-    /// Number of bytes that wait in the queue.
-    queued: u64,
-    /// Number of bytes that are not acknowledged yet.
-    left: u64,
-    /// The bytes that are acknowledged.
-    placed: Vec<Placed>,
-    /// When the masters first answered that no server has room for a chunk. `None` again once bytes of the job are
-    /// acknowledged.
-    no_room_since: Option<Mono>,
-    /// Takes the outcome to the caller; `None` once the job has ended.
-    done: Option<oneshot::Sender<Result<Vec<Placed>, Errno>>>,
-}
-
-impl Job {
-    /// Ends the job with an error. Returns its placements, which the caller must release.
-    #[must_use]
-    fn fail(&self, errno: Errno) -> Vec<Placed> {
-        let (done, placed) = {
-            let mut state = self.state.lock();
-            (state.done.take(), std::mem::take(&mut state.placed))
-        };
-        if let Some(done) = done {
-            let _ = done.send(Err(errno));
-        }
-        placed
-    }
-
-    /// Records that no server has room for a chunk now. Returns since when that has been so.
-    fn no_room_since(&self, now: Mono) -> Mono {
-        *self.state.lock().no_room_since.get_or_insert(now)
-    }
-
-    /// Whether the job has ended, or its caller is gone.
-    fn is_over(&self) -> bool {
-        self.state.lock().done.as_ref().is_none_or(oneshot::Sender::is_closed)
-    }
-}
-
-/// A run of a job that waits in the queue.
-struct Segment {
-    job: Arc<Job>,
-    off: u64,
-    rope: Rope,
-}
-
-/// A part of a segment that was taken out of the queue for an append. It goes to offset `at` of the chunk.
-struct Taken {
-    job: Arc<Job>,
-    off: u64,
-    rope: Rope,
-    at: u64,
-}
-
 /// Jobs with the same key share a queue and lanes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     class: u32,
     volume: u64,
     layout: Layout,
-}
-
-#[derive(Default)]
-struct Lane {
-    busy: bool,
-    chunk: Option<Arc<OpenChunk>>,
-    /// The number of a request for a chunk whose outcome is not known: the masters may still open one for it.
-    request: Option<u64>,
-}
-
-/// The queue and the lanes of one key.
-#[derive(Default)]
-struct Group {
-    waiting: VecDeque<Segment>,
-    lanes: Vec<Lane>,
 }
 
 /// How one append ended.
@@ -215,8 +121,15 @@ impl Writers {
     }
 
     /// An append of `len` bytes has shown how fast the links to the chunk's servers are.
-    fn allow_dirty(&self, chunk: &OpenChunk, len: u64) {
-        let carried = (self.piece(chunk) * PIECES_DIRTY_MAX).max(DIRTY_BYTES_MIN);
+    fn adapt(&self, key: Key, chunk: &OpenChunk, len: u64) {
+        let (piece, mut groups) = (self.piece(chunk), self.groups.lock());
+        let busy: usize = groups.values().map(Group::busy).sum();
+        let group = groups.entry(key).or_default();
+        // A short append says nothing about the speed.
+        if len * 2 >= group.append_bytes.min(FIRST_PIECE_BYTES as u64) {
+            group.adapt(piece / key.layout.data(), busy - group.busy());
+        }
+        let carried = (piece * PIECES_DIRTY_MAX * (busy / 2).max(1)).max(DIRTY_BYTES_MIN);
         let grown = self.dirty_allowed.load(Ordering::Relaxed) + len as usize * DIRTY_GROWTH;
         self.dirty_allowed.store(carried.min(grown), Ordering::Relaxed);
     }
@@ -226,6 +139,7 @@ impl Writers {
     /// The caller must pass each placement to [`Writers::release`] in the end.
     pub async fn place(
         self: &Arc<Writers>,
+        file: InodeId,
         (class, volume): (u32, u64),
         layout: Layout,
         runs: Vec<(u64, Rope)>,
@@ -238,11 +152,11 @@ impl Writers {
         let (done, outcome) = oneshot::channel();
         let state = JobState { queued: total, left: total, done: Some(done), ..Default::default() };
         let (session, since) = (self.session.writing(), self.masters.pool.clock().now());
-        let job = Arc::new(Job { session, sync, since, state: Mutex::new(state) });
+        let job = Arc::new(Job { file, session, sync, since, state: Mutex::new(state) });
         let key = Key { class, volume, layout };
         self.queue(
             key,
-            runs.into_iter().map(|(off, rope)| Segment { job: job.clone(), off, rope }),
+            runs.into_iter().map(|(off, rope)| Segment { job: job.clone(), off, rope, lane: None }),
         );
         outcome.await.unwrap_or(Err(Errno::EIO))
     }
@@ -251,24 +165,24 @@ impl Writers {
         let idle = {
             let mut groups = self.groups.lock();
             let group = groups.entry(key).or_default();
-            group.lanes.resize_with(LANES, Lane::default);
             group.waiting.extend(segments);
-            group.claim_lanes(&self.limits)
+            group.claim_lanes(key.layout, &self.limits)
         };
         for lane in idle {
             seam::spawn_eager(self.clone().work(key, lane));
         }
     }
 
-    /// Runs a lane until the queue is empty.
+    /// Runs a lane while it has work.
     async fn work(self: Arc<Writers>, key: Key, lane: usize) {
         let codec = Codec::new(key.layout);
         let (mut backoff, mut failures) = (self.limits.backoff(), 0);
-        while !self.stop_if_idle(key, lane) {
+        let mut is_claimed = true;
+        while std::mem::take(&mut is_claimed) || !self.stop_if_idle(key, lane) {
             let error = match self.chunk(key, lane).await {
                 Err(error) => error,
                 Ok(chunk) => {
-                    let error = match self.append(key, &codec, &chunk).await {
+                    let error = match self.append(key, lane, &codec, &chunk).await {
                         Appended::All => {
                             (backoff, failures) = (self.limits.backoff(), 0);
                             continue;
@@ -287,23 +201,36 @@ impl Writers {
                 }
             };
             self.give_up_waiting(key, &error);
+            self.groups.lock().entry(key).or_default().hand_over(lane);
+            self.queue(key, std::iter::empty());
             tokio::time::sleep(jitter(backoff.pause())).await;
         }
     }
 
-    /// Marks the lane as idle if the queue is empty, and returns whether that is so.
-    fn stop_if_idle(&self, key: Key, lane: usize) -> bool {
-        let mut groups = self.groups.lock();
-        let group = groups.entry(key).or_default();
-        group.waiting.retain(|segment| !segment.job.is_over());
-        let idle = group.waiting.is_empty();
-        group.lanes[lane].busy = !idle;
-        idle
+    /// Marks the lane as idle if it has no work, and returns whether that is so. Starts other lanes that have some now.
+    fn stop_if_idle(self: &Arc<Writers>, key: Key, lane: usize) -> bool {
+        let claimed = {
+            let mut groups = self.groups.lock();
+            let group = groups.entry(key).or_default();
+            group.waiting.retain(|segment| !segment.job.is_over());
+            group.lanes[lane].busy = false;
+            group.claim_lanes(key.layout, &self.limits)
+        };
+        for other in claimed.iter().filter(|other| **other != lane) {
+            seam::spawn(self.clone().work(key, *other));
+        }
+        !claimed.contains(&lane)
     }
 
     /// Sends one append with as many of the waiting bytes as it holds.
-    async fn append(self: &Arc<Self>, key: Key, codec: &Codec, chunk: &Arc<OpenChunk>) -> Appended {
-        let (taken, shards, len, sync) = self.take(key, codec, chunk);
+    async fn append(
+        self: &Arc<Self>,
+        key: Key,
+        lane: usize,
+        codec: &Codec,
+        chunk: &Arc<OpenChunk>,
+    ) -> Appended {
+        let (taken, shards, len, sync) = self.take(key, lane, codec, chunk);
         if taken.is_empty() {
             return Appended::All;
         }
@@ -319,7 +246,7 @@ impl Writers {
                 self.counts.appends.fetch_add(chunk.sites().len() as u64, Ordering::Relaxed);
                 self.counts.bytes.fetch_add(len, Ordering::Relaxed);
                 self.placed_at.store(seam::now().0, Ordering::Relaxed);
-                self.allow_dirty(chunk, len);
+                self.adapt(key, chunk, len);
                 taken.into_iter().for_each(|part| self.acknowledged(part, chunk));
                 Appended::All
             }
@@ -327,12 +254,12 @@ impl Writers {
                 tracing::debug!(chunk = %chunk.id, ?servers, "disks full; using another chunk");
                 // After this time the leader knows from the servers' heartbeats that they are full.
                 self.avoid(&servers, self.limits.server_heartbeat * 2);
-                self.put_back(key, taken);
+                self.put_back(key, lane, taken);
                 Appended::Full
             }
             Err(NotAppended::Failed(failed)) => {
                 self.failed(chunk, &failed);
-                self.put_back(key, taken);
+                self.put_back(key, lane, taken);
                 Appended::Failed
             }
         };
@@ -345,6 +272,7 @@ impl Writers {
     fn take(
         &self,
         key: Key,
+        lane: usize,
         codec: &Codec,
         chunk: &OpenChunk,
     ) -> (Vec<Taken>, Vec<crate::client::chunks::encode::ShardPayload>, u64, bool) {
@@ -354,30 +282,22 @@ impl Writers {
         let limit = most.min(chunk.room() / stripe * stripe);
         let start = chunk.len();
         let mut groups = self.groups.lock();
-        let waiting = &mut groups.entry(key).or_default().waiting;
-        let mut taken: Vec<Taken> = Vec::new();
-        let (shards, len);
+        let group = groups.entry(key).or_default();
+        group.append_bytes = most;
+        let (taken, shards, len);
         if key.layout.is_copies() {
             let mut packer = Packer::new(start, limit);
-            while let Some(segment) = waiting.front_mut() {
-                let mut rest = segment.rope.clone();
-                let Some((at, part)) = packer.pack(&mut rest, segment.off) else { break };
-                take_front(waiting, part, at, &mut taken);
-            }
+            taken = group.take(lane, &self.limits, |it| packer.pack(&mut it.rope.clone(), it.off));
             drop(groups);
             len = packer.len();
             shards = vec![packer.finish(chunk.id)];
         } else {
             let mut all = Rope::default();
-            while let Some(segment) = waiting.front() {
-                let part = segment.rope.len().min(limit - all.len());
-                if part == 0 {
-                    break;
-                }
+            taken = group.take(lane, &self.limits, |segment| {
+                let (at, part) = (start + all.len(), segment.rope.len().min(limit - all.len()));
                 all.append(segment.rope.clone().split_to(part));
-                let at = start + all.len() - part;
-                take_front(waiting, part, at, &mut taken);
-            }
+                (part > 0).then_some((at, part))
+            });
             drop(groups);
             len = all.len();
             shards = stripes(codec, chunk.id, start / stripe, all);
@@ -387,12 +307,17 @@ impl Writers {
     }
 
     /// Puts the bytes of a failed append back at the front of the queue.
-    fn put_back(self: &Arc<Writers>, key: Key, taken: Vec<Taken>) {
+    fn put_back(self: &Arc<Writers>, key: Key, lane: usize, taken: Vec<Taken>) {
         let mut groups = self.groups.lock();
         let waiting = &mut groups.entry(key).or_default().waiting;
         for part in taken.into_iter().rev() {
             part.job.state.lock().queued += part.rope.len();
-            waiting.push_front(Segment { job: part.job, off: part.off, rope: part.rope });
+            waiting.push_front(Segment {
+                job: part.job,
+                off: part.off,
+                rope: part.rope,
+                lane: Some(lane),
+            });
         }
     }
 
@@ -453,8 +378,10 @@ impl Writers {
         {
             return Ok(chunk);
         }
+        let opening = self.groups.lock().entry(key).or_default().opening.clone();
+        let _turn = opening.lock().await;
         self.retire_idle();
-        let chunk = self.open(key, lane, current).await?;
+        let chunk = self.open(key, lane, self.session.current()).await?;
         self.groups.lock().entry(key).or_default().lanes[lane].chunk = Some(chunk.clone());
         Ok(chunk)
     }
@@ -512,6 +439,8 @@ impl Writers {
         if self.session.is_over(current.nth) {
             return Err(OpenError::Expired(current.nth));
         }
+        let busy =
+            self.groups.lock().values().flat_map(Group::busy_servers).map(ServerId::get).collect();
         let request = pb::OpenChunkRequest {
             session: current.id.get(),
             request: self.request_number(key, lane),
@@ -519,6 +448,7 @@ impl Writers {
             class: key.class,
             volume: key.volume,
             avoid: self.avoided(),
+            busy,
             region: self.masters.nearest.region().to_string(),
         };
         let until = seam::now() + self.limits.operation_deadline;
@@ -547,6 +477,7 @@ impl Writers {
             self.groups.lock().entry(key).or_default().lanes[lane].request = None;
         }
         Errno::check(reply.errno).map_err(OpenError::Errno)?;
+        self.groups.lock().entry(key).or_default().servers = reply.servers as usize;
         let info = reply.chunk.as_ref().inspect(|info| self.masters.learn_servers(info));
         let opened = info.and_then(|info| OpenChunk::new(info, current.nth, &self.limits));
         let mut opened = opened.ok_or(OpenError::Errno(Errno::EIO))?;
@@ -673,7 +604,7 @@ impl Writers {
             let end = (placed.off + placed.len, placed.at + placed.len);
             placed.chunk.id == chunk.id && end == (part.off, part.at)
         };
-        if let Some(before) = state.placed.last_mut().filter(is_before) {
+        if let Some(before) = state.placed.iter_mut().rev().take(LANES_MAX * 2).find(is_before) {
             before.len += len;
         } else {
             chunk.begin_placement();
@@ -704,36 +635,6 @@ enum OpenError {
     Closed,
 }
 
-impl Group {
-    /// Marks idle lanes as busy, and returns their numbers, so that one lane works in all. If more bytes wait than one
-    /// append holds, all lanes work.
-    fn claim_lanes(&mut self, limits: &Limits) -> Vec<usize> {
-        let bytes: u64 = self.waiting.iter().map(|segment| segment.rope.len()).sum();
-        let busy = self.lanes.iter().filter(|lane| lane.busy).count();
-        let wanted = if bytes > limits.append_bytes_max as u64 { LANES } else { 1 };
-        let mut claimed = Vec::new();
-        for (i, lane) in self.lanes.iter_mut().enumerate() {
-            if !lane.busy && busy + claimed.len() < wanted {
-                lane.busy = true;
-                claimed.push(i);
-            }
-        }
-        claimed
-    }
-}
-
-/// Moves `len` bytes of the first segment to `taken`; they go to offset `at` of the chunk.
-fn take_front(waiting: &mut VecDeque<Segment>, len: u64, at: u64, taken: &mut Vec<Taken>) {
-    let segment = waiting.front_mut().expect("the caller has checked that a segment waits");
-    let rope = segment.rope.split_to(len);
-    segment.job.state.lock().queued -= len;
-    taken.push(Taken { job: segment.job.clone(), off: segment.off, rope, at });
-    segment.off += len;
-    if segment.rope.is_empty() {
-        waiting.pop_front();
-    }
-}
-
 #[cfg(all(test, not(feature = "sim")))]
 mod tests {
     use super::*;
@@ -753,17 +654,22 @@ mod tests {
             let (key, len) = (Key { class: 0, volume: 0, layout }, LEN as u64);
             let state = JobState { queued: len, left: len, done: None, ..Default::default() };
             let (session, since) = (client.session.writing(), seam::now());
-            let job = Arc::new(Job { session, sync: false, since, state: Mutex::new(state) });
+            let job = Arc::new(Job {
+                file: InodeId(2),
+                session,
+                sync: false,
+                since,
+                state: Mutex::new(state),
+            });
             let rope: Rope = [Bytes::from(vec![7; LEN])].into_iter().collect();
             let writers = &client.writers;
             {
                 let mut groups = writers.groups.lock();
                 let group = groups.entry(key).or_default();
-                group.lanes.resize_with(LANES, Lane::default);
-                group.waiting.push_back(Segment { job, off: 0, rope });
+                group.waiting.push_back(Segment { job, off: 0, rope, lane: None });
             }
             let chunk = writers.chunk(key, 0).await.unwrap();
-            let appended = writers.append(key, &Codec::new(layout), &chunk).await;
+            let appended = writers.append(key, 0, &Codec::new(layout), &chunk).await;
             assert!(matches!(appended, Appended::All));
             assert_eq!((chunk.len(), chunk.room()), (len, 0));
             assert!(!chunk.begin_seal(), "the seal has begun already");

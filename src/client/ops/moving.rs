@@ -143,7 +143,8 @@ impl Client {
     /// Commits so many of the waiting bytes. After a failure the mover begins again, so nothing is repeated here.
     async fn store_in_donor(&self, donor: &mut Donor, len: u64) -> Result<(), Errno> {
         let (to, bytes) = (&donor.to, vec![(donor.stored, donor.waiting.split_to(len))]);
-        let mut placed = self.writers.place((to.class, to.volume), to.layout, bytes, true).await?;
+        let mut placed =
+            self.writers.place(donor.id, (to.class, to.volume), to.layout, bytes, true).await?;
         placed.sort_by_key(|part| part.off);
         let Some(session) = placed.first().map(|part| part.chunk.session) else { return Ok(()) };
         let commit = async {

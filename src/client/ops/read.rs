@@ -233,7 +233,12 @@ impl Client {
         let window = window.min(self.fetcher.replicas.piece() * PIECES_AHEAD_MAX);
         let next = {
             let mut ahead = open.ahead.lock();
-            ahead.read(off, len as u64, window, &self.fetcher.readers)
+            ahead.read(
+                off,
+                len as u64,
+                (window, self.fetcher.replicas.windows()),
+                &self.fetcher.readers,
+            )
         };
         let Some((from, to)) = next else { return };
         let to = to.min(open.inode.lock().size());

@@ -128,7 +128,7 @@ impl Client {
         };
         let must_wait = manner.synchronous
             || self.waits_for_session(&open.inode)
-            || !self.has_room(data.len())
+            || !self.gets_room(data.len())
             || (manner.appends && !knows_size(&open.inode))
             || !self.fits_quota(&open, ((!manner.appends).then_some(off), data.len() as u64));
         if must_wait {
@@ -164,26 +164,36 @@ impl Client {
         bytes == 0 || bytes + len <= self.writers.dirty_bytes_max()
     }
 
+    /// Whether there is room, and no other write waits for it.
+    fn gets_room(&self, len: usize) -> bool {
+        self.has_room(len) && self.cache.dirty.line.try_lock().is_ok()
+    }
+
     /// Waits until `len` bytes more may be dirty. If a write-back of the file fails, this fails with the same error,
     /// once for each open file description: the bytes stay dirty after the failure, so waiting may not help.
     async fn wait_for_room(&self, open: &OpenFile, len: usize) -> Result<(), Errno> {
         // The first part of a record waits for this one, and holds the file's dirty bytes back.
-        if self.has_room(len) || open.inode.lock().file().uncommitted.is_unfinished() {
+        if self.gets_room(len) || open.inode.lock().file().uncommitted.is_unfinished() {
             return Ok(());
         }
         crate::mark!("writer waited for room");
         let began = seam::now();
         let waiting = async {
+            let (mut line, mut turn) = (std::pin::pin!(self.cache.dirty.line.lock()), None);
             loop {
                 let room = self.cache.dirty.room.notified();
-                if self.has_room(len) {
+                if turn.is_some() && self.has_room(len) {
                     return Ok(());
                 }
                 open.failure(&open.inode.lock(), Reporter::SyncOrWrite)?;
                 // Dirty bytes of other files take all the room, and the cluster has no space for them.
                 refuse_if(self.writers.refused_since(began), Errno::ENOSPC)?;
                 self.writeback.advance_all();
-                room.await;
+                tokio::select! {
+                    biased;
+                    first = &mut line, if turn.is_none() => turn = Some(first),
+                    () = room => {}
+                }
             }
         };
         let deadline = self.limits.operation_deadline;

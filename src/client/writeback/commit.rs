@@ -251,8 +251,8 @@ impl WriteBack {
         };
         let (whole, rest) = split_stripes(runs, layout);
         let partial = partial_layout(layout);
-        let whole = self.writers.place(class, layout, whole, urgent);
-        let rest = self.writers.place(class, partial, rest, urgent);
+        let whole = self.writers.place(inode.id, class, layout, whole, urgent);
+        let rest = self.writers.place(inode.id, class, partial, rest, urgent);
         let (whole, rest) = tokio::join!(whole, rest);
         match (whole, rest) {
             (Ok(mut placed), Ok(rest)) => {

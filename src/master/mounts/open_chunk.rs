@@ -17,11 +17,18 @@ use crate::seam::{self, Mono};
 use crate::tables::{Read, TableError};
 use crate::trust::ticket::Right;
 use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// A slow server gets as many new chunks as one with this part of its free space.
 const SLOW_DIVISOR: u64 = 8;
+/// The same for each chunk that the writer is writing there, beyond those of the idlest server.
+const BUSY_DIVISOR: u64 = 4096;
+/// Idleness counts for servers with at least this part of the median free space.
+const ROOMY_DIVISOR: u64 = 4;
+/// The leader reads at most so many of a request's busy servers.
+const BUSY_MAX: usize = 256;
 /// Shortest time between two log lines that say that there is no room.
 const WARN_AGAIN: Duration = Duration::from_secs(10);
 
@@ -48,7 +55,7 @@ pub(crate) async fn open_chunk(
     let class = shared.raft.view().get::<Classes>(&request.class.into());
     let class = class.map_err(shared.stops())?;
     let policy = class.and_then(|class| class.policy).unwrap_or_default();
-    let chosen = match choose(shared, &request, &policy)? {
+    let (chosen, servers) = match choose(shared, &request, &policy)? {
         Ok(chosen) => chosen,
         Err(no_room) => {
             confirm_lead(shared).await?;
@@ -81,6 +88,7 @@ pub(crate) async fn open_chunk(
     let info = namespace::chunk_info(&view, ChunkId(chunk.id)).map_err(shared.stops())?;
     let mut reply = pb::OpenChunkReply {
         chunk: info,
+        servers,
         term: term.get(),
         index: index.get(),
         ..Default::default()
@@ -103,12 +111,12 @@ pub(crate) async fn open_chunk(
     Ok(Outgoing::new::<calls::OpenChunk>(&reply))
 }
 
-/// The servers for a new chunk.
+/// The servers for a new chunk, and how many the writer could keep busy in their regions.
 fn choose(
     shared: &Shared,
     request: &pb::OpenChunkRequest,
     policy: &pb::Policy,
-) -> Result<Result<Vec<ServerId>, NoRoom>, Refusal> {
+) -> Result<Result<(Vec<ServerId>, u32), NoRoom>, Refusal> {
     let mut views = chunkservers::views(shared).map_err(shared.stops())?;
     // Chunks go to servers in proportion to their free space. A slow one must still get some, or the leader would not
     // notice its recovery.
@@ -117,6 +125,7 @@ fn choose(
             view.free_bytes /= SLOW_DIVISOR;
         }
     }
+    let roomy = prefer_idle(&mut views, request);
     let regions = Regions { policy, servers: &views, domains: &Domains::of(&views) };
     let layout = request.layout.unwrap_or_default();
     let avoid: Vec<ServerId> = request.avoid.iter().map(|s| ServerId(*s)).collect();
@@ -139,7 +148,41 @@ fn choose(
             "this leader has not heard from all regions yet",
         ));
     }
-    Ok(chosen)
+    let region = |server: &ServerId| pb::region_of(&views[server].labels);
+    Ok(chosen.map(|chosen| {
+        let is_near = |server: &&ServerId| chosen.iter().any(|it| region(it) == region(server));
+        let servers = roomy.iter().filter(is_near).count() as u32;
+        (chosen, servers)
+    }))
+}
+
+/// Lowers the weights of the servers that the writer keeps busy (rule N4). Returns those that take part: a server with little
+/// weight gains none by being idle, or it would fill as fast as the others.
+fn prefer_idle(
+    views: &mut BTreeMap<ServerId, ServerView>,
+    request: &pb::OpenChunkRequest,
+) -> Vec<ServerId> {
+    let is_usable = |(id, view): &(&ServerId, &ServerView)| {
+        view.alive && view.state == pb::ServerState::Active && !request.avoid.contains(&id.get())
+    };
+    let mut free = Vec::from_iter(views.iter().filter(is_usable).map(|(_, view)| view.free_bytes));
+    free.sort_unstable();
+    let least = free.get(free.len() / 2).map_or(0, |median| median / ROOMY_DIVISOR);
+    let roomy = views.iter().filter(is_usable).filter(|(_, view)| view.free_bytes >= least);
+    let roomy = Vec::from_iter(roomy.map(|(id, _)| *id));
+    let busy = &request.busy[..request.busy.len().min(BUSY_MAX)];
+    let lanes = |server: &ServerId| busy.iter().filter(|it| **it == server.get()).count();
+    let Some((fewest, most)) = roomy.iter().map(lanes).min().zip(roomy.iter().map(lanes).max())
+    else {
+        return roomy;
+    };
+    for (server, view) in views {
+        let more = if roomy.binary_search(server).is_ok() { lanes(server) } else { most } - fewest;
+        if crate::guard!(LANES_SHARE_SERVERS, more > 0) {
+            view.free_bytes /= BUSY_DIVISOR.pow(more.min(2) as u32);
+        }
+    }
+    roomy
 }
 
 /// Logs at most one line per [`WARN_AGAIN`], because waiting writers repeat their requests.

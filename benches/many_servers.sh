@@ -1,0 +1,85 @@
+#!/usr/bin/env bash
+# Mounts with fast ports write and read streams on chunkservers with slow ones, whose disks are in memory. Prints the median of
+# RUNS (3) runs in MB/s, and its share of what all servers carry. The arguments are the systems: layouts of MooseNG, and
+# `moosefs` with two copies (1+1 4+2 moosefs). SERVERS (12), MBITS (24), MOUNTS (1) and MIB (12, for each server) set the sizes.
+# Needs root, iproute2 with tbf, and Debian's jq, moosefs-master, moosefs-chunkserver and moosefs-client.
+. "$(dirname "$0")/common.sh"
+servers=${SERVERS:-12} mbits=${MBITS:-24} mounts=${MOUNTS:-1} host=10.0.0.1
+bytes=$((servers * ${MIB:-12} << 20))
+[ $# -gt 0 ] || set -- 1+1 4+2 moosefs
+export MOOSENG_LIMITS__LOCAL_SOCKETS=0
+cd /run
+head -c $bytes /dev/urandom > noise1
+head -c $((bytes / servers)) /dev/urandom > noise$servers
+ip link add switch type bridge && ip address add $host/24 dev switch && ip link set switch up
+for n in $(seq "$servers"); do
+    machine s$n && ip link add port$n type veth peer name eth0 netns s$n && ip link set port$n master switch up
+    on s$n sh -c "ip address add 10.0.0.$((n + 1))/24 dev eth0 && ip link set eth0 up"
+    tc qdisc add dev port$n root tbf rate ${mbits}mbit burst 128k latency 50ms
+    on s$n tc qdisc add dev eth0 root tbf rate ${mbits}mbit burst 128k latency 50ms
+done
+
+# serve NUMBER COMMAND: starts a chunkserver on its machine, as a job of this shell.
+serve() { nsenter --net=/run/netns/s$1 "${@:2}" & }
+
+start_mooseng() {
+    local admin="mooseng --masters $host" n
+    export MOOSENG_CREDENTIALS=$PWD/credentials
+    mooseng init --data master --layout "$system" > /dev/null
+    mooseng-master --data master --listen $host &
+    soon "$admin token chunkserver"
+    for n in $(seq "$servers"); do
+        mkdir s$n && serve $n mooseng-chunkserver --data s$n --join "$($admin token chunkserver 2> /dev/null)"
+    done
+    soon "$admin chunkserver list | grep s$servers"
+    attach() { mooseng-mount $host "$1"; }
+}
+
+start_moosefs() {
+    local n
+    settings() { mkdir -p $1/disk && printf '%s\n' WORKING_{USER,GROUP}=root NICE_LEVEL=0 DISABLE_OOM_KILLER=0 "DATA_PATH=$PWD/$1" "${@:2}" > $1.cfg; }
+    settings master "EXPORTS_FILENAME=$PWD/exports"
+    printf 'MFSM NEW' > master/metadata.mfs
+    echo "* / rw,alldirs,maproot=0:0" > exports
+    mfsmaster -f -c master.cfg &
+    sleep 1
+    for n in $(seq "$servers"); do
+        settings s$n "HDD_CONF_FILENAME=$PWD/s$n/disks" MASTER_HOST=$host
+        echo "$PWD/s$n/disk" > s$n/disks
+        serve $n mfschunkserver -f -c s$n.cfg
+    done
+    attach() { mfsmount "$1" -H $host -o mfsnice=0 > /dev/null 2>&1 && mfssetgoal 2 "$1" > /dev/null; }
+    sleep 10
+} > /dev/null 2>&1
+
+# measure WHAT STREAMS COMMAND: runs the command for the file {} of each stream, on new mounts.
+measure() {
+    local n began
+    for n in $(seq "$mounts"); do mkdir -p mount$n && attach mount$n; done
+    began=$EPOCHREALTIME
+    for n in $(seq "$2"); do echo mount$((n % mounts + 1))/$run-$2-$n; done | xargs -P 0 -I {} "${@:3}"
+    echo $began $EPOCHREALTIME | awk "{ print $bytes / 1e6 / (\$2 - \$1) }" >> "$1-$2"
+    [ "$system" = moosefs ] || for n in $(seq "$2"); do
+        mooseng --masters $host --json file info /$run-$2-$n | jq ".extents | length" >> extents-$2
+    done
+    umount mount*
+}
+
+for system; do
+    mkdir /run/data && cd /run/data
+    if [ "$system" = moosefs ]; then start_moosefs; stored=2; else start_mooseng; stored="(($system) / ${system%+*})"; fi
+    for streams in ${STREAMS:-$servers 1}; do
+        for run in $(seq "${RUNS:-3}"); do
+            measure written $streams dd if=../noise$streams of={} bs=1M conv=fsync status=none
+            measure read $streams cmp ../noise$streams {}
+        done
+        for what in "written $stored" "read 1"; do
+            sort -n ${what%% *}-$streams | awk "{ all[NR] = \$1 } END { rate = all[int((NR + 1) / 2)]
+                printf \"%-8s %3d streams %-7s %6.1f MB/s, %.2f of all servers\n\", \"$system\", $streams, \"${what%% *}\", rate,
+                    rate * ${what#* } * 8 / $mbits / $servers }"
+        done
+        [ "$system" = moosefs ] || awk "{ sum += \$1 } END { printf \"%35.1f MiB in an extent\n\", $bytes / $streams / 2^20 * NR / sum }" extents-$streams
+    done
+    kill $(jobs -p) && wait
+    cd /run && rm -r data
+done
