@@ -4,6 +4,7 @@
 //! them.
 
 pub mod clock;
+pub mod cost;
 pub mod disk;
 pub mod memory;
 pub mod paths;

@@ -267,6 +267,7 @@ mod sim {
     /// Work that takes effect at once shows a caller that counts later writes as synced. Work that takes effect at its end
     /// shows one that does not wait for it, because a reply or a power loss can overtake it.
     pub(super) async fn elsewhere(work: Work) -> (Done, Duration) {
+        let work = || crate::seam::cost::aside(work);
         if !crate::fault!("seam: work takes effect at its end") {
             return (work(), take_owed());
         }

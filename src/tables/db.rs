@@ -261,6 +261,7 @@ impl Db {
 
     /// Puts the raw key into the buffer.
     fn set_key<T: Table>(&mut self, key: &T::Key) {
+        crate::seam::cost::charge(crate::seam::cost::Cost::Change);
         self.key.clear();
         self.key.push(T::ID);
         key.encode(&mut self.key);

@@ -4,6 +4,7 @@ use super::base::{Base, Guard};
 use super::key::KeyBytes;
 use super::merge::Rows;
 use super::{Read, TableError};
+use crate::seam::cost::{Cost, charge};
 use imbl::OrdMap;
 use std::ops::{Bound, Deref};
 use std::sync::Arc;
@@ -106,6 +107,7 @@ impl View {
 
     /// Raw rows from `from` (inclusive) to `to` (exclusive), in ascending order.
     pub(super) fn raw_range(&self, from: &[u8], to: &[u8]) -> Rows<'_> {
+        charge(Cost::Search);
         let gap = from.first().and_then(|table| self.gaps.get(table));
         let gap = gap.filter(|(start, _)| start.as_slice() <= from);
         Rows::new(self, gap.map_or(from, |(_, end)| from.max(end.as_slice())), to, false)
@@ -113,11 +115,13 @@ impl View {
 
     /// The same rows in descending order.
     pub(super) fn raw_range_back(&self, from: &[u8], to: &[u8]) -> Rows<'_> {
+        charge(Cost::Search);
         Rows::new(self, from, to, true)
     }
 
     /// The row of a raw key.
     pub(super) fn raw(&self, key: &[u8]) -> Result<Option<Raw<'_>>, TableError> {
+        charge(Cost::Search);
         match self.overlay.get(key) {
             Some(slot) => Ok(slot.raw()),
             None => self.raw_below(key),

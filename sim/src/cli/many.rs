@@ -46,7 +46,8 @@ pub fn sweep(args: &SweepArgs) -> Result<i32, String> {
     if let (Some(name), Some(seeds), Some(dir)) = (&args.scenario, &args.seeds, &args.state) {
         return sweep_one(super::find(name)?, seeds.clone(), dir, args.keep_going);
     }
-    let done = rotation::sweep(&scenarios::ALL, args.minutes, args.from, args.state.as_deref());
+    let all = Vec::from_iter(scenarios::ALL.iter().filter(|it| it.seeds > 0).copied());
+    let done = rotation::sweep(&all, args.minutes, args.from, args.state.as_deref());
     print!("{}", done.summary());
     Ok(done.exit_code())
 }

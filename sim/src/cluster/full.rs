@@ -3,6 +3,7 @@
 use super::roaming::Roaming;
 use super::survivors::Survivors;
 use super::{CLUSTER, MASTER_PORT, chunkserver_ip, client_ip, master_addresses, master_ip};
+use crate::disk::rated::{RatedDisk, Speed};
 use crate::disk::{DISK_BYTES, SimDisk};
 use crate::failure::{stuck, violation};
 use crate::oracles::liveness::{CONVERGED, within};
@@ -11,6 +12,7 @@ use crate::stats;
 use crate::trace;
 use crate::world::absence::Why;
 use crate::world::newcomers::Identified;
+use crate::world::processor::on_own_thread;
 use crate::world::{NodeContext, NodeSpec, Options, Power, Role, World};
 use mooseng::admission::Admission;
 use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
@@ -76,6 +78,8 @@ pub struct Cluster {
     pub roaming: Roaming,
     /// The size of each disk of these chunkservers, if they are added later. Others have [`DISK_BYTES`].
     pub server_bytes: Arc<Mutex<BTreeMap<u32, u64>>>,
+    /// The disk of each machine in a measured run.
+    pub rated: Arc<Mutex<BTreeMap<String, Arc<RatedDisk>>>>,
 }
 
 impl Default for Cluster {
@@ -103,7 +107,18 @@ impl Cluster {
             survivors: Survivors::default(),
             roaming: Roaming::default(),
             server_bytes: Arc::default(),
+            rated: Arc::default(),
         }
+    }
+
+    /// Adds a server's machine. In a measured run its process gets a rated disk of at least so many bytes.
+    fn add_machine(&self, world: &Arc<World>, mut spec: NodeSpec, speed: Speed, bytes: u64) {
+        if world.options.measured.is_some() {
+            let (disk, start) = (RatedDisk::new(speed, bytes.max(1 << 44)), spec.start);
+            self.rated.lock().insert(spec.name.clone(), disk.clone());
+            spec.start = Arc::new(move |it| start(NodeContext { disks: vec![disk.clone()], ..it }));
+        }
+        world.add_node(spec);
     }
 
     /// Adds the machines of masters and chunkservers.
@@ -149,7 +164,8 @@ impl Cluster {
             Box::pin(main) as Pin<Box<dyn Future<Output = ()>>>
         };
         let (role, ip) = (Role::Master, master_ip(number));
-        world.add_node(NodeSpec { name, role, ip, disks: vec![disk], start: Arc::new(start) });
+        let spec = NodeSpec { name, role, ip, disks: vec![disk], start: Arc::new(start) };
+        self.add_machine(world, spec, Speed::MASTER, 0);
     }
 
     /// Adds a chunkserver's machine.
@@ -191,7 +207,8 @@ impl Cluster {
             Box::pin(main) as Pin<Box<dyn Future<Output = ()>>>
         };
         let (role, ip) = (Role::Chunkserver, chunkserver_ip(number));
-        world.add_node(NodeSpec { name, role, ip, disks, start: Arc::new(start) });
+        let spec = NodeSpec { name, role, ip, disks, start: Arc::new(start) };
+        self.add_machine(world, spec, Speed::SERVER, bytes);
     }
 
     /// The main function of a master's machine. Returns only if the master cannot start.
@@ -218,7 +235,7 @@ impl Cluster {
         let (name, appliers, survivors) =
             (context.name.clone(), self.appliers.clone(), self.survivors.clone());
         let aborts = context.aborts();
-        let config = MasterConfig {
+        let mut config = MasterConfig {
             listen: self.roaming.listen(context, MASTER_PORT),
             region: pb::region_of(&options.labels(&context.name)).to_owned(),
             observer: options.is_observer(&context.name),
@@ -232,11 +249,13 @@ impl Cluster {
                 survivors.appliers(&name).as_ref().unwrap_or(&appliers).applied(&name, applied)
             })),
         };
+        // A measured run may put rows into the tables past the log.
+        config.observe.take_if(|_| options.measured.is_some());
         self.survivors.obey(&context.name, &config, &disk).await;
         let master = Master::start(config, disk).await.map_err(|e| text(&e))?;
         let raft = master.raft().clone();
         if self.has_movers.load(Ordering::Relaxed) {
-            seam::spawn(mooseng::mover::run(master.mover_link()));
+            seam::spawn(on_own_thread(mooseng::mover::run(master.mover_link())));
         }
         let running = Running { raft: raft.clone(), admin: master.admin() };
         self.masters.lock().insert(context.name.clone(), running);

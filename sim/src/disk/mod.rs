@@ -12,6 +12,7 @@ mod durable;
 mod faults;
 mod handle;
 mod names;
+pub mod rated;
 mod recent;
 #[cfg(test)]
 mod tests;

@@ -47,8 +47,8 @@ pub struct Scenario {
     pub name: &'static str,
     /// What it does, one line.
     pub about: &'static str,
-    /// Number of seeds in the test suite, unless `MOOSENG_SEEDS` sets another. 0 for a scenario that does not pass yet:
-    /// only `mooseng-sim` runs it.
+    /// Number of seeds in the test suite, unless `MOOSENG_SEEDS` sets another. 0 for a scenario that takes too long:
+    /// `mooseng-sim` runs it only by its name.
     pub seeds: u64,
     /// Simulated time after which a run counts as stuck.
     pub limit: Duration,

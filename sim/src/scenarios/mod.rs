@@ -28,6 +28,7 @@ mod networks;
 mod raft;
 mod regions;
 mod repair;
+mod scale;
 mod sessions;
 mod support;
 mod upkeep;
@@ -62,6 +63,7 @@ static SUBJECTS: &[&Subject] = &[
     &access::SUBJECT,
     &regions::SUBJECT,
     &upkeep::SUBJECT,
+    &scale::SUBJECT,
 ];
 
 /// Every scenario.

@@ -286,8 +286,9 @@ fn is_request_or_answer(frame: &FrameInfo<'_>) -> bool {
     matches!(frame.kind, Kind::Request | Kind::Reply | Kind::Refusal)
 }
 
-/// Adds a frame to the trace.
+/// Adds a frame to the trace, and charges the machine for it.
 fn record(event: &str, node: &str, frame: &FrameInfo<'_>) {
+    super::processor::frame(frame.payload.iter().fold(frame.body.len(), |sum, it| sum + it.len()));
     let mut payload = Vec::with_capacity(64);
     payload.extend_from_slice(&frame.method.to_le_bytes());
     payload.push(u8::from(frame.is_request));

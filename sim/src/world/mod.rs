@@ -13,6 +13,7 @@ pub mod newcomers;
 mod node;
 pub mod options;
 pub mod ports;
+pub mod processor;
 pub mod regions;
 mod stalls;
 
@@ -86,6 +87,9 @@ impl World {
         });
         world.usual_latency();
         stalls::begin(&world);
+        if world.options.measured.is_some() {
+            processor::begin(&world);
+        }
         if world.options.net.ports.is_some_and(|ports| ports.fail) {
             seam::spawn(ports::disturb(world.clone()));
         }
@@ -117,6 +121,7 @@ impl World {
         clocks::step_wall(node.id(), signed(rng.below(2 * offset + 1), offset));
         clocks::drift(node.id(), signed(rng.below(2 * ppm + 1), ppm));
         clocks::reboot(node.id(), rng.below(1 << 50));
+        processor::install(node.id(), node.role());
         self.nodes().insert(name, node);
     }
 

@@ -44,10 +44,13 @@ pub struct Options {
     /// How long the trash keeps a name, seconds. With 0 the cluster has no trash, and removed bytes are freed.
     #[serde(default)]
     pub trash_s: u64,
-    /// Length of the phase with faults, simulated milliseconds.
     /// The masters check the cluster regularly, and commit events and samples.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub monitored: bool,
+    /// Set if machines have processors, and disks have a speed instead of faults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub measured: Option<Measured>,
+    /// Length of the phase with faults, simulated milliseconds.
     pub chaos_ms: u64,
     /// The network.
     pub net: NetOptions,
@@ -65,6 +68,13 @@ pub struct Options {
     /// Classes of faults that are left out of the run, although the seed would cause them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub off: BTreeSet<FaultClass>,
+}
+
+/// What differs from production in a measured run.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Measured {
+    /// The size of chunks. With small ones, few bytes give many servers work.
+    pub chunk_mib: usize,
 }
 
 /// Latency of messages, and faults of single frames.
@@ -225,6 +235,7 @@ impl Options {
             deadline_s: usual_deadline_s(),
             no_leader_lease: false,
             monitored: false,
+            measured: None,
             trash_s: 0,
             no_shares: Rng::new(seed).fork("shares").chance(1, 4),
             chaos_ms: rng.range(5_000, 9_000),
@@ -291,6 +302,12 @@ impl Options {
             Limits { wal_segment_bytes: 256 << 10, inodes_held_max, ..production }
         };
         limits.trash_time = Duration::from_secs(self.trash_s);
+        if let Some(Measured { chunk_mib }) = self.measured {
+            // The scrubs of full disks would take most of the run's real time.
+            (limits.chunk_bytes, limits.scrub_bytes_per_second) = (chunk_mib << 20, 4 << 10);
+            limits.append_bytes_max = limits.append_bytes_max.min(limits.chunk_bytes);
+            limits.inodes_held_max = Limits::production().inodes_held_max;
+        }
         if !self.monitored {
             limits.check_period = Duration::ZERO;
         }

@@ -1,0 +1,20 @@
+//! The planted bugs that are hunted first in a scenario of this folder.
+
+use crate::harness::Planted;
+
+pub(super) const ALL: &[Planted] = planted! {
+    MOUNT_KEEPS_TWO_LANES in [many_servers 8]:
+        "a mount writes two chunks at a time, however many servers there are";
+    STREAM_CHANGES_LANES in [many_servers 8]:
+        "each flight of a stream takes any lane";
+    STREAM_LEAVES_SERVERS_IDLE in [many_servers 8]:
+        "no lane helps a stream although servers are idle";
+    LANES_SHARE_SERVERS in [many_servers 8]:
+        "the leader ignores which servers a writer keeps busy";
+    READER_KEEPS_ONE_WINDOW in [many_servers 8]:
+        "a stream is read ahead as little from many servers as from three";
+    READS_USE_ONE_COPY in [many_servers 8]:
+        "all reads of a chunk wait for the same server";
+    DISK_SYNCS_IN_TURN in [many_servers 8]:
+        "a disk changes one replica at a time";
+};

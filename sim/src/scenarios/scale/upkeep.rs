@@ -1,0 +1,93 @@
+//! A further chunkserver with a replica of each chunk is lost. After the repair the file is converted from two copies to 2+1.
+//!
+//! Checked (O24): both are quicker than a few servers could be, and the bytes do not pass a master. Not checked: the bytes, which
+//! are zeros (`converted`).
+
+use super::{MBITS, MEASURED, PATIENCE, judge, measured, narrow, size};
+use crate::cluster::full::set_state;
+use crate::cluster::rows::machine;
+use crate::harness::Scenario;
+use crate::scenarios::support::calm_day::{Day, Machine};
+use crate::scenarios::support::files::{calm, create};
+use crate::trace;
+use bytes::Bytes;
+use mooseng::ids::{ChunkId, InodeId, ROOT, ServerId};
+use mooseng::namespace::tables::Chunks;
+use mooseng::pb::{self, admin_call::Call};
+use mooseng::tables::Read;
+use std::time::Duration;
+
+pub const SMALL: Scenario = Scenario {
+    name: "many_movers",
+    about: "twelve chunkservers share a repair and a conversion",
+    seeds: 1,
+    limit: PATIENCE,
+    must_count: &[MEASURED],
+    run: |seed| Box::pin(run(seed, 12, 48)),
+};
+
+pub const SCALED: Scenario = Scenario {
+    name: "scaled_upkeep",
+    about: "the same with 512 MiB on 3, 12, 48 and 200 chunkservers, for the seeds 1 to 4",
+    seeds: 0,
+    run: |seed| Box::pin(run(seed, size(seed), 512)),
+    ..SMALL
+};
+
+async fn run(seed: u64, servers: u32, mib: u64) {
+    let day = measured(seed, 1).chunkservers(servers + 1).prepare();
+    let Day { world, cluster, .. } = &day;
+    cluster.server_bytes.lock().insert(1, 1 << 62);
+    cluster.start_movers();
+    day.form().await;
+    let (name, layout) = ("coded".to_owned(), Some(pb::Layout { data: 2, parity: 1 }));
+    let class = Call::CreateClass(pb::CreateClassRequest { name, layout, ..Default::default() });
+    cluster.administer(world, class).await.expect("a calm day");
+    day.program(1, move |machine| writes(machine, mib)).ends(PATIENCE, "no file is made").await;
+    narrow(&day);
+    let is_first = |id: &ServerId| machine(world, &cluster.calm_view(world), *id) == "s1";
+    let lost = (1..).map(ServerId).find(is_first).expect("a server");
+    world.kill("s1");
+    set_state(&cluster.leader(world).expect("a leader"), lost, pb::ServerState::Dead).await;
+    let repair_ms =
+        until(&day, |all| all.iter().flat_map(|it| &it.replicas).all(|it| it.server != lost.0));
+    let (repair_ms, leader) = (repair_ms.await, day.leader().await);
+    day.program(2, async |machine: Machine| {
+        let client = machine.mount().await;
+        calm(client.convert(InodeId(calm(client.lookup(ROOT, b"file").await).inode), 1).await);
+        client
+    });
+    until(&day, |all| all.iter().any(|chunk| chunk.class == 1)).await;
+    let before = world.carried(&leader)[1];
+    let conversion_ms = until(&day, |all| all.iter().all(|chunk| chunk.class == 1)).await;
+    // The time for which the file would occupy one port in each six, or the only one.
+    let slow_ms = (mib << 20) / (MBITS * 125) / u64::from(servers / 6).max(1);
+    judge([
+        ("ms for the repair", repair_ms, 0..slow_ms),
+        ("ms for the conversion", conversion_ms, 0..slow_ms * 3 / 2),
+        ("MiB that the leader received", (world.carried(&leader)[1] - before) >> 20, 0..mib / 10),
+    ]);
+}
+
+async fn writes(machine: Machine, mib: u64) {
+    let (client, zeros) = (machine.mount().await, Bytes::from(vec![0; 1 << 20]));
+    let (_, handle) = create(&client, "file").await;
+    for at in 0..mib {
+        calm(client.write(handle, at << 20, zeros.clone()).await);
+        calm(client.fsync(handle, false).await);
+    }
+    calm(client.shutdown().await);
+}
+
+/// Waits for a condition on the chunks in use. Returns how long, milliseconds.
+async fn until(day: &Day, holds: impl Fn(&[pb::Chunk]) -> bool) -> u64 {
+    let began_ns = trace::now_ns();
+    loop {
+        let view = day.cluster.calm_view(&day.world);
+        let all = view.range::<Chunks>(&ChunkId(0), None).flatten().map(|(_, chunk)| chunk);
+        if holds(&Vec::from_iter(all.filter(|chunk| chunk.state() != pb::ChunkState::Deleting))) {
+            return (trace::now_ns() - began_ns) / 1_000_000;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
