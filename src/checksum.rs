@@ -1,6 +1,6 @@
 //! CRC-32C (Castagnoli), computed with the widest instructions of the processor.
 
-use crate::ids::ChunkId;
+use crate::ids::{ChunkId, ReplicaKey};
 use crc_fast::{CrcAlgorithm, Digest};
 
 /// CRC-32C of `data`.
@@ -70,4 +70,16 @@ pub fn block_crcs(chunk: ChunkId, shard: u8, first_block: u32, data: &[u8]) -> V
         .zip(first_block..)
         .map(|(block, index)| block_crc(chunk, shard, index, block))
         .collect()
+}
+
+/// Levels of ranges that have a digest (rule A13). Part of the disk format.
+pub const DIGEST_LEVELS: u32 = 3;
+/// Most ranges in which a report lists replicas.
+pub const REPORT_RANGES_MAX: usize = 16 << 10;
+
+/// What a replica of so many bytes adds to the digests of its ranges. Part of the disk format.
+pub fn replica_digest(chunk: ChunkId, replica: ReplicaKey, length: u64) -> u64 {
+    let stir = |it: u64| (it ^ (it >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let parts = [chunk.get(), replica.generation.get(), replica.shard.into(), length];
+    parts.into_iter().fold(u64::MAX, |state, part| stir(stir(stir(state ^ part))))
 }

@@ -33,10 +33,33 @@ impl Roster {
 }
 
 impl UpkeepRow {
-    /// How fast bytes may move, bytes per second. While the cluster is being restored, none may.
-    pub fn move_limit(&self) -> u64 {
-        let set = self.move_bytes_per_second.unwrap_or(crate::limits::MOVE_BYTES_PER_SECOND);
-        if self.restoring { 0 } else { set }
+    /// How fast bytes may move among so many chunkservers, bytes per second. While the cluster is being restored, none may.
+    pub fn move_limit(&self, servers: usize) -> u64 {
+        let default = crate::limits::MOVE_BYTES_PER_SECOND * servers.max(4) as u64;
+        if self.restoring { 0 } else { self.move_bytes_per_second.unwrap_or(default) }
+    }
+}
+
+impl ChunkIds {
+    /// The ids of all chunks.
+    pub const ALL: ChunkIds = ChunkIds { from: 0, end: u64::MAX };
+}
+
+impl MovedRun {
+    /// The parts of ascending runs that go into this range of their donor, each with the index of its run.
+    pub fn within(
+        runs: &[MovedRun],
+        range: std::ops::Range<u64>,
+    ) -> impl Iterator<Item = (usize, MovedRun)> {
+        let before = runs.partition_point(|run| run.donor_off + run.len <= range.start);
+        runs.iter().enumerate().skip(before).map_while(move |(nth, run)| {
+            let (from, end) =
+                (run.donor_off.max(range.start), (run.donor_off + run.len).min(range.end));
+            let off = run.off + (from - run.donor_off);
+            (from < end).then(|| {
+                (nth, MovedRun { chunk: run.chunk, off, len: end - from, donor_off: from })
+            })
+        })
     }
 }
 

@@ -13,7 +13,7 @@ const FLOORS: [&[&str]; 6] = [
     &["tables", "namespace", "placement", "backup"],
     &["wal", "wire", "admission"],
     &["raft", "store"],
-    &["master", "chunkserver", "client", "mover", "trees"],
+    &["master", "client", "chunkserver", "mover", "trees"],
 ];
 
 /// The parts of `src/client` and `src/master`. A part imports only from the parts before it, and from `mod.rs`.

@@ -59,6 +59,7 @@ impl Handler for Answers {
                 calls::Seal::METHOD => seal(&shared, &request).await,
                 calls::Delete::METHOD => delete(&shared, &request).await,
                 calls::Punch::METHOD => punch(&shared, &request).await,
+                calls::CopyRuns::METHOD => Box::pin(copy(&shared, &request)).await,
                 calls::Stat::METHOD => stat(&shared, &request).await,
                 calls::Rebuild::METHOD => {
                     let question = request.decode::<calls::Rebuild>()?;
@@ -263,6 +264,29 @@ async fn punch(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal>
     }
     shared.found(id)?.punch(id, question.holes).await?;
     Ok(Outgoing::new::<calls::Punch>(&pb::PunchReply {}))
+}
+
+async fn copy(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> {
+    let mut question = request.decode::<calls::CopyRuns>()?;
+    obey(shared, question.term)?;
+    // The appends to this server itself need that memory, and few copies run at a time.
+    request.memory.pass_on();
+    let busy = |_| Refusal::new(RefusalCode::Busy, "too many copies are under way");
+    let _permit = shared.copies.try_acquire().map_err(busy)?;
+    if let Some((own, mut listens)) = shared.known().server.zip(shared.listens.get().copied()) {
+        // Behind a router the server may not reach the address that it advertises.
+        if listens.ip().is_unspecified() {
+            listens.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
+        }
+        let named =
+            question.sources.iter_mut().chain(&mut question.target).flat_map(|it| &mut it.servers);
+        named.filter(|it| it.server == own.get()).for_each(|it| it.address = listens.to_string());
+    }
+    let rests_at = seam::now() + seam::now().until(request.deadline) / 4;
+    let reply = crate::client::copy((&shared.pool, &shared.limits), &question, rests_at).await;
+    let bad =
+        || Refusal::new(RefusalCode::BadRequest, "the runs of a copy do not fit their chunks");
+    Ok(Outgoing::new::<calls::CopyRuns>(&reply.ok_or_else(bad)?))
 }
 
 async fn stat(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> {

@@ -1,8 +1,9 @@
-//! The chunkserver's connection with the leader: it registers there and sends heartbeats. It also sends full reports of
+//! The chunkserver's connection with the leader: it registers there and sends heartbeats. It also sends reports of
 //! its replicas, periodically and when the leader asks for one.
 
 use super::masters::Masters;
-use super::{ChunkserverConfig, Known, Shared, handler};
+use super::report::Report;
+use super::{ChunkserverConfig, Known, Shared};
 use crate::errno::Errno;
 use crate::ids::{ServerId, Term, Uuid};
 use crate::pb;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 /// Most damaged replicas in one heartbeat. The others follow with the next.
 const BAD_MAX: usize = 1024;
-/// Longest time between two full reports, whatever the scrub's period is.
+/// Longest time between two reports, whatever the scrub's period is.
 const REPORT_PERIOD_MAX: Duration = Duration::from_secs(600);
 /// Pause after the leader has refused a registration.
 pub const REFUSED_PAUSE: Duration = Duration::from_secs(5);
@@ -33,23 +34,12 @@ pub(super) struct Link {
     interval: Duration,
     /// The report that is under way.
     report: Option<Report>,
+    /// Whether the masters can compare digests.
+    has_digests: bool,
     /// Number of reports begun since the start.
     reports: u64,
     /// When the last report began.
     reported: Mono,
-}
-
-/// A full report that is under way, with the position of its next page.
-struct Report {
-    number: u64,
-    /// The term of the leader that asked for the report; 0 if the server began it by itself.
-    term: u64,
-    /// Index of the disk whose replicas come next.
-    disk: usize,
-    /// The last replica of this disk that was sent.
-    after: Option<ReplicaId>,
-    /// No page was sent yet.
-    first: bool,
 }
 
 impl Link {
@@ -70,6 +60,7 @@ impl Link {
             registered: false,
             interval: config.limits.server_heartbeat,
             report: None,
+            has_digests: false,
             reports: 0,
             reported: seam::now(),
         }
@@ -92,7 +83,7 @@ impl Link {
                 self.register().await;
             } else if let Some(term) = self.heartbeat().await {
                 // A call that deletes a replica or reports a damaged one may have been lost. So the leader compares its
-                // tables with a full report now and then.
+                // tables with a report now and then.
                 let due =
                     self.report.is_none() && begun.since(self.reported) > self.report_period();
                 if due || fault!("chunkserver: report begun anew") {
@@ -208,8 +199,7 @@ impl Link {
     fn begin_report(&mut self, term: u64) {
         self.reported = seam::now();
         self.reports += 1;
-        let number = self.reports;
-        self.report = Some(Report { number, term, disk: 0, after: None, first: true });
+        self.report = Some(Report::new(self.reports, term));
     }
 
     /// Sends a heartbeat; returns the term of the leader that answered.
@@ -235,6 +225,7 @@ impl Link {
             bad: bad.iter().map(|id| id.to_pb()).collect(),
             leaving: self.shared.leaving().iter().map(|id| id.to_pb()).collect(),
             starting: false,
+            copies: true,
             highest_term: self.shared.terms.highest().get(),
             roster_version: self.shared.pool.trust().credential().roster().version,
             ticket_epoch: self.shared.tickets.epoch(),
@@ -248,9 +239,10 @@ impl Link {
                 self.shared.terms.obey(Term(reply.term));
                 self.shared.tickets.learn(&reply.ticket_keys, &self.shared.limits);
                 self.shared.drain(&reply.draining_disks);
+                self.has_digests = reply.has_digests;
                 self.masters.heard(reply.roster_version);
                 // The leader asks until it has a complete report. One that is under way for this leader goes on.
-                let under_way = self.report.as_ref().is_some_and(|r| r.term == reply.term);
+                let under_way = self.report.as_ref().is_some_and(|r| r.asked_in == reply.term);
                 if reply.send_report && !under_way {
                     mark!("chunkserver: leader wants a full report");
                     self.begin_report(reply.term);
@@ -284,63 +276,33 @@ impl Link {
         }
     }
 
-    /// Sends pages of the report that is under way until it is done or the next heartbeat is due.
+    /// Goes on with the report that is under way until it is done or the next heartbeat is due. A call without an answer is
+    /// repeated after that heartbeat. A new leader asks for a report of its own.
     async fn send_report(&mut self, due: Mono) {
-        while let Some(report) = self.report.take() {
-            let mut page = self.page(&report);
-            let answer = self.masters.ask::<calls::Report>(&page.request, self.deadline()).await;
-            let Some(reply) = answer else {
-                // The same page is sent after the next heartbeat. A new leader asks for a report of its own.
-                self.report = Some(report);
-                return;
-            };
-            if reply.errno != 0 {
-                // The leader asks for a new report with its reply to a heartbeat.
-                return;
-            }
-            if !page.request.last {
-                page.rest.first = false;
-                self.report = Some(page.rest);
+        let (server, deadline) = (self.shared.known().server.map_or(0, |it| it.0), self.deadline());
+        while let Some(report) = &self.report {
+            if let Some(question) = report.question(server).filter(|_| self.has_digests) {
+                let Some(theirs) = self.masters.ask::<calls::Digests>(&question, deadline).await
+                else {
+                    return;
+                };
+                let (shared, mut report) = (self.shared.clone(), report.clone());
+                let narrow = move || {
+                    report.narrow(&shared, theirs);
+                    report
+                };
+                self.report = Some(seam::blocking(narrow).await);
+            } else {
+                let (page, rest) = report.page(&self.shared, server);
+                let Some(reply) = self.masters.ask::<calls::Report>(&page, deadline).await else {
+                    return;
+                };
+                // After an error the leader asks for a new report with its reply to a heartbeat.
+                self.report = rest.filter(|_| reply.errno == 0);
             }
             if seam::now() >= due {
                 return;
             }
         }
     }
-
-    /// The next page of a report.
-    fn page(&self, report: &Report) -> Page {
-        let most = self.shared.limits.report_page;
-        let (mut disk, mut after) = (report.disk, report.after);
-        let mut replicas = Vec::new();
-        while let Some(writer) = self.shared.writers.get(disk) {
-            let room = most - replicas.len();
-            if room == 0 {
-                break;
-            }
-            let listed = writer.store().list(after, room);
-            match listed.last() {
-                Some(last) if listed.len() == room => after = Some(last.id),
-                _ => (disk, after) = (disk + 1, None),
-            }
-            replicas.extend(listed.into_iter().map(handler::state));
-        }
-        let request = pb::ReportRequest {
-            server: self.shared.known().server.map_or(0, |server| server.0),
-            incarnation: self.shared.incarnation.0,
-            report: report.number,
-            replicas,
-            last: disk >= self.shared.writers.len(),
-            first: report.first,
-            has_adopted: self.shared.writers.iter().any(|writer| writer.store().is_adopted()),
-        };
-        let Report { number, term, first, .. } = *report;
-        Page { request, rest: Report { number, term, disk, after, first } }
-    }
-}
-
-struct Page {
-    request: pb::ReportRequest,
-    /// The report without this page and those before it.
-    rest: Report,
 }

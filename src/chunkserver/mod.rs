@@ -12,6 +12,7 @@ mod masters;
 mod outage;
 mod paused;
 mod rebuild;
+mod report;
 mod scrub;
 mod term;
 #[cfg(all(test, not(feature = "sim")))]
@@ -37,7 +38,7 @@ use masters::Masters;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use term::Terms;
 use tokio::sync::{Semaphore, watch};
@@ -125,6 +126,10 @@ struct Shared {
     known: Mutex<Known>,
     /// One permit for each further rebuild that may run.
     rebuilds: Semaphore,
+    /// The same for the mover's copies, which must not keep a repair waiting.
+    copies: Semaphore,
+    /// The address at which the server listens.
+    listens: OnceLock<SocketAddr>,
     paused: paused::Paused,
     /// One for each disk.
     scrubs: Vec<Mutex<scrub::Progress>>,
@@ -228,6 +233,8 @@ impl Chunkserver {
             pool,
             known: Mutex::new(known),
             rebuilds: Semaphore::new(config.limits.rebuilds_at_once),
+            copies: Semaphore::new(config.limits.rebuilds_at_once),
+            listens: OnceLock::new(),
             paused: paused::Paused::default(),
             counters: Counters::default(),
         });
@@ -237,6 +244,7 @@ impl Chunkserver {
         let limits = Arc::new(Limits { receive_bytes_max, ..(*config.limits).clone() });
         let listen = address::to_bind(&config.listen, shared.pool.trust());
         let server = Arc::new(Server::start(&listen, identity, limits, handler).await?);
+        _ = shared.listens.set(server.local_addr());
         let (stop, stopped) = watch::channel(false);
         let link = link::Link::new(shared.clone(), &config, server.clone(), masters);
         let mut tasks = vec![seam::spawn(until(stopped.clone(), link.run()))];

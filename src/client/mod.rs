@@ -24,6 +24,7 @@ mod types;
 mod writeback;
 
 pub use attempts::{Attempt, Way};
+pub(crate) use chunks::copier::copy;
 pub use masters::caller::as_user;
 pub use ops::commands::volumes::{QUOTA, SNAPSHOTS_AFTER, VolumeQuestion};
 pub use ops::listing::{ListedEntry, OpenDir};
@@ -458,7 +459,7 @@ async fn housekeeping(client: Weak<Client>, interval: Duration) {
         client.writeback.tidy();
         client.pin_open_files();
         bound_open(&client.handles.inodes(), client.limits.data_cache_bytes / 2);
-        client.writers.retire_due(false);
+        client.writers.retire_due();
         if seam::now().since(released) >= RELEASED_EVERY {
             released = seam::now();
             client.release_idle();

@@ -55,6 +55,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
+/// Most threads that read the tables for reports and counts.
+const READERS_ASIDE: usize = 3;
+
 /// Configuration of a master.
 #[derive(Clone)]
 pub struct MasterConfig {
@@ -131,6 +134,8 @@ pub(crate) struct Shared {
     watches: Arc<Watches>,
     sharing: Arc<Sharing>,
     readers: Arc<DirectoryReaders>,
+    /// One permit for each thread that may read for background work.
+    readers_aside: tokio::sync::Semaphore,
     reading: mounts::reading::Reading,
     refused_locks: Refused,
     monitor: admin::monitor::Monitor,
@@ -178,8 +183,8 @@ struct LeaderState {
     room: mounts::space::Room,
     loads: mounts::loads::Loads,
     logged: mounts::logged::Logged,
-    /// As of the last audit.
-    lag: jobs::audit::Lag,
+    /// `None` before the first audit.
+    audited: Option<jobs::audit::Findings>,
     repair: jobs::repair::RepairState,
     balance: jobs::balance::Balance,
     backlog: Backlog,
@@ -269,6 +274,7 @@ impl Shared {
             watches,
             sharing,
             readers,
+            readers_aside: tokio::sync::Semaphore::new(READERS_ASIDE),
             reading: Default::default(),
             refused_locks: Refused::default(),
             monitor: Default::default(),
@@ -291,6 +297,16 @@ impl Shared {
         kind: pb::proposal::Kind,
     ) -> impl Future<Output = Result<Done, ProposeError>> {
         self.raft.propose(pb::Proposal { kind: Some(kind) })
+    }
+
+    /// Reads the tables for background work, on another thread. An error of the tables ends this master.
+    async fn aside<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> Result<T, TableError> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let _turn = self.readers_aside.acquire().await;
+        let stopping = || Refusal::new(RefusalCode::ShuttingDown, "this master stops");
+        self.raft.read_aside(read).await.ok_or_else(stopping)?.map_err(self.stops())
     }
 
     /// Ends this master because its tables could not be read. The error itself is never sent as a reply (rule C2).
@@ -393,7 +409,7 @@ impl Master {
 
     /// On the leader: how far the copies in each region were behind a short while ago.
     pub fn copies_behind(&self) -> Vec<pb::RegionStatus> {
-        self.shared.leader_state().lag.regions()
+        self.shared.leader_state().audited.iter().flat_map(|it| it.lag.regions()).collect()
     }
 
     /// How long this master has taken to answer mounts.
@@ -409,7 +425,7 @@ impl Master {
     /// What `mover::run` needs. Without a mover the cluster neither compacts nor converts while this master
     /// leads. Stop it before the master.
     pub fn mover_link(&self) -> MoverLink {
-        MoverLink { shared: self.shared.clone() }
+        MoverLink { shared: self.shared.clone(), master: seam::Spawner::current() }
     }
 
     /// Stops answering and closes the log. Every acknowledged operation is durable already.

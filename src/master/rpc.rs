@@ -4,7 +4,7 @@ use crate::errno::Errno;
 use crate::master::Shared;
 use crate::master::access::gate;
 use crate::master::admin;
-use crate::master::chunkservers::{self, reports};
+use crate::master::chunkservers::{self, digests, reports};
 use crate::master::leadership::Answer;
 use crate::master::mounts::batch::submit;
 use crate::master::mounts::{open_chunk, queries, recall, sessions, settle, watch};
@@ -75,7 +75,7 @@ async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answe
         calls::OpenSession::METHOD..=calls::Settled::METHOD => {
             return of_mount(&shared, &peer, request).await;
         }
-        calls::Register::METHOD..=calls::Report::METHOD => {
+        calls::Register::METHOD..=calls::Digests::METHOD => {
             return of_chunkserver(&shared, &peer, request).await;
         }
         calls::Admin::METHOD => return admin::forwarded(&shared, &peer, request).await,
@@ -178,6 +178,13 @@ async fn of_chunkserver(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -
                 }));
             }
             chunkservers::heartbeat(shared, request)
+        }
+        calls::Digests::METHOD => {
+            let request = incoming.decode::<calls::Digests>()?;
+            if !gate::server(shared, peer, request.server).await? {
+                return Ok(Outgoing::new::<calls::Digests>(&pb::DigestsReply::default()));
+            }
+            digests::answer(shared, request).await
         }
         calls::Report::METHOD => {
             let request = incoming.decode::<calls::Report>()?;

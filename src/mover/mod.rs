@@ -1,22 +1,25 @@
 //! The mover compacts chunks and converts them to other classes and layouts (rules U5 and U6). It runs beside each master,
-//! and works while that one leads: it copies live bytes into new chunks as a client does, and has their references
+//! and works while that one leads: it has chunkservers copy live bytes into new chunks, and has their references
 //! redirected. Garbage collection then frees the old bytes.
 //!
 //! All that it knows is soft state. If it ends midway, its donor goes with its session.
 
+mod job;
 mod plan;
 
-use crate::client::{Client, ClientConfig, Destination, Donor};
+use crate::client::{Client, ClientConfig, Destination};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, Term};
 use crate::limits::{Backoff, Limits};
 use crate::master::{Backlog, MoverLink};
-use crate::namespace::tables::{Chunks, Counters};
+use crate::namespace::tables::{Chunks, Counters, Garbage, Holes};
 use crate::pb::{self, MovedRun};
 use crate::seam::{self, Mono};
-use crate::tables::{Read, TableError};
+use crate::tables::{Read, TableError, View};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use job::Jobs;
 use plan::{Finding, Group, Search};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,9 +29,13 @@ const HOST: &str = "(mover)";
 const CHUNKS_AT_ONCE: usize = 256;
 /// Most chunks that one search notes for moving, and most that it watches for changes.
 const CHUNKS_MAX: usize = 1 << 18;
-/// Most runs in one command, and in one job.
-const RUNS_IN_COMMAND: usize = 512;
-const RUNS_IN_JOB: usize = 64 << 10;
+/// Most runs of one job, and most replicas of its sources, so that a command to its worker can name all of them.
+const RUNS_IN_JOB: usize = 16 << 10;
+const SOURCES_IN_JOB: usize = 1024;
+/// Jobs that share a session, which may have only so many open chunks.
+const JOBS_IN_SESSION: usize = crate::posix::OPEN_CHUNKS_MAX / 2;
+/// After a search of all chunks that has found nothing to convert, the next one waits for so many times as long.
+const WHOLE_PAUSE_FACTOR: u32 = 200;
 /// The pause after a search is this many times as long as the search, which so takes 5 % of a core at most.
 const PAUSE_FACTOR: u32 = 20;
 /// Longest pause after jobs have failed.
@@ -53,7 +60,7 @@ impl From<Errno> for Stop {
 }
 
 /// The chunks with bytes of each group, and how many bytes each has.
-type Work = BTreeMap<Group, Vec<(ChunkId, u64)>>;
+type Work = BTreeMap<Group, VecDeque<(ChunkId, u64)>>;
 
 /// A value, and since when the mover has seen no other.
 #[derive(Clone, Copy, Default)]
@@ -73,7 +80,9 @@ struct Mover<'a> {
     link: &'a MoverLink,
     term: Term,
     /// Only while there is work.
-    client: Option<Arc<Client>>,
+    clients: Vec<Arc<Client>>,
+    /// Until then a search reads only the chunks that have lost bytes, unless a conversion is asked for.
+    whole_at: Mono,
     backlog: Backlog,
     /// Chunks that may move when they have stopped changing: their version, and since when they have it.
     watched: BTreeMap<ChunkId, Seen<plan::Version>>,
@@ -86,7 +95,7 @@ struct Mover<'a> {
     asked: Seen<u64>,
 }
 
-/// Runs for as long as the master does. It computes checksums and parity, so it should not share the master's thread.
+/// Runs for as long as the master does. It reads many rows, so it should not share the master's thread.
 pub fn run(link: MoverLink) -> seam::BoxFuture<'static, ()> {
     Box::pin(follow_terms(link))
 }
@@ -95,9 +104,18 @@ async fn follow_terms(link: MoverLink) {
     loop {
         tokio::time::sleep(link.limits().server_heartbeat).await;
         let Some(term) = link.term() else { continue };
-        let (backlog, watched, first, converted, asked) = Default::default();
-        let mover =
-            Mover { link: &link, term, client: None, backlog, watched, first, converted, asked };
+        let (clients, whole_at, backlog, watched, first, converted, asked) = Default::default();
+        let mover = Mover {
+            link: &link,
+            term,
+            clients,
+            whole_at,
+            backlog,
+            watched,
+            first,
+            converted,
+            asked,
+        };
         if let Err(error) = mover.lead().await {
             return link.broken(&error);
         }
@@ -123,7 +141,7 @@ impl Mover<'_> {
                 }
             }
             self.link.report(self.backlog);
-            if let Some(client) = self.client.take() {
+            for client in self.clients.drain(..) {
                 let _ = client.shutdown().await;
             }
             let until = seam::now() + pause;
@@ -135,11 +153,7 @@ impl Mover<'_> {
     }
 
     /// Examines a chunk as it is now.
-    fn examine(
-        &self,
-        view: &crate::tables::View,
-        chunk: &pb::Chunk,
-    ) -> Result<Finding, TableError> {
+    fn examine(&self, view: &View, chunk: &pb::Chunk) -> Result<Finding, TableError> {
         let (limits, now_ns) = (self.link.limits(), self.link.clock_ns());
         let search =
             Search { view, limits, now_ns, is_converting: self.asked.value > self.converted };
@@ -149,7 +163,7 @@ impl Mover<'_> {
         })
     }
 
-    /// Reads all chunks. Seals the open ones whose bytes should move, and returns the others. Also returns how long the reading
+    /// Reads the chunks. Seals the open ones whose bytes should move, and returns the others. Also returns how long the reading
     /// took, without the waits for seals.
     async fn search(&mut self) -> Result<(Work, Duration), TableError> {
         let asked = self.link.view().get::<Counters>(&0)?.unwrap_or_default().conversions;
@@ -158,10 +172,11 @@ impl Mover<'_> {
             (Work::new(), BTreeMap::new(), BTreeMap::<Group, u64>::new());
         let (mut next, mut noted, began) = (Some(ChunkId(0)), 0, seam::now());
         let (first, mut busy) = (self.first.take().unwrap_or(ChunkId(0)), Duration::ZERO);
+        let is_whole = asked > self.converted || began >= self.whole_at;
+        let mut converts = BTreeSet::new();
         while let Some(from) = next.take() {
             let (view, mut to_seal, page_began) = (self.link.view(), Vec::new(), seam::now());
-            for row in view.range::<Chunks>(&from, None).take(crate::shrunk!(CHUNKS_AT_ONCE)) {
-                let (id, chunk) = row?;
+            for (id, chunk) in page(&view, from, is_whole)? {
                 next = Some(ChunkId(id.get() + 1));
                 let found = self.examine(&view, &chunk)?;
                 if let Some(version) =
@@ -173,13 +188,16 @@ impl Mover<'_> {
                 self.asked.since = if found.is_asked { seam::now() } else { self.asked.since };
                 to_seal.extend(found.needs_seal.then_some(id));
                 for (group, runs) in found.runs {
+                    converts.extend(
+                        (Some(group.to.layout.into()) != chunk.layout).then(|| group.clone()),
+                    );
                     let bytes = plan::packed(&runs);
                     *sums.entry(group.clone()).or_default() += bytes;
                     if chunk.state() != pb::ChunkState::Sealed || id < first {
                         continue;
                     }
                     if noted < crate::shrunk!(CHUNKS_MAX) {
-                        work.entry(group).or_default().push((id, bytes));
+                        work.entry(group).or_default().push_back((id, bytes));
                         noted += 1;
                     } else if crate::guard!(MOVER_STARVES_LATER_CHUNKS, self.first.is_none()) {
                         self.first = Some(id);
@@ -187,12 +205,12 @@ impl Mover<'_> {
                 }
             }
             drop(view);
+            tokio::task::yield_now().await;
             busy += seam::now().since(page_began);
             for id in to_seal {
                 // The next search tries again.
                 let _ = self.link.seal(id).await;
             }
-            tokio::task::yield_now().await;
         }
         // Under the rules of 0.3.0 a mount's late commit in the old class does not renew the request.
         if began.since(self.asked.since) > self.link.limits().compact_after * 2 {
@@ -200,101 +218,95 @@ impl Mover<'_> {
         }
         sums.retain(|group, bytes| group.layout_for(*bytes).is_some());
         work.retain(|group, _| sums.contains_key(group));
+        if is_whole && !converts.iter().any(|group| sums.contains_key(group)) {
+            // The next search is a short one, and need not wait.
+            let pause = std::mem::take(&mut busy) * WHOLE_PAUSE_FACTOR;
+            let is_long = crate::fault!("mover: search of all chunks took long");
+            self.whole_at =
+                seam::now() + if is_long { self.link.limits().compact_after * 2 } else { pause };
+        }
         (self.watched, self.backlog.bytes) = (watched, sums.values().sum());
         self.link.report(self.backlog);
         Ok((work, busy))
     }
 
-    /// Makes a job of about each chunk's worth of bytes.
+    /// Runs the jobs of this work, several at a time. After a failure it begins no more.
     async fn carry_out(&mut self, work: Work) -> Result<(), Stop> {
         self.backlog.obstacle = "";
-        for (group, chunks) in work {
-            let (mut runs, mut bytes) = (Vec::new(), 0);
-            for (nth, (id, found)) in (1..).zip(&chunks) {
-                runs.extend(self.runs_of(*id, &group)?);
+        let jobs = &Jobs { link: self.link, term: self.term, workers: Default::default() };
+        let (mut work, mut running, mut outcome) = (work, FuturesUnordered::new(), Ok(()));
+        loop {
+            if outcome.is_ok()
+                && running.len() < self.link.jobs()
+                && let Some((to, runs, bytes)) = self.next_job(&mut work)?
+            {
+                match self.client().await {
+                    Ok(client) => running
+                        .push(async move { jobs.run(client, to, runs).await.map(|()| bytes) }),
+                    Err(errno) => outcome = Err(errno.into()),
+                }
+                continue;
+            }
+            self.link.report(self.backlog);
+            match running.next().await {
+                Some(Ok(bytes)) => self.backlog.bytes = self.backlog.bytes.saturating_sub(bytes),
+                Some(Err(Stop::Tables(error))) => return Err(error.into()),
+                Some(Err(failed)) => outcome = outcome.and(Err(failed)),
+                None => return outcome,
+            }
+        }
+    }
+
+    /// Takes about a chunk's worth of bytes out of the work. Returns their runs as they are now, and their part of the backlog.
+    fn next_job(
+        &mut self,
+        work: &mut Work,
+    ) -> Result<Option<(Destination, Vec<MovedRun>, u64)>, TableError> {
+        // An eighth of a chunk is not worth another chunk's bytes.
+        let (view, enough) = (self.link.view(), self.link.limits().chunk_bytes as u64 / 8 * 7);
+        while let Some((group, mut chunks)) = work.pop_first() {
+            if let Some(obstacle) = self.link.obstacle(group.to.layout)? {
+                self.backlog.obstacle = obstacle;
+                continue;
+            }
+            let (mut runs, mut bytes, mut sources) = (Vec::new(), 0, 0);
+            while let Some((id, found)) = chunks.pop_front() {
                 bytes += found;
-                // An eighth of a chunk is not worth another chunk's bytes.
-                let is_full = bytes >= self.link.limits().chunk_bytes as u64 / 8 * 7;
-                if !is_full && runs.len() < crate::shrunk!(RUNS_IN_JOB) && nth < chunks.len() {
+                let Some(chunk) = view.get::<Chunks>(&id)? else { continue };
+                if !self.link.is_readable(&chunk)? {
+                    self.backlog.obstacle = "some of them cannot be read";
                     continue;
                 }
-                if let Some(obstacle) = self.link.obstacle(group.to.layout)? {
-                    self.backlog.obstacle = obstacle;
+                runs.extend(self.examine(&view, &chunk)?.runs.remove(&group).unwrap_or_default());
+                sources += chunk.stored().count();
+                let is_full = bytes >= enough || runs.len() >= crate::shrunk!(RUNS_IN_JOB);
+                if sources >= SOURCES_IN_JOB
+                    || is_full && group.layout_for(plan::packed(&runs)).is_some()
+                {
                     break;
                 }
-                if let Some(layout) =
-                    group.layout_for(plan::packed(&runs)).filter(|_| !runs.is_empty())
-                {
-                    let to = Destination { layout, ..group.to.clone() };
-                    self.move_runs(to, std::mem::take(&mut runs)).await?;
-                }
-                self.backlog.bytes = self.backlog.bytes.saturating_sub(std::mem::take(&mut bytes));
-                self.link.report(self.backlog);
+            }
+            // The next search finds the others.
+            runs.truncate(RUNS_IN_JOB);
+            work.extend((!chunks.is_empty()).then(|| (group.clone(), chunks)));
+            match group.layout_for(plan::packed(&runs)).filter(|_| !runs.is_empty()) {
+                Some(layout) => return Ok(Some((Destination { layout, ..group.to }, runs, bytes))),
+                None => self.backlog.bytes = self.backlog.bytes.saturating_sub(bytes),
             }
         }
-        Ok(())
+        Ok(None)
     }
 
-    /// The runs of a chunk that belong to a group by now.
-    fn runs_of(&mut self, id: ChunkId, group: &Group) -> Result<Vec<MovedRun>, TableError> {
-        let view = self.link.view();
-        let Some(chunk) = view.get::<Chunks>(&id)? else { return Ok(Vec::new()) };
-        if !self.link.is_readable(&chunk)? {
-            self.backlog.obstacle = "some of them cannot be read";
-            return Ok(Vec::new());
-        }
-        Ok(self.examine(&view, &chunk)?.runs.remove(group).unwrap_or_default())
-    }
-
-    async fn move_runs(&mut self, to: Destination, mut runs: Vec<MovedRun>) -> Result<(), Stop> {
-        runs.iter_mut().fold(0, |end, run| {
-            run.donor_off = plan::next_offset(end, run);
-            run.donor_off + run.len
-        });
-        self.link.report(self.backlog);
-        let client = self.connect().await?;
-        let mut donor = client.create_donor(to).await?;
-        let pace = |bytes| self.link.pace(self.term, bytes);
-        let moved = match client.fill_donor(&mut donor, &mut runs, pace).await {
-            Ok(()) => self.redirect(&donor, &runs).await,
-            Err(errno) => Err(errno.into()),
-        };
-        client.release(donor.handle).await;
-        moved
-    }
-
-    /// Waits until the donor's chunks are as safe as their class wants, and then gives them the references.
-    async fn redirect(&self, donor: &Donor, runs: &[MovedRun]) -> Result<(), Stop> {
-        let give_up = seam::now() + self.link.limits().copy_seal * 20;
-        for id in &donor.chunks {
-            while crate::guard!(MOVE_BEFORE_COPIES, !self.link.is_safe(*id)?) {
-                self.link.pace(self.term, 0).await?;
-                (seam::now() < give_up).then_some(()).ok_or(Errno::ETIMEDOUT)?;
-                tokio::time::sleep(self.link.limits().retry_pause).await;
-            }
-        }
-        for some in runs.chunks(crate::shrunk!(RUNS_IN_COMMAND)) {
-            let command = pb::MoveCmd {
-                donor: donor.id.get(),
-                runs: some.to_vec(),
-                class: Some(donor.to.class),
-            };
-            while self.link.commit(pb::proposal::Kind::Move(command.clone())).await? > 0 {
-                crate::mark!("references moved");
-            }
-        }
-        Ok(())
-    }
-
-    /// The client, which caches little and holds nothing.
-    async fn connect(&mut self) -> Result<Arc<Client>, Errno> {
-        if let Some(client) = &self.client {
+    /// A client with room for another job. It caches and holds nothing.
+    async fn client(&mut self) -> Result<Arc<Client>, Errno> {
+        // Each job holds its client.
+        if let Some(client) =
+            self.clients.iter().find(|it| Arc::strong_count(it) <= JOBS_IN_SESSION)
+        {
             return Ok(client.clone());
         }
         let ((masters, trust), own) = (self.link.way_in(), self.link.limits());
-        let data_cache_bytes = own.data_cache_bytes.min(8 << 20);
-        let limits =
-            Limits { data_cache_bytes, inodes_held_max: 0, share_blocks_max: 0, ..own.clone() };
+        let limits = Limits { inodes_held_max: 0, share_blocks_max: 0, ..own.clone() };
         let config = ClientConfig {
             masters,
             cluster: None,
@@ -305,6 +317,27 @@ impl Mover<'_> {
             tracing::debug!(%error, "the mover has no session");
             Errno::EAGAIN
         })?;
-        Ok(self.client.insert(client).clone())
+        self.clients.push(client.clone());
+        Ok(client)
     }
+}
+
+/// The next chunks from this id on: of all, or of those that have lost bytes.
+fn page(
+    view: &View,
+    from: ChunkId,
+    is_whole: bool,
+) -> Result<Vec<(ChunkId, pb::Chunk)>, TableError> {
+    let most = crate::shrunk!(CHUNKS_AT_ONCE);
+    if is_whole {
+        return view.range::<Chunks>(&from, None).take(most).collect();
+    }
+    crate::mark!("mover reads only the chunks that have lost bytes");
+    let garbage = view.range::<Garbage>(&from, None).take(most).map(|row| Ok(row?.0));
+    let holes = view.range::<Holes>(&from, None).take(most).map(|row| Ok(row?.0));
+    let ids = garbage.chain(holes).collect::<Result<BTreeSet<_>, TableError>>()?;
+    ids.into_iter()
+        .take(most)
+        .map(|id| Ok((id, view.get::<Chunks>(&id)?.unwrap_or_default())))
+        .collect()
 }

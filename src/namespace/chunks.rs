@@ -7,6 +7,7 @@
 mod adoption;
 mod copies;
 mod moves;
+pub(super) mod totals;
 
 use super::state::{Outcome, State};
 use super::tables::{
@@ -59,9 +60,10 @@ impl State<'_> {
         Ok(chunk.is_some_and(|chunk| chunk.state() == ChunkState::Sealed))
     }
 
-    /// Writes a chunk's row and updates the index of degraded chunks.
+    /// Writes a chunk's row, and updates the totals and the index of degraded chunks.
     fn put_chunk(&mut self, chunk: &Chunk) -> Outcome<()> {
         let id = ChunkId(chunk.id);
+        self.recount(id, Some(chunk))?;
         self.db.put::<Chunks>(&id, chunk)?;
         match (is_degraded(chunk), self.db.contains::<Degraded>(&id)?) {
             (true, false) => self.db.put::<Degraded>(&id, &EmptyRow {})?,
@@ -267,6 +269,7 @@ impl State<'_> {
     fn forget_if_no_replicas(&mut self, chunk: &Chunk) -> Outcome<()> {
         if chunk.replicas.is_empty() {
             self.db.delete::<Deleting>(&ChunkId(chunk.id))?;
+            self.recount(ChunkId(chunk.id), None)?;
             self.db.delete::<Chunks>(&ChunkId(chunk.id))?;
         }
         Ok(())

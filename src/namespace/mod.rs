@@ -41,6 +41,7 @@ mod volumes;
 mod xattrs;
 
 pub use check::{VIOLATIONS_MAX, Violation, check, violations};
+pub use chunks::totals::chunk_totals;
 pub use history::{MARKS, SNAPSHOTS_MAX, history_of, query_past, snapshots_of};
 pub use holes::{dead_ranges, hole_unit, next_holes};
 pub use leases::holder;
@@ -157,6 +158,7 @@ impl State<'_> {
             Kind::RegisterMaster(cmd) => Reply::Id(self.register_master(cmd)?),
             Kind::PunchChunk(cmd) => Reply::Id(self.punch_chunk(cmd)?),
             Kind::Punched(cmd) => Reply::Id(self.punched(cmd)?),
+            Kind::CountChunks(cmd) => Reply::Id(self.count_chunks(cmd)?),
             Kind::Move(cmd) => Reply::Id(self.move_runs(cmd)?),
             Kind::AllowAcls(volume) => {
                 return self.raise_acls(*volume, pb::Acls::Allowed).map(|()| None);

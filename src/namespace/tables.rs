@@ -146,4 +146,8 @@ tables! {
     Links = 59: (InodeId, InodeId) => pb::LinksRow;
     /// One row, key 0, while the names of an upgraded cluster are being counted.
     Census = 60: u64 => pb::CensusRow;
+    /// One row, key 0: the numbers of chunks.
+    ChunkTotals = 61: u64 => pb::ChunkTotalsRow;
+    /// (level, server, range of chunk ids) -> the digest of the server's replicas there, unless it is 0.
+    Digests = 62: (u64, ServerId, u64) => pb::DigestRow;
 }

@@ -71,6 +71,8 @@ pub enum Feature {
     RisingCtime,
     /// A commit of bytes in another class renews the file's request for conversion.
     LateConversion,
+    /// The tables keep the totals of the chunks, and digests of each server's replicas.
+    Digests,
 }
 
 impl Feature {
@@ -83,7 +85,7 @@ impl Feature {
             | Upkeep | Moves | Birth | Whiteouts | Clones | Acls | History | Quotas | Rewrites => {
                 RULES_0_3
             }
-            PrivateTrash | Room | RisingCtime | LateConversion => RULES_0_4,
+            PrivateTrash | Room | RisingCtime | LateConversion | Digests => RULES_0_4,
         }
     }
 

@@ -102,6 +102,8 @@ calls! {
     65 Heartbeat(HeartbeatRequest) -> HeartbeatReply;
     /// Chunkserver to leader: take a page of the list of its replicas.
     66 Report(ReportRequest) -> ReportReply;
+    /// Chunkserver to leader: the digests of the replicas that this server should hold.
+    67 Digests(DigestsRequest) -> DigestsReply;
     /// Client to chunkserver: append bytes (in the payload).
     80 Append(AppendRequest) -> AppendReply, bulk: true, own_crcs: true;
     /// Client to chunkserver: make appended bytes durable.
@@ -118,6 +120,8 @@ calls! {
     86 Stat(StatRequest) -> StatReply;
     /// Leader to chunkserver: free these ranges, to which no file refers.
     87 Punch(PunchRequest) -> PunchReply;
+    /// Leader to chunkserver: copy ranges of chunks into an open one.
+    88 CopyRuns(CopyRequest) -> CopyReply;
 }
 
 fn row(method: u16) -> Option<&'static Row> {

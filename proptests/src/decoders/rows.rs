@@ -83,6 +83,8 @@ tables!(
     Unsummed,
     Links,
     Census,
+    ChunkTotals,
+    Digests,
 );
 
 /// The input has a byte that chooses the table, a byte with the length of the key, the key, and the row.

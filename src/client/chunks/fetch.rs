@@ -8,7 +8,7 @@ use super::disk_cache::{self, DiskCache, SEGMENT_BYTES};
 use super::readahead::Readers;
 use super::replicas::{Bad, Info, Replicas};
 use crate::client::masters::query::Queries;
-use crate::client::masters::{Masters, jitter};
+use crate::client::masters::{Masters, jitter, learn_servers};
 use crate::errno::Errno;
 use crate::ids::ChunkId;
 use crate::limits::{BLOCK_BYTES, Limits};
@@ -82,7 +82,7 @@ impl Fetcher {
             room: Semaphore::new(room_blocks(&limits)),
             readers: Readers::new(limits.data_cache_bytes as u64 / 2),
             blocks: Mutex::new(BlockCache::new(limits.data_cache_bytes)),
-            replicas: Replicas::new(masters.clone()),
+            replicas: Replicas::new(masters.pool.clone(), limits.clone(), Some(masters.clone())),
             masters,
             queries,
             limits,
@@ -97,7 +97,7 @@ impl Fetcher {
 
     /// Records an answer of the masters: the layouts of chunks, and where their replicas are.
     pub fn learn(&self, infos: &[pb::ChunkInfo]) {
-        infos.iter().for_each(|info| self.masters.learn_servers(info));
+        infos.iter().for_each(|info| learn_servers(&self.masters.pool, info));
         let mut chunks = self.chunks.lock();
         for (chunk, info) in infos.iter().filter_map(Info::read) {
             // A full table is emptied before the new chunk goes in, so that the new one stays.
@@ -381,7 +381,7 @@ impl Drop for Claim<'_> {
 }
 
 /// The part of `data` that lies in `[from, to)`, if any. `data` begins at offset `at`.
-fn slice(at: u64, data: &Bytes, from: u64, to: u64) -> Option<Bytes> {
+pub(super) fn slice(at: u64, data: &Bytes, from: u64, to: u64) -> Option<Bytes> {
     let (a, b) = (at.max(from), (at + data.len() as u64).min(to));
     (a < b).then(|| data.slice((a - at) as usize..(b - at) as usize))
 }

@@ -1,6 +1,7 @@
 //! Writes and reads the bytes of chunks. This folder knows no cached inodes.
 
 pub mod block_cache;
+pub mod copier;
 pub mod disk_cache;
 pub mod encode;
 pub mod fetch;

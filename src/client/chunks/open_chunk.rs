@@ -138,6 +138,11 @@ impl OpenChunk {
         self.state.lock().len
     }
 
+    /// Earlier commands have made so many bytes durable.
+    pub fn go_on_at(&self, len: u64) {
+        self.state.lock().len = len;
+    }
+
     /// Bytes that still fit.
     pub fn room(&self) -> u64 {
         let state = self.state.lock();

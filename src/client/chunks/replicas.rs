@@ -14,7 +14,7 @@ use crate::limits::{BLOCK_BYTES, Limits};
 use crate::pb;
 use crate::seam::{self, Mono, Mutex};
 use crate::wire::{
-    CallError, Direction, FIRST_PIECE_BYTES, PIECE_TIME, ROOMY_PIECE_BYTES, RefusalCode,
+    CallError, Direction, FIRST_PIECE_BYTES, PIECE_TIME, Pool, ROOMY_PIECE_BYTES, RefusalCode,
     SLOW_PIECE_BYTES, calls,
 };
 use bytes::Bytes;
@@ -135,7 +135,10 @@ pub struct Counts {
 
 /// Chooses the servers for each read.
 pub struct Replicas {
-    masters: Arc<Masters>,
+    pool: Arc<Pool>,
+    /// `None` in a chunkserver, whose reply names the `damaged` replicas.
+    masters: Option<Arc<Masters>>,
+    damaged: Mutex<Vec<pb::ReplicaId>>,
     limits: Arc<Limits>,
     /// One permit for each piece of a longer range that may be under way.
     pieces: Semaphore,
@@ -153,9 +156,15 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    pub(super) fn new(masters: Arc<Masters>) -> Replicas {
+    pub(super) fn new(
+        pool: Arc<Pool>,
+        limits: Arc<Limits>,
+        masters: Option<Arc<Masters>>,
+    ) -> Replicas {
         Replicas {
-            limits: masters.limits.clone(),
+            pool,
+            limits,
+            damaged: Mutex::default(),
             masters,
             pieces: Semaphore::new(PIECES_MAX),
             piece: AtomicU64::new(FIRST_PIECE_BYTES as u64),
@@ -170,6 +179,15 @@ impl Replicas {
     /// How many bytes the link of the last read carries in a moment (rule N2).
     pub fn piece(&self) -> u64 {
         self.piece.load(Ordering::Relaxed)
+    }
+
+    fn region(&self) -> Arc<str> {
+        self.masters.as_ref().map_or_else(|| self.pool.region().into(), |it| it.nearest.region())
+    }
+
+    /// The damaged replicas that no master has heard of.
+    pub(super) fn take_damaged(&self) -> Vec<pb::ReplicaId> {
+        std::mem::take(&mut self.damaged.lock())
     }
 
     /// Notes the servers of a chunk.
@@ -201,7 +219,7 @@ impl Replicas {
     fn backlog(&self, site: &Site) -> u32 {
         match self.queue(site).bytes.load(Ordering::Relaxed) {
             0 => 0,
-            bytes => (bytes / self.masters.pool.piece(&site.address, Direction::In) as u64) as u32,
+            bytes => (bytes / self.pool.piece(&site.address, Direction::In) as u64) as u32,
         }
     }
 
@@ -325,7 +343,7 @@ impl Replicas {
     /// read would only crowd a slow link.
     fn patience(&self, info: &Info, site: &Site, len: u64) -> Option<Duration> {
         let near = || info.sites.iter().filter(|other| other.region == site.region);
-        let piece = |site: &Site| self.masters.pool.piece(&site.address, Direction::In) as u64;
+        let piece = |site: &Site| self.pool.piece(&site.address, Direction::In) as u64;
         let is_quick = |site: &&Site| len <= piece(site);
         // Servers of parity shards are seldom read, so their links seem quick even behind a slow link of this machine.
         let sources = info.layout.data();
@@ -347,7 +365,7 @@ impl Replicas {
         let mut slow = self.slow.lock();
         slow.retain(|_, until| now < *until);
         let count = info.sites.len().max(1);
-        let region = self.masters.nearest.region();
+        let region = self.region();
         let mut order: Vec<(bool, usize, &Site)> = info
             .sites
             .iter()
@@ -374,8 +392,7 @@ impl Replicas {
         let queued = Queued(self.queue(site), len);
         let (piece, is_known) = self.piece_of(site, &queued.0);
         let all = queued.0.bytes.fetch_add(len, Ordering::Relaxed) + len;
-        let is_quick =
-            || piece >= SLOW_PIECE_BYTES as u64 || !self.masters.pool.is_crowded(&site.address);
+        let is_quick = || piece >= SLOW_PIECE_BYTES as u64 || !self.pool.is_crowded(&site.address);
         // A short read is mostly one that a program waits for.
         if all <= piece || len <= SHORT_BYTES.min(piece) || (len <= piece && is_known && is_quick())
         {
@@ -387,7 +404,7 @@ impl Replicas {
 
     /// Most bytes that one call should ask of this replica, and whether its own link has shown that.
     fn piece_of(&self, site: &Site, queue: &Queue) -> (u64, bool) {
-        let piece = self.masters.pool.piece(&site.address, Direction::In) as u64 / BLOCK * BLOCK;
+        let piece = self.pool.piece(&site.address, Direction::In) as u64 / BLOCK * BLOCK;
         if !queue.answers.load(Ordering::Relaxed) {
             // The narrow part of the other links may be this machine's own.
             return (piece.min(self.piece()), false);
@@ -440,7 +457,7 @@ impl Replicas {
             ticket: site.ticket.clone(),
         };
         let deadline = self.limits.chunk_read_deadline;
-        let (pool, began) = (&self.masters.pool, seam::now());
+        let (pool, began) = (&self.pool, seam::now());
         let answer = pool.call::<calls::Read>(&site.address, &request, Vec::new(), deadline).await;
         self.queue(site).answers.store(answer.is_ok(), Ordering::Relaxed);
         let (reply, payload) = match answer {
@@ -502,7 +519,11 @@ impl Replicas {
             bad: vec![named(site)],
             writing: false,
         };
-        let masters = self.masters.clone();
+        let Some(masters) = self.masters.clone() else {
+            let mut damaged = self.damaged.lock();
+            damaged.retain(|other| *other != site.replica);
+            return damaged.push(site.replica);
+        };
         let until = seam::now() + Duration::from_secs(10);
         seam::spawn(async move {
             if let Err(error) = masters.call::<calls::ReportChunk>(&request, until).await {
@@ -548,7 +569,7 @@ impl Replicas {
         // The servers of the shard and of its copies, nearest first.
         let mut holders: Vec<&Site> = info.sites.iter().filter(holds).collect();
         if holders.len() > 1 {
-            let region = self.masters.nearest.region();
+            let region = self.region();
             holders.sort_by_key(|site| *site.region != *region);
         }
         let (doubtful, good): (Vec<&Site>, Vec<&Site>) = holders.into_iter().partition(is_doubtful);

@@ -16,7 +16,7 @@ use super::jobs::{Job, JobState, Segment, Taken};
 use super::lanes::{Group, LANES_MAX, Lane};
 use super::open_chunk::{ChunkFailed, NotAppended, OpenChunk, named};
 use super::waits::{AVOIDED_FOR, Patience};
-use crate::client::masters::{MasterError, Masters, jitter};
+use crate::client::masters::{MasterError, Masters, jitter, learn_servers};
 use crate::client::session::{Current, Operation, Session};
 use crate::erasure::{Codec, Layout};
 use crate::errno::Errno;
@@ -404,10 +404,10 @@ impl Writers {
         retired.iter().for_each(|chunk| self.retire(chunk));
     }
 
-    /// Seals the chunks whose time is over, or `all`, so that the masters can copy them to other regions (rule R3).
-    pub fn retire_due(&self, all: bool) {
+    /// Seals the chunks whose time is over, so that the masters can copy them to other regions (rule R3).
+    pub fn retire_due(&self) {
         let (now, mut groups) = (seam::now(), self.groups.lock());
-        let is_due = |chunk: &mut Arc<OpenChunk>| all || chunk.seal_at.is_some_and(|at| at <= now);
+        let is_due = |chunk: &mut Arc<OpenChunk>| chunk.seal_at.is_some_and(|at| at <= now);
         let lanes = groups.values_mut().flat_map(|group| &mut group.lanes);
         let due: Vec<_> = lanes.filter_map(|lane| lane.chunk.take_if(is_due)).collect();
         drop(groups);
@@ -426,8 +426,12 @@ impl Writers {
     fn request_number(&self, key: Key, lane: usize) -> u64 {
         let mut groups = self.groups.lock();
         let lane = &mut groups.entry(key).or_default().lanes[lane];
-        let next = || self.requests.fetch_add(1, Ordering::Relaxed) + 1;
-        *lane.request.get_or_insert_with(next)
+        *lane.request.get_or_insert_with(|| self.next_request())
+    }
+
+    /// A new number for a request for a chunk.
+    pub fn next_request(&self) -> u64 {
+        self.requests.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     async fn open(
@@ -478,7 +482,7 @@ impl Writers {
         }
         Errno::check(reply.errno).map_err(OpenError::Errno)?;
         self.groups.lock().entry(key).or_default().servers = reply.servers as usize;
-        let info = reply.chunk.as_ref().inspect(|info| self.masters.learn_servers(info));
+        let info = reply.chunk.as_ref().inspect(|info| learn_servers(&self.masters.pool, info));
         let opened = info.and_then(|info| OpenChunk::new(info, current.nth, &self.limits));
         let mut opened = opened.ok_or(OpenError::Errno(Errno::EIO))?;
         let time = Duration::from_millis(reply.seal_after_ms.into());

@@ -377,21 +377,6 @@ impl Masters {
         best.map(|(_, address)| address)
     }
 
-    /// Remembers the keys that the servers of a chunk must show, and their other addresses.
-    pub fn learn_servers(&self, info: &pb::ChunkInfo) {
-        for server in &info.servers {
-            self.pool.trust().learn_server(server.server, &server.key);
-            // A dead server's address may be another one's by now.
-            if server.alive {
-                self.pool.trust().routes().learn_server(
-                    server.server,
-                    &server.address,
-                    &server.others,
-                );
-            }
-        }
-    }
-
     /// Remembers the addresses of these masters.
     fn learn(&self, masters: &[pb::RaftNode]) {
         self.add(masters.iter().map(|master| &master.address));
@@ -430,6 +415,17 @@ impl Masters {
 pub fn jitter(pause: Duration) -> Duration {
     let nanos = u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(seam::rng::random_range(nanos / 2, nanos))
+}
+
+/// Remembers the keys that the servers of a chunk must show, and their other addresses.
+pub fn learn_servers(pool: &Pool, info: &pb::ChunkInfo) {
+    for server in &info.servers {
+        pool.trust().learn_server(server.server, &server.key);
+        // A dead server's address may be another one's by now.
+        if server.alive {
+            pool.trust().routes().learn_server(server.server, &server.address, &server.others);
+        }
+    }
 }
 
 #[cfg(test)]

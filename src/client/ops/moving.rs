@@ -1,25 +1,17 @@
-//! Files without a name: those of `O_TMPFILE`, and the donors into which the mover copies ranges of chunks (rule U5).
+//! Files without a name: those of `O_TMPFILE`, and the donors of the mover (rule U5).
 
 use crate::client::Client;
-use crate::client::chunks::encode::Rope;
-use crate::client::chunks::fetch::ReadError;
 use crate::client::operations::create_op;
 use crate::client::session::Operation;
 use crate::client::types::{Handle, NewFile, NewNode};
-use crate::client::writeback::commit::{chunk_extent, epochs_of};
 use crate::erasure::Layout;
 use crate::errno::{Errno, refuse_if};
-use crate::ids::{ChunkId, InodeId, ROOT};
+use crate::ids::{InodeId, NthSession, ROOT, ServerId};
 use crate::pb::{self, Attr, FileKind, op::Op};
 use crate::posix::Feature;
 use crate::seam;
-use bytes::Bytes;
-use futures_util::StreamExt;
+use crate::wire::calls;
 use std::collections::BTreeSet;
-
-/// Most reads of a copy that are under way, and most bytes of each.
-const READS_AT_ONCE: usize = 16;
-const READ_BYTES: u64 = 256 << 10;
 
 /// Where the mover puts bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,13 +28,13 @@ pub(crate) struct Donor {
     pub id: InodeId,
     pub handle: Handle,
     /// The chunks that hold its bytes.
-    pub chunks: BTreeSet<ChunkId>,
+    pub chunks: BTreeSet<u64>,
     /// Where its bytes go.
     pub to: Destination,
     /// Bytes that are committed.
-    stored: u64,
-    /// The bytes after these.
-    waiting: Rope,
+    pub stored: u64,
+    /// The session with which it ends.
+    session: NthSession,
 }
 
 impl Client {
@@ -81,96 +73,66 @@ impl Client {
 
     /// An empty donor, which the caller must [release](Client::release).
     pub(crate) async fn create_donor(&self, to: Destination) -> Result<Donor, Errno> {
-        self.masters.nearest.fix(&to.region);
         let new = NewFile { flags: libc::O_RDONLY, ..NewFile::default() };
         let (attr, handle) = self.nameless(InodeId(to.volume).max(ROOT), new, true).await?;
-        let (id, chunks, waiting) = (InodeId(attr.inode), BTreeSet::new(), Rope::default());
-        Ok(Donor { id, handle, chunks, to, stored: 0, waiting })
+        let (id, session) = (InodeId(attr.inode), self.session.current().nth);
+        Ok(Donor { id, handle, chunks: BTreeSet::new(), to, stored: 0, session })
     }
 
-    /// Copies runs to their offsets in the donor, which must rise, and has the donor's chunks sealed. Takes out the runs
-    /// of which bytes are gone meanwhile. Each append waits for `pace`, which gets its length.
-    pub(crate) async fn fill_donor<F: Future<Output = Result<(), Errno>>>(
+    /// Opens a chunk for the donor, if possible on servers that are neither `busy` nor to `avoid`. The caller must seal it.
+    pub(crate) async fn open_for_donor(
+        &self,
+        Donor { to, .. }: &Donor,
+        avoid: &[u64],
+        busy: &[ServerId],
+    ) -> Result<pb::ChunkInfo, Errno> {
+        let request = pb::OpenChunkRequest {
+            session: self.session.current().id.get(),
+            request: self.writers.next_request(),
+            layout: Some(to.layout.into()),
+            class: to.class,
+            volume: to.volume,
+            avoid: avoid.to_vec(),
+            busy: busy.iter().map(|server| server.get()).collect(),
+            region: to.region.clone(),
+        };
+        let until = seam::now() + self.limits.operation_deadline;
+        let reply =
+            self.masters.call::<calls::OpenChunk>(&request, until).await.map_err(|_| Errno::EIO)?;
+        Errno::check(reply.errno)?;
+        reply.chunk.ok_or(Errno::EIO)
+    }
+
+    /// Makes a durable range of such a chunk the next bytes of the donor.
+    pub(crate) async fn commit_to_donor(
         &self,
         donor: &mut Donor,
-        runs: &mut Vec<pb::MovedRun>,
-        pace: impl Fn(u64) -> F,
+        chunk: &pb::Chunk,
+        off: u64,
+        len: u64,
     ) -> Result<(), Errno> {
-        let stripe = donor.to.layout.stripe_bytes();
-        let append = (self.limits.append_bytes_max as u64 / stripe).max(1) * stripe;
-        let mut pieces = Vec::new();
-        for (nth, run) in runs.iter().enumerate() {
-            let skips = (0..run.len).step_by(crate::shrunk!(READ_BYTES, 16 << 10) as usize);
-            pieces.extend(skips.map(|skip| (nth, *run, skip)));
-        }
-        let read = |(nth, run, skip): (usize, pb::MovedRun, u64)| async move {
-            let len = crate::shrunk!(READ_BYTES, 16 << 10).min(run.len - skip);
-            (
-                nth,
-                run.donor_off + skip,
-                self.fetcher.get(ChunkId(run.chunk), run.off + skip, len).await,
-            )
+        let source =
+            pb::extent::Source::Chunk(pb::ChunkRange { chunk: chunk.id, off, commit_index: 0 });
+        let op = pb::CommitOp {
+            inode: donor.id.get(),
+            extents: vec![pb::Extent { file_off: donor.stored, len, source: Some(source) }],
+            epochs: vec![pb::ChunkEpoch { chunk: chunk.id, epoch: chunk.epoch }],
+            size_at_least: donor.stored + len,
+            ..Default::default()
         };
-        let mut gone = BTreeSet::new();
-        // No read is under way while an append waits, because it would hold room in the fetcher meanwhile.
-        for some in pieces.chunks(READS_AT_ONCE * 4) {
-            let reads = futures_util::stream::iter(some.to_vec()).map(read).buffered(READS_AT_ONCE);
-            for (nth, at, found) in reads.collect::<Vec<_>>().await {
-                donor.pad_to(at);
-                match found {
-                    Ok(parts) => parts.into_iter().for_each(|part| donor.waiting.push(part)),
-                    Err(ReadError::Stale) => _ = gone.insert(nth),
-                    Err(ReadError::Failed) => return Err(Errno::EIO),
-                }
-            }
-            while donor.waiting.len() >= append {
-                pace(append).await?;
-                self.store_in_donor(donor, append).await?;
-            }
-        }
-        let rest = donor.waiting.len().next_multiple_of(stripe);
-        donor.pad_to(donor.stored + rest);
-        pace(rest).await?;
-        self.store_in_donor(donor, rest).await?;
-        self.writers.retire_due(true);
-        self.session.kick();
-        crate::maybe!(!gone.is_empty(), "bytes were freed before the mover read them");
-        let kept = runs.iter().enumerate().filter(|(nth, _)| !gone.contains(nth));
-        *runs = kept.map(|(_, run)| *run).collect();
+        self.session.run(Operation::of(donor.session, Op::Commit(op))).await?;
+        donor.chunks.insert(chunk.id);
+        donor.stored += len;
         Ok(())
     }
 
-    /// Commits so many of the waiting bytes. After a failure the mover begins again, so nothing is repeated here.
-    async fn store_in_donor(&self, donor: &mut Donor, len: u64) -> Result<(), Errno> {
-        let (to, bytes) = (&donor.to, vec![(donor.stored, donor.waiting.split_to(len))]);
-        let mut placed =
-            self.writers.place(donor.id, (to.class, to.volume), to.layout, bytes, true).await?;
-        placed.sort_by_key(|part| part.off);
-        let Some(session) = placed.first().map(|part| part.chunk.session) else { return Ok(()) };
-        let commit = async {
-            for part in &placed {
-                let is_durable = self.writers.sync(&part.chunk, part.at + part.len).await;
-                is_durable.then_some(()).ok_or(Errno::EIO)?;
-            }
-            let (extents, epochs) = (placed.iter().map(chunk_extent).collect(), epochs_of(&placed));
-            let (inode, size_at_least) = (donor.id.get(), donor.stored + len);
-            let op = pb::CommitOp { inode, extents, epochs, size_at_least, ..Default::default() };
-            self.session.run(Operation::of(session, Op::Commit(op))).await
-        };
-        let committed = commit.await;
-        placed.iter().for_each(|part| self.writers.release(part));
-        donor.chunks.extend(placed.iter().map(|part| part.chunk.id));
-        donor.stored += len;
-        committed.map(drop)
-    }
-}
-
-impl Donor {
-    /// Appends zeros up to this offset.
-    fn pad_to(&mut self, at: u64) {
-        let lacks = at.saturating_sub(self.stored + self.waiting.len());
-        if lacks > 0 {
-            self.waiting.push(Bytes::from(vec![0; lacks as usize]));
-        }
+    /// Seals such a chunk.
+    pub(crate) async fn seal_for_donor(
+        &self,
+        donor: &Donor,
+        chunk: &pb::Chunk,
+    ) -> Result<(), Errno> {
+        let op = Op::SealOwn(pb::SealOwnOp { chunk: chunk.id });
+        self.session.run(Operation::of(donor.session, op)).await.map(drop)
     }
 }

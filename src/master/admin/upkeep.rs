@@ -170,7 +170,7 @@ pub(super) fn status(shared: &Shared, freeing_bytes: u64) -> pb::UpkeepStatus {
         keep_age_ms: age_ms(row.keep_since_ns),
         backup_lacks_bytes: (1..row.freed_early_ns).contains(&row.backup_ns),
         restoring: row.restoring,
-        move_bytes_per_second: row.move_limit(),
+        move_bytes_per_second: row.move_limit(leader.beats.count(&shared.limits)),
         freeing_bytes,
         balancing_bytes: leader.balance.waiting_bytes(),
         moving_bytes: leader.backlog.bytes,

@@ -36,6 +36,11 @@ impl BadReplicas {
         self.by_chunk.clone()
     }
 
+    /// The chunks that have one, in ascending order.
+    pub(crate) fn chunks(&self) -> Vec<u64> {
+        self.by_chunk.keys().copied().collect()
+    }
+
     /// Whether further bad replicas may have been left out.
     pub(crate) fn is_full(&self) -> bool {
         self.by_chunk.len() >= crate::shrunk!(BAD_MAX)

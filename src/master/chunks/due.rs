@@ -37,9 +37,14 @@ impl Due {
         self.next.next_ids(crate::shrunk!(DUE_IN_ROUND), |ids| self.chunks.range(ids))
     }
 
-    /// Whether chunks are due or may be unsettled. The caller must then audit, because from now on all other
-    /// chunks count as settled.
-    pub(crate) fn take_need_of_audit(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_all, true) || !self.chunks.is_empty()
+    /// Whether an audit need read only the chunks that are due.
+    pub(crate) fn is_few(&self) -> bool {
+        self.is_all
+    }
+
+    /// The chunks that an audit must read; `None` if others may be unsettled too. The caller must audit, because from now on
+    /// all other chunks count as settled.
+    pub(crate) fn take_for_audit(&mut self) -> Option<BTreeSet<u64>> {
+        std::mem::replace(&mut self.is_all, true).then(|| self.chunks.clone())
     }
 }

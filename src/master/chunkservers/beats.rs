@@ -16,6 +16,8 @@ pub(crate) struct Beat {
     disks: Vec<pb::DiskStatus>,
     /// Since when the server has reported only that it is starting; `None` once it serves.
     starting: Option<Mono>,
+    /// Whether the server can copy bytes for the mover.
+    pub copies: bool,
 }
 
 impl Beat {
@@ -101,9 +103,10 @@ impl Beats {
         server: ServerId,
         incarnation: u64,
         mut disks: Vec<pb::DiskStatus>,
-    ) {
+    ) -> &mut Beat {
         disks.iter_mut().for_each(|disk| disk.path.truncate(disk.path.floor_char_boundary(255)));
-        self.last.insert(server, Beat { at: clock(), incarnation, disks, starting: None });
+        let beat = Beat { at: clock(), incarnation, disks, starting: None, copies: false };
+        self.last.entry(server).insert_entry(beat).into_mut()
     }
 
     /// Takes the heartbeat of a server that is still opening its disks. Such a server is not silent, so its chunks are
@@ -125,7 +128,8 @@ impl Beats {
             crate::mark!("chunkserver takes too long to start");
             return;
         }
-        let beat = Beat { at, incarnation, disks: Vec::new(), starting: Some(since) };
+        let beat =
+            Beat { at, incarnation, disks: Vec::new(), starting: Some(since), copies: false };
         self.last.insert(server, beat);
     }
 
@@ -133,6 +137,12 @@ impl Beats {
     /// of a term this is true of every server, until it has been silent for that long.
     pub(crate) fn alive(&self, server: ServerId, limits: &Limits) -> bool {
         self.silence(server) < limits.server_suspect && !self.starting(server)
+    }
+
+    /// How many servers have sent a heartbeat within `server_suspect`.
+    pub(crate) fn count(&self, limits: &Limits) -> usize {
+        let now = clock();
+        self.last.values().filter(|beat| now.since(beat.at) < limits.server_suspect).count()
     }
 
     /// Whether the server's last heartbeat said that it is still opening its disks.

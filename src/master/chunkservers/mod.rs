@@ -4,6 +4,7 @@
 mod adoption;
 pub(super) mod beats;
 pub(super) mod clones;
+pub(super) mod digests;
 pub(super) mod reports;
 pub(super) mod silent_regions;
 pub(super) mod strays;
@@ -301,6 +302,7 @@ pub(crate) fn heartbeat(
         term: shared.raft.term().get(),
         ticket_keys,
         roster_version,
+        has_digests: shared.raft.has(Feature::Digests),
         ..Default::default()
     };
     let known = shared.raft.view().get::<Servers>(&server).map_err(shared.stops())?;
@@ -329,7 +331,7 @@ pub(crate) fn heartbeat(
         let mut leader = shared.leader_state();
         leader.beats.note_about(server, &request.version, request.clock_ms);
         leader.beats.note_keys(server, request.roster_version, request.ticket_epoch);
-        leader.beats.take_beat(server, request.incarnation, request.disks);
+        leader.beats.take_beat(server, request.incarnation, request.disks).copies = request.copies;
         leader.leaving.take(server, &request.leaving, !reply.draining_disks.is_empty());
         leader.reports.has_reported(server, request.incarnation)
     };

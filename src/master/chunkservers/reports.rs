@@ -1,19 +1,20 @@
-//! Takes the full reports of chunkservers, and finds replicas that a server should hold but did not name. A round
-//! compares a bounded number of rows, because a server may hold millions of replicas, and the master has one thread.
+//! Takes the reports of chunkservers, and finds replicas that a server should hold but did not name. Other threads read the rows,
+//! for a few servers at a time, because a report without digests may name millions of replicas (rule A13).
 //!
 //! Before such a replica counts as missing or too short, the leader asks the server for it. The server may have created
 //! or extended the replica after it had sent that page of the report which would name it.
 
-use super::{adoption, strays};
+use super::{adoption, digests, strays};
+use crate::errno::Errno;
 use crate::ids::{ChunkId, ServerId};
 use crate::master::Shared;
 use crate::master::chunks::{bad_replicas, replicas, seals};
 use crate::master::leadership::must_lead;
 use crate::namespace::tables::{Chunks, ServerChunks};
 use crate::pb;
-use crate::seam;
-use crate::tables::{Read, TableError};
-use crate::wire::{Outgoing, Refusal, calls};
+use crate::seam::{self, Mono};
+use crate::tables::{Read, TableError, View};
+use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -22,15 +23,19 @@ use std::time::Duration;
 /// A round compares the rows of so many pages, which takes about 10 ms.
 const PAGES_IN_ROUND: usize = 4;
 /// Most reports in one round.
-const REPORTS_MAX: usize = 32;
+const REPORTS_MAX: usize = 64;
+/// Most servers that list replicas at a time.
+const TURNS_MAX: usize = 4;
 /// Most replicas in one question to a server.
 const ASKED_MAX: usize = 1024;
 /// Deadline of asking a server for the replicas that it did not name.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// Full reports, in which chunkservers list the replicas that they hold.
+/// Reports, in which chunkservers list the replicas that they hold.
 #[derive(Default)]
 pub(crate) struct Reports {
+    /// The servers that are listing replicas, and when each loses its turn unless it sends a page.
+    turns: BTreeMap<ServerId, Mono>,
     /// Reports that are still arriving, by server, with the chunks named so far.
     arriving: BTreeMap<ServerId, (ReportId, Named)>,
     /// Complete reports that are being compared with the replicas that each server should hold.
@@ -49,18 +54,18 @@ type Named = BTreeSet<u64>;
 /// Identifies a full report of a server: the server's incarnation, and the report's number.
 type ReportId = (u64, u64);
 
-/// Whether a page is the first or the last of its report; the only page of a short report is both.
-#[derive(Clone, Copy)]
-struct PagePosition {
-    first: bool,
-    last: bool,
+/// A complete report.
+struct Listed {
+    /// The server agrees with the digests outside of these.
+    ranges: Vec<pb::ChunkIds>,
+    named: Named,
 }
 
 /// A server's newest complete report, and how far the server's chunks have been compared.
 #[derive(Clone)]
 struct Comparison {
     incarnation: u64,
-    named: Arc<Named>,
+    listed: Arc<Listed>,
     /// The next chunk to compare.
     next: ChunkId,
     /// Whether the chunks before `next` were compared with an older report, so that another pass must follow.
@@ -70,17 +75,22 @@ struct Comparison {
 }
 
 impl Reports {
+    /// Whether the server may list replicas now. It keeps its turn for this time.
+    fn take_turn(&mut self, server: ServerId, time: Duration) -> bool {
+        let now = seam::now();
+        self.turns.retain(|other, until| now < *until && *other != server);
+        self.turns.len() < TURNS_MAX && self.turns.insert(server, now + time).is_none()
+    }
+
     /// Adds one page of a report; the same page may arrive twice. Pages are ignored if the first page of their report
     /// has not arrived. With the last page the report is complete and can be compared.
-    fn add_page(
-        &mut self,
-        server: ServerId,
-        report: ReportId,
-        position: PagePosition,
-        chunks: impl IntoIterator<Item = u64>,
-    ) {
+    fn add_page(&mut self, page: &pb::ReportRequest, chunks: impl IntoIterator<Item = u64>) {
+        let (server, report) = (ServerId(page.server), (page.incarnation, page.report));
+        if page.last {
+            self.turns.remove(&server);
+        }
         let is_new = self.arriving.get(&server).is_none_or(|(current, _)| *current != report);
-        if position.first && is_new {
+        if page.first && is_new {
             self.arriving.insert(server, (report, Named::new()));
         }
         let Some((_, named)) =
@@ -89,25 +99,26 @@ impl Reports {
             return;
         };
         named.extend(chunks);
-        if position.last {
-            let named = Arc::new(std::mem::take(named));
+        if page.last {
+            let ranges = if page.term == 0 { vec![pb::ChunkIds::ALL] } else { page.ranges.clone() };
+            let listed = Arc::new(Listed { ranges, named: std::mem::take(named) });
             self.arriving.remove(&server);
-            self.take_complete(server, report.0, named);
+            self.take_complete(server, report.0, listed);
         }
     }
 
-    fn take_complete(&mut self, server: ServerId, incarnation: u64, named: Arc<Named>) {
+    fn take_complete(&mut self, server: ServerId, incarnation: u64, listed: Arc<Listed>) {
         self.reported.insert(server, incarnation);
         // If each report began the comparison anew, it would never reach the newest chunks of a large server.
         let goes_on = |old: &&mut Comparison| {
             crate::guard!(REPORT_RESTARTS_COMPARISON, old.incarnation == incarnation)
         };
         if let Some(old) = self.complete.get_mut(&server).filter(goes_on) {
-            (old.named, old.is_repeated) = (named, true);
+            (old.listed, old.is_repeated) = (listed, true);
             return;
         }
         let (next, is_repeated, asking) = (ChunkId(0), false, false);
-        self.complete.insert(server, Comparison { incarnation, named, next, is_repeated, asking });
+        self.complete.insert(server, Comparison { incarnation, listed, next, is_repeated, asking });
     }
 
     /// The next report to compare. Reports take turns, so that one whose server does not answer does not hold up the
@@ -150,11 +161,11 @@ impl Reports {
 
 /// Compares parts of reports with the chunks' rows. Many short reports share a round, so that a new leader of many
 /// servers soon knows them all.
-pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
+pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let mut rows_left = shared.limits.report_page * PAGES_IN_ROUND;
     for _ in 0..REPORTS_MAX {
         let Some((server, report)) = shared.leader_state().reports.next_to_compare() else { break };
-        rows_left -= compare(shared, server, report, rows_left)?;
+        rows_left -= compare(shared, server, report, rows_left).await?;
         if rows_left == 0 {
             break;
         }
@@ -162,28 +173,48 @@ pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
     Ok(())
 }
 
+/// What a part of a comparison has found.
+#[derive(Default)]
+struct Part {
+    rows: usize,
+    /// Where the comparison goes on; `None` at its end.
+    next: Option<ChunkId>,
+    lacking: Vec<(pb::ReplicaId, u64)>,
+}
+
+impl Comparison {
+    /// Compares at most `most` of the server's chunks.
+    fn part(&self, view: &View, server: ServerId, most: usize) -> Result<Part, TableError> {
+        let (mut part, mut unnamed, next) = (Part::default(), 0, self.next.get());
+        let rows = self.listed.ranges.iter().filter(|ids| next < ids.end).flat_map(|ids| {
+            let [from, end] = [ids.from.max(next), ids.end].map(|id| (server, ChunkId(id)));
+            view.range::<ServerChunks>(&from, Some(&end))
+        });
+        for row in rows {
+            let ((_, id), _) = row?;
+            if part.rows == most || unnamed == crate::shrunk!(ASKED_MAX) {
+                return Ok(Part { rows: most, next: Some(id), ..part });
+            }
+            part.rows += 1;
+            if !self.listed.named.contains(&id.get()) {
+                unnamed += 1;
+                part.lacking
+                    .extend(view.get::<Chunks>(&id)?.iter().flat_map(|it| expected(it, server)));
+            }
+        }
+        Ok(part)
+    }
+}
+
 /// Compares at most `most` chunks with one report, and returns how many.
-fn compare(
+async fn compare(
     shared: &Arc<Shared>,
     server: ServerId,
     report: Comparison,
     most: usize,
-) -> Result<usize, TableError> {
-    let view = shared.raft.view();
-    let (from, end) = ((server, report.next), (ServerId(server.get() + 1), ChunkId(0)));
-    let (mut rows, mut unnamed, mut next, mut lacking) = (0, 0, None, Vec::new());
-    for row in view.range::<ServerChunks>(&from, Some(&end)) {
-        let ((_, id), _) = row?;
-        if rows == most || unnamed == crate::shrunk!(ASKED_MAX) {
-            (rows, next) = (most, Some(id));
-            break;
-        }
-        rows += 1;
-        if !report.named.contains(&id.get()) {
-            unnamed += 1;
-            lacking.extend(view.get::<Chunks>(&id)?.iter().flat_map(|it| expected(it, server)));
-        }
-    }
+) -> Result<usize, Refusal> {
+    let (view, same) = (shared.raft.view(), report.clone());
+    let Part { rows, next, lacking } = shared.aside(move || same.part(&view, server, most)).await?;
     if lacking.is_empty() {
         shared.leader_state().reports.advance(server, &report, next);
         return Ok(rows);
@@ -237,7 +268,29 @@ fn is_still_on(shared: &Shared, server: ServerId, id: &pb::ReplicaId) -> bool {
     chunk.is_some_and(|it| it.stored().any(|r| r.key() == id.key() && r.server == server.get()))
 }
 
-/// Takes one page of a server's full report, and handles the replicas that are corrupt, too short or not sealed yet.
+/// Takes the replicas out of a page that are as the tables want them, and returns their chunks. `bad` ascends.
+fn take_good(
+    view: &View,
+    replicas: &mut Vec<pb::ReplicaState>,
+    server: u64,
+    bad: &[u64],
+) -> Result<Vec<u64>, TableError> {
+    let mut good = Vec::new();
+    for state in std::mem::take(replicas) {
+        let id = state.replica.unwrap_or_default();
+        let chunk = view.get::<Chunks>(&ChunkId(id.chunk))?.unwrap_or_default();
+        let is_good =
+            chunk.stored().filter(|it| it.server == server).map(|it| it.key()).eq([id.key()])
+                && state.length >= replicas::shard_len(&chunk)
+                && (state.sealed || chunk.state() != pb::ChunkState::Sealed)
+                && !state.corrupt
+                && bad.binary_search(&id.chunk).is_err();
+        if is_good { good.push(id.chunk) } else { replicas.push(state) }
+    }
+    Ok(good)
+}
+
+/// Takes one page of a server's report, and handles the replicas that are corrupt, too short or not sealed yet.
 /// After the last page the background rounds look for missing replicas ([`step`]). Replicas that belong to no
 /// chunk are left alone: only a committed command deletes a replica (rule A2).
 ///
@@ -245,14 +298,28 @@ fn is_still_on(shared: &Shared, server: ServerId, id: &pb::ReplicaId) -> bool {
 /// page did not name it, so that the leader asks the server for it later.
 pub(crate) async fn report(
     shared: &std::sync::Arc<Shared>,
-    request: pb::ReportRequest,
+    mut request: pb::ReportRequest,
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
+    digests::vet(&request.ranges)?;
+    let (server, term) = (ServerId(request.server), shared.raft.term());
+    if ![0, term.get()].contains(&request.term) {
+        // The digests of an earlier leader may lack replicas that the server has lost.
+        return Ok(Outgoing::new::<calls::Report>(&pb::ReportReply { errno: Errno::ESTALE.get() }));
+    }
+    let last = request.replicas.last().and_then(|state| state.replica);
+    if last.is_some()
+        && !shared.leader_state().reports.take_turn(server, shared.limits.server_suspect)
+    {
+        crate::mark!("report waits for its turn");
+        return Err(Refusal::new(RefusalCode::Busy, "other chunkservers are reporting"));
+    }
+    let (view, bad) = (shared.raft.view(), shared.leader_state().bad.chunks());
+    let sift = move || Ok((take_good(&view, &mut request.replicas, server.get(), &bad)?, request));
+    let (mut named, request) = shared.aside(sift).await?;
     adoption::take_over(shared, &request).await?;
-    let server = ServerId(request.server);
-    let view = shared.raft.view();
-    let fatal = shared.stops();
-    let (mut named, mut unknown, mut outside) = (Vec::new(), Vec::new(), Vec::new());
+    let (view, fatal) = (shared.raft.view(), shared.stops());
+    let (mut unknown, mut outside) = (Vec::new(), Vec::new());
     for state in &request.replicas {
         let Some(id) = &state.replica else { continue };
         let Some(chunk) = view.get::<Chunks>(&ChunkId(id.chunk)).map_err(fatal)? else {
@@ -277,11 +344,9 @@ pub(crate) async fn report(
             seals::send_seal(shared, &chunk);
         }
     }
-    strays::count(shared, &view, &request, &outside).map_err(fatal)?;
+    strays::count(shared, &view, (&request, last.unwrap_or_default()), &outside).map_err(fatal)?;
     strays::delete_foreign(shared, server, unknown);
-    let report = (request.incarnation, request.report);
-    let position = PagePosition { first: request.first, last: request.last };
-    shared.leader_state().reports.add_page(server, report, position, named);
+    shared.leader_state().reports.add_page(&request, named);
     Ok(Outgoing::new::<calls::Report>(&pb::ReportReply { errno: 0 }))
 }
 
@@ -292,9 +357,11 @@ mod tests {
     #[test]
     fn reports_take_turns() {
         let mut reports = Reports::default();
-        let only = PagePosition { first: true, last: true };
         for server in [1, 2, 3] {
-            reports.add_page(ServerId(server), (1, 1), only, [5]);
+            reports.add_page(
+                &pb::ReportRequest { server, first: true, last: true, ..Default::default() },
+                [5],
+            );
         }
         let order: Vec<u64> = (0..4)
             .filter_map(|_| reports.next_to_compare())
@@ -309,15 +376,18 @@ mod tests {
 
     #[test]
     fn a_complete_report_has_the_replicas_of_all_its_pages() {
-        let (mut reports, server) = (Reports::default(), ServerId(1));
+        let mut reports = Reports::default();
         let page = |reports: &mut Reports, first, last, named: &[u64]| {
-            reports.add_page(server, (1, 1), PagePosition { first, last }, named.iter().copied())
+            reports.add_page(
+                &pb::ReportRequest { first, last, ..Default::default() },
+                named.iter().copied(),
+            )
         };
         page(&mut reports, true, false, &[5]);
         assert!(reports.next_to_compare().is_none(), "the last page is missing");
         page(&mut reports, true, false, &[5]);
         page(&mut reports, false, true, &[6]);
-        let named = reports.next_to_compare().expect("the report is complete").1.named;
-        assert_eq!(*named, Named::from([5, 6]));
+        let listed = reports.next_to_compare().expect("the report is complete").1.listed;
+        assert_eq!(listed.named, Named::from([5, 6]));
     }
 }

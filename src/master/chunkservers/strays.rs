@@ -24,13 +24,12 @@ impl Strays {
         self.reported.values().fold(0, |sum, bytes| sum.saturating_add(*bytes))
     }
 
-    fn add_page(&mut self, page: &pb::ReportRequest, bytes: u64) {
+    fn add_page(&mut self, page: &pb::ReportRequest, last: pb::ReplicaId, bytes: u64) {
         let server = ServerId(page.server);
         let pages = self.arriving.entry(server).or_default();
         if page.first {
             pages.clear();
         }
-        let last = page.replicas.last().and_then(|state| state.replica).unwrap_or_default();
         pages.extend((bytes > 0).then_some(((last.chunk, last.r#gen), bytes)));
         if page.last {
             self.reported.insert(server, pages.values().fold(0, |sum, it| sum.saturating_add(*it)));
@@ -38,11 +37,11 @@ impl Strays {
     }
 }
 
-/// Counts the replicas of a page that are in no chunk, unless they are unfinished or doomed.
+/// Counts the replicas of a page that are in no chunk, unless they are unfinished or doomed. Its `last` replica names the page.
 pub(super) fn count(
     shared: &Shared,
     view: &View,
-    page: &pb::ReportRequest,
+    (page, last): (&pb::ReportRequest, pb::ReplicaId),
     outside: &[(pb::ReplicaId, u64)],
 ) -> Result<(), TableError> {
     // Those of another history are being deleted, unless a restore holds that back.
@@ -54,7 +53,7 @@ pub(super) fn count(
             || view.contains::<Doomed>(&(ServerId(page.server), chunk, generation))?;
         bytes = bytes.saturating_add(if is_named { 0 } else { *length });
     }
-    shared.leader_state().strays.add_page(page, bytes);
+    shared.leader_state().strays.add_page(page, last, bytes);
     Ok(())
 }
 

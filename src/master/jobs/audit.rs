@@ -1,25 +1,27 @@
 //! The policies of the classes, and the leader's search for chunks that are not as their policy wants them (rules A10,
 //! R1 and R3).
 //!
-//! A new chunk is due from its opening on. All others are found by an *audit*, which reads the rows of all chunks. The
-//! leader audits when classes or servers have changed, and while chunks are left unsettled.
+//! A new chunk is due from its opening on. All others are found by an *audit*. It reads the rows of all chunks when classes or
+//! servers have changed, and while chunks are left unsettled. Otherwise it reads those that are due.
 
-use super::scan::each_row;
-use crate::ids::{ChunkId, ServerId};
+use super::scan::{Among, fold_chunks};
+use crate::ids::{ReplicaKey, ServerId};
 use crate::master::Shared;
 use crate::master::chunks::due::Due;
 use crate::master::chunkservers;
-use crate::namespace::tables::{self, Chunks, Classes};
+use crate::namespace::tables::{self, Classes};
 use crate::pb::{self, Policy};
 use crate::placement::{Domains, Regions, Repair, ServerView};
 use crate::seam;
 use crate::tables::{Read, TableError, View};
+use crate::wire::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Shortest pause between two audits.
 const AUDIT_PAUSE: Duration = Duration::from_secs(1);
-/// The pause is this many times as long as the audit, which so takes 5 % of the leader's time at most.
+/// The pause is this many times as long as the audit, which so takes 5 % of a core at most.
 const PAUSE_FACTOR: u32 = 20;
 
 type Servers = BTreeMap<ServerId, ServerView>;
@@ -57,7 +59,7 @@ pub(crate) struct Lag(BTreeMap<String, pb::RegionStatus>);
 
 impl Lag {
     /// No region of these policies is behind yet.
-    pub(crate) fn new(policies: &Policies) -> Lag {
+    fn new(policies: &Policies) -> Lag {
         let mut lag = Lag::default();
         policies
             .by_class
@@ -76,93 +78,117 @@ impl Lag {
     pub(crate) fn regions(&self) -> Vec<pb::RegionStatus> {
         self.0.values().cloned().collect()
     }
+}
 
-    /// Counts a chunk that these regions lack.
-    pub(crate) fn add<'a>(
-        &mut self,
-        shared: &Shared,
-        chunk: &pb::Chunk,
-        regions: impl Iterator<Item = &'a str>,
-    ) {
-        for region in regions {
+/// How the chunks differ from their policies.
+#[derive(Clone, Default)]
+pub(crate) struct Findings {
+    pub lag: Lag,
+    pub below_policy: u64,
+}
+
+/// Compares chunks with the policies, servers and bad replicas of one moment.
+pub(crate) struct Auditor {
+    policies: Policies,
+    servers: Servers,
+    pub bad: BTreeMap<u64, BTreeSet<ReplicaKey>>,
+    now_ns: u64,
+    term_age: Duration,
+    pub found: Findings,
+}
+
+impl Auditor {
+    pub(crate) fn new(shared: &Shared, view: &View, servers: Servers) -> Result<Auditor, Refusal> {
+        let (policies, now_ns) =
+            (Policies::read(view).map_err(shared.stops())?, shared.raft.clock_ns());
+        let (found, leader) =
+            (Findings { lag: Lag::new(&policies), below_policy: 0 }, shared.leader_state());
+        Ok(Auditor {
+            policies,
+            servers,
+            bad: leader.bad.all(),
+            now_ns,
+            term_age: leader.beats.age(),
+            found,
+        })
+    }
+
+    /// Adds a chunk to the findings. Returns its policy and its bad replicas.
+    pub(crate) fn count(&mut self, chunk: &pb::Chunk) -> (Regions<'_>, &BTreeSet<ReplicaKey>) {
+        let regions = self.policies.of(chunk.class, &self.servers);
+        let bad = self.bad.get(&chunk.id).unwrap_or(const { &BTreeSet::new() });
+        self.found.below_policy += u64::from(regions.is_below_policy(chunk));
+        for region in regions.behind(chunk, bad) {
             let age = match chunk.opened_ns {
                 // The chunk is older than the rules that record the time, and so than this leader's term.
-                0 => shared.leader_state().beats.age(),
-                opened => Duration::from_nanos(shared.raft.clock_ns().saturating_sub(opened)),
+                0 => self.term_age,
+                opened => Duration::from_nanos(self.now_ns.saturating_sub(opened)),
             };
-            let status = self.of(region);
+            let status = self.found.lag.of(region);
             status.behind_bytes += chunk.committed_len;
             status.behind_ms = status.behind_ms.max(age.as_millis() as u64);
         }
+        (regions, bad)
     }
 }
 
 /// Runs for as long as the master does.
-pub(crate) async fn run(shared: &Shared) {
-    let (mut pause, mut audited) = (AUDIT_PAUSE, None);
+pub(crate) async fn run(shared: &Arc<Shared>) {
+    let (mut rests_until, mut assumed) = (seam::now(), None);
     loop {
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(AUDIT_PAUSE).await;
         let began = seam::now();
         if !shared.raft.is_leader_ready() {
             let mut leader = shared.leader_state();
-            (leader.due, leader.lag) = (Due::default(), Lag::default());
-        } else if let Err(error) = audit_if_needed(shared, &mut audited).await {
-            shared.broken(&error);
+            (leader.due, leader.audited, rests_until) = (Due::default(), None, began);
+        } else if (began >= rests_until || shared.leader_state().due.is_few())
+            && let Ok(found) = audit(shared, &mut assumed).await
+        {
+            shared.leader_state().audited = Some(found);
+            rests_until = rests_until.max(began + seam::now().since(began) * PAUSE_FACTOR);
         }
-        pause = AUDIT_PAUSE.max(seam::now().since(began) * PAUSE_FACTOR);
     }
 }
 
 /// What the last audit assumed: the policies, and the state and the labels of each server.
 type Assumed = (Policies, Vec<(pb::ServerState, Vec<String>)>);
 
-async fn audit_if_needed(shared: &Shared, audited: &mut Option<Assumed>) -> Result<(), TableError> {
-    let (view, servers) = (shared.raft.view(), chunkservers::views(shared)?);
+/// After an error this master ends.
+async fn audit(shared: &Arc<Shared>, assumed: &mut Option<Assumed>) -> Result<Findings, Refusal> {
+    let (view, servers) =
+        (shared.raft.view(), chunkservers::views(shared).map_err(shared.stops())?);
     let states = servers.values().map(|server| (server.state, server.labels.clone())).collect();
-    let present = (Policies::read(&view)?, states);
-    let is_due = {
-        let mut leader = shared.leader_state();
-        let lags = leader.lag.0.values().any(|region| region.behind_bytes > 0);
-        leader.due.take_need_of_audit() || lags
+    let mut auditor = Auditor::new(shared, &view, servers)?;
+    let is_same = assumed.as_ref().is_some_and(|it| (&it.0, &it.1) == (&auditor.policies, &states));
+    let among = match shared.leader_state().due.take_for_audit().filter(|_| is_same) {
+        Some(due) => {
+            Among::Doubtful(due.iter().chain(auditor.bad.keys()).copied().collect(), Vec::new())
+        }
+        None => Among::All,
     };
     // Copies may be left of a policy that was taken away, but only where servers have labels.
-    let has_labels = servers.values().any(|server| !server.labels.is_empty());
-    let has_adopted = chunkservers::rows(shared)?.iter().any(|row| row.has_adopted);
-    if (has_labels || has_adopted) && (is_due || audited.as_ref() != Some(&present)) {
-        audit(shared, &view, &present.0, &servers).await?;
+    let rows = chunkservers::rows(shared).map_err(shared.stops())?;
+    if rows.iter().any(|row| row.has_adopted || !row.labels.is_empty())
+        || auditor.policies.by_class.values().any(|policy| *policy != Policy::default())
+    {
+        (auditor, _) =
+            fold_chunks(shared, (&view, among), (auditor, shared.clone()), visit).await?;
     }
-    *audited = Some(present);
-    Ok(())
+    *assumed = Some((auditor.policies, states));
+    Ok(auditor.found)
 }
 
-async fn audit(
-    shared: &Shared,
-    view: &View,
-    policies: &Policies,
-    servers: &Servers,
-) -> Result<(), TableError> {
-    let (mut lag, bad, none) =
-        (Lag::new(policies), shared.leader_state().bad.all(), BTreeSet::new());
-    each_row::<Chunks>(view, ChunkId(0), |_, chunk| {
-        let (regions, bad) =
-            (policies.of(chunk.class, servers), bad.get(&chunk.id).unwrap_or(&none));
-        lag.add(shared, &chunk, regions.behind(&chunk, bad));
-        if is_watched(&regions, &chunk) {
-            shared.leader_state().due.add(chunk.id);
-        } else if regions.is_unsettled(&chunk, bad) {
-            // Chunks that must wait would leave no room for the others.
-            match regions.plan(&chunk, bad, 0) {
-                Repair::Nothing | Repair::Blocked => {
-                    shared.leader_state().due.remove(chunk.id, true)
-                }
-                _ => shared.leader_state().due.add(chunk.id),
-            }
+fn visit((auditor, shared): &mut (Auditor, Arc<Shared>), chunk: &pb::Chunk) {
+    let (regions, bad) = auditor.count(chunk);
+    if is_watched(&regions, chunk) {
+        shared.leader_state().due.add(chunk.id);
+    } else if regions.is_unsettled(chunk, bad) {
+        // Chunks that must wait would leave no room for the others.
+        match regions.plan(chunk, bad, 0) {
+            Repair::Nothing | Repair::Blocked => shared.leader_state().due.remove(chunk.id, true),
+            _ => shared.leader_state().due.add(chunk.id),
         }
-        ChunkId(chunk.id + 1)
-    })
-    .await?;
-    shared.leader_state().lag = lag;
-    Ok(())
+    }
 }
 
 /// Whether the chunk stays due although nothing is to be done, because its writer may commit bytes that need copies.

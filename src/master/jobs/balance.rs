@@ -5,7 +5,6 @@ use super::audit::Policies;
 use super::repair;
 use crate::ids::{ChunkId, ServerId};
 use crate::master::chunks::{bad_replicas, replicas};
-use crate::master::leadership::upkeep;
 use crate::master::{Shared, chunkservers};
 use crate::namespace::tables::{Chunks, Holes, ServerChunks};
 use crate::pb::{self, region_of};
@@ -20,6 +19,8 @@ const BEGIN_PPM: u64 = 50_000;
 const END_PPM: u64 = 20_000;
 /// Most chunks that one round looks at.
 const SCAN_CHUNKS: usize = 256;
+/// Moves go on while one in so many servers is silent, because in a large cluster one often is.
+const SILENT_ONE_IN: usize = 20;
 
 type Servers = BTreeMap<ServerId, ServerView>;
 type Fills = BTreeMap<ServerId, Fill>;
@@ -100,7 +101,9 @@ pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
 /// Repair comes first, and a silent server may soon need it.
 pub(crate) fn is_calm(shared: &Shared, servers: &Servers) -> bool {
     let is_repairing = shared.leader_state().repair.is_busy(&shared.limits);
-    !is_repairing && servers.values().all(|server| server.alive || !server.counts())
+    let counted = || servers.values().filter(|server| server.counts());
+    !is_repairing
+        && counted().filter(|server| !server.alive).count() <= counted().count() / SILENT_ONE_IN
 }
 
 impl Region {
@@ -142,14 +145,15 @@ impl Region {
         fills: &Fills,
         is_uneven: bool,
     ) -> Result<(), TableError> {
-        let (policies, limit) = (Policies::read(&shared.raft.view())?, upkeep(shared).move_limit());
+        let (policies, limit) = (Policies::read(&shared.raft.view())?, super::pace::limit(shared));
         let [mut above, mut below] = self.distances(fills);
         self.waiting_bytes = above.iter().filter(|_| is_uneven).map(|(_, bytes)| bytes).sum();
         if !is_uneven || !is_calm(shared, servers) {
             return Ok(());
         }
+        let mut busy = Vec::new();
         for _ in 0..crate::shrunk!(SCAN_CHUNKS) {
-            let Some(&giver) = above.first() else { break };
+            let Some(&giver) = above.iter().find(|(id, _)| !busy.contains(id)) else { break };
             if !shared.leader_state().pace.is_open(limit) {
                 break;
             }
@@ -162,7 +166,7 @@ impl Region {
                 Offer::Started => [above, below] = self.distances(fills),
                 Offer::Busy(chunk) => {
                     self.givers.entry(giver.0).or_default().next = chunk;
-                    break;
+                    busy.push(giver.0);
                 }
             }
         }
@@ -205,6 +209,10 @@ impl Region {
         let may_move = chunk.state() == pb::ChunkState::Sealed
             && (1..surplus.saturating_mul(2)).contains(&bytes)
             && placement::health(chunk, servers, &bad).missing == 0
+            && chunk
+                .replicas
+                .iter()
+                .all(|it| servers.get(&ServerId(it.server)).is_some_and(|it| it.alive))
             && !shared.leader_state().claims.has(chunk.id);
         let Some(moved) = chunk.stored().find(|it| may_move && it.server == from.get()) else {
             return Ok(Offer::Unfit);

@@ -41,6 +41,20 @@ const LINGERING_MAX: usize = 1 << 18;
 /// Most proposals under way at once. Clients' operations wait in the same queue and must find room there.
 const PROPOSALS_AT_ONCE: usize = 256;
 
+/// The bounds of a round above are those for so many chunkservers.
+const SERVERS: usize = 8;
+
+/// A bound of a round for this cluster. It grows `times_max` times at most, to leave claims and the leader's thread to others.
+fn scaled(shared: &Shared, bound: usize, times_max: usize) -> usize {
+    let servers = shared.leader_state().beats.count(&shared.limits);
+    (bound * servers / SERVERS).clamp(bound, bound * times_max)
+}
+
+/// Most chunks that a round deletes; also most replicas.
+fn deleted_max(shared: &Shared) -> usize {
+    scaled(shared, crate::shrunk!(ROWS_MAX), 8)
+}
+
 /// What the collection of garbage remembers from round to round.
 #[derive(Default)]
 pub(crate) struct GarbageState {
@@ -72,7 +86,7 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
         let command = pb::EndSessionCmd { session: session.get(), expired: true };
         proposals.push(pb::proposal::Kind::EndSession(command));
     }
-    for row in view.range::<Deletable>(&ChunkId(0), None).take(crate::shrunk!(ROWS_MAX)) {
+    for row in view.range::<Deletable>(&ChunkId(0), None).take(deleted_max(shared)) {
         let (chunk, _) = row.map_err(fatal)?;
         proposals.push(pb::proposal::Kind::DeleteChunk(pb::DeleteChunkCmd { chunk: chunk.get() }));
     }
@@ -134,11 +148,13 @@ impl Lingering {
 fn inodes_to_purge(shared: &Shared) -> Result<Vec<InodeId>, TableError> {
     let view = shared.raft.view();
     let mut lingering = std::mem::take(&mut shared.leader_state().garbage.lingering);
+    let [most, read_max] = [crate::shrunk!(PURGES_MAX), crate::shrunk!(ORPHANS_READ_MAX)]
+        .map(|it| scaled(shared, it, 4));
     let from = lingering.next.take();
     let mut found = Vec::new();
     for (looked, row) in view.range::<Orphans>(&from, None).enumerate() {
         let (inode, _) = row?;
-        if looked == crate::shrunk!(ORPHANS_READ_MAX) || found.len() == crate::shrunk!(PURGES_MAX) {
+        if looked == read_max || found.len() == most {
             lingering.next.set(inode);
             break;
         }
@@ -152,7 +168,7 @@ fn inodes_to_purge(shared: &Shared) -> Result<Vec<InodeId>, TableError> {
         }
     }
     let time = lingering_time(shared);
-    while found.len() < crate::shrunk!(PURGES_MAX)
+    while found.len() < most
         && let Some(inode) = lingering.take_expired(time)
     {
         found.push(inode);
@@ -206,10 +222,11 @@ fn ended_with_pins(shared: &Shared) -> Result<Vec<SessionId>, TableError> {
 /// Each round goes on where the last one stopped.
 fn doomed(shared: &Shared, delay: &mut Delay) -> Result<Vec<pb::Chunk>, TableError> {
     let view = shared.raft.view();
+    let most = deleted_max(shared);
     let from = shared.leader_state().garbage.doomed.take();
     let mut found = Vec::new();
     for row in view.range::<Doomed>(&from, None).take(crate::shrunk!(DELAYED_READ_MAX)) {
-        if found.len() == crate::shrunk!(ROWS_MAX) {
+        if found.len() == most {
             break;
         }
         let ((server, id, generation), row) = row?;
@@ -233,11 +250,12 @@ fn doomed(shared: &Shared, delay: &mut Delay) -> Result<Vec<pb::Chunk>, TableErr
 /// stopped, and begins anew after the last chunk.
 fn deleting(shared: &Shared, delay: &mut Delay) -> Result<Vec<pb::Chunk>, TableError> {
     let view = shared.raft.view();
+    let most = deleted_max(shared);
     let from = shared.leader_state().garbage.deleting.take();
     let mut next = ChunkId(0);
     let mut chunks = Vec::new();
     for row in view.range::<Deleting>(&from, None).take(crate::shrunk!(DELAYED_READ_MAX)) {
-        if chunks.len() == crate::shrunk!(ROWS_MAX) {
+        if chunks.len() == most {
             break;
         }
         let (id, since) = row?;

@@ -20,7 +20,7 @@ pub(super) mod usage;
 use crate::errno::Errno;
 use crate::master::Shared;
 use crate::master::access::authority;
-use crate::master::chunkservers::{self, reports};
+use crate::master::chunkservers::{self, digests, reports};
 use crate::master::leadership::{confirm_lead, noticed_stall, refusal, restart_clocks};
 use crate::master::mounts::{sessions, settle};
 use crate::master::node::alone;
@@ -45,14 +45,12 @@ struct Job {
 }
 
 /// The jobs, in the order in which a round takes their steps.
-const JOBS: [Job; 11] = [
+const JOBS: [Job; 12] = [
     Job { name: "dead servers", step: |shared| Box::pin(chunkservers::declare_dead(shared)) },
     Job { name: "silent sessions", step: |shared| Box::pin(sessions::expire(shared)) },
-    Job {
-        name: "full reports",
-        step: |shared| Box::pin(async { reports::step(shared).map_err(shared.stops()) }),
-    },
+    Job { name: "reports", step: |shared| Box::pin(reports::step(shared)) },
     Job { name: "repair", step: |shared| Box::pin(repair::step(shared)) },
+    Job { name: "digests", step: |shared| Box::pin(digests::count_step(shared)) },
     Job { name: "history", step: |shared| Box::pin(history::step(shared)) },
     Job { name: "room", step: |shared| Box::pin(room::step(shared)) },
     Job { name: "usage", step: |shared| Box::pin(usage::step(shared)) },

@@ -1,26 +1,36 @@
 //! What the mover may ask of the master in whose process it runs. Its methods may be called from another thread.
 
 use super::audit::Policies;
-use super::{ROUND, balance};
+use super::{ROUND, balance, pace};
 use crate::erasure::Layout;
 use crate::errno::Errno;
-use crate::ids::{ChunkId, Term};
-use crate::limits::Limits;
-use crate::master::chunks::{bad_replicas, seals};
+use crate::ids::{ChunkId, ServerId, Term};
+use crate::limits::{Limits, MOVE_BYTES_PER_SECOND};
+use crate::master::access::authority;
+use crate::master::chunks::{bad_replicas, replicas, seals};
 use crate::master::leadership::upkeep;
 use crate::master::{Shared, chunkservers};
-use crate::namespace::tables::Chunks;
+use crate::namespace::chunk_info;
+use crate::namespace::tables::{Chunks, Servers};
 use crate::pb::{self, proposal::Kind};
 use crate::placement;
 use crate::posix::Feature;
 use crate::tables::{Read, TableError, View};
 use crate::trust::Trust;
+use crate::trust::ticket::Right;
+use crate::wire::{Refusal, calls};
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Each server of a new chunk must have room for so many. While freeing is delayed, moves free nothing for a long time,
 /// and must stop before the delay gives way.
 const ROOM_CHUNKS: u64 = 2;
 const ROOM_CHUNKS_DELAYED: u64 = 8;
+/// Most jobs of the mover at a time.
+const JOBS_MAX: usize = 128;
+/// Deadline of one command CopyRuns.
+const COPY_DEADLINE: Duration = Duration::from_secs(32);
 
 /// The bytes that wait for the mover, and why they do not move now.
 #[derive(Clone, Copy, Default)]
@@ -33,6 +43,8 @@ pub(crate) struct Backlog {
 #[derive(Clone)]
 pub struct MoverLink {
     pub(in crate::master) shared: Arc<Shared>,
+    /// Starts tasks on the master's thread.
+    pub(in crate::master) master: crate::seam::Spawner,
 }
 
 impl MoverLink {
@@ -83,16 +95,89 @@ impl MoverLink {
             let leader = shared.leader_state();
             leader.sessions.ids().any(|session| leader.loads.of(session).is_none())
         };
-        Ok(if settings.move_limit() == 0 {
+        Ok(if pace::limit(shared) == 0 {
             Some("moves are paused")
         } else if !balance::is_calm(shared, &servers) {
             Some("a chunkserver is silent, or repair is under way")
         } else if takers.count() < layout.shards() || shared.raft.space_is_low() {
             Some("too few chunkservers have room, or the leader's disk is nearly full")
+        } else if !shared.leader_state().beats.all().any(|(_, beat)| beat.copies) {
+            Some("all chunkservers are of an older version")
         } else {
             // Such a mount gives up a read that meets more than 16 chunks that have gone.
             has_old_mount().then_some("a mount of an older version is connected")
         })
+    }
+
+    /// How many jobs should run at once. More would wait for each other, or for the limit of speed.
+    pub(crate) fn jobs(&self) -> usize {
+        let paced = (pace::limit(&self.shared) / MOVE_BYTES_PER_SECOND) as usize;
+        let leader = self.shared.leader_state();
+        let workers = leader.beats.all().filter(|(_, beat)| beat.copies).count();
+        let most = if crate::guard!(MOVER_RUNS_ONE_JOB, true) { JOBS_MAX } else { 1 };
+        (workers / 2).min(paced).clamp(1, most)
+    }
+
+    /// The server that should fill this chunk: one in its region that is not to `avoid`, and that is least often among the
+    /// `busy` ones. A server of the chunk need not send its own shard.
+    pub(crate) fn worker(
+        &self,
+        chunk: &pb::Chunk,
+        avoid: &[u64],
+        busy: &[ServerId],
+    ) -> Result<Option<ServerId>, TableError> {
+        let (servers, own) = (chunkservers::views(&self.shared)?, || {
+            chunk.replicas.iter().map(|it| ServerId(it.server))
+        });
+        let region = |id| servers.get(&id).map(|view| pb::region_of(&view.labels));
+        let copies = |id| self.shared.leader_state().beats.get(id).is_some_and(|beat| beat.copies);
+        let able = servers.iter().filter(|(id, view)| view.alive && view.counts() && copies(**id));
+        Ok(able.map(|(id, _)| *id).min_by_key(|id| {
+            let (is_far, jobs) =
+                (own().next().and_then(region) != region(*id), busy.iter().filter(|it| *it == id));
+            (is_far, avoid.contains(&id.get()), jobs.count(), own().all(|it| it != *id))
+        }))
+    }
+
+    /// Sends the command CopyRuns with its sources and the worker's tickets. The error says why there is no reply.
+    pub(crate) async fn copy(
+        &self,
+        worker: ServerId,
+        mut request: pb::CopyRequest,
+    ) -> Result<pb::CopyReply, String> {
+        let shared = &self.shared;
+        self.add_sources(worker, &mut request).map_err(|why| why.to_string())?;
+        let address = replicas::address(shared, worker).ok_or("the chunkserver is not active")?;
+        // The master's other calls share the connection, which must not wait while the mover's thread searches.
+        let pool = shared.pool.clone();
+        let call = async move {
+            pool.call::<calls::CopyRuns>(&address, &request, vec![], COPY_DEADLINE).await
+        };
+        let answer = self.master.spawn(call).await.map_err(|_| "this master stops")?;
+        let (reply, _) = answer.map_err(|error| error.to_string())?;
+        reply.corrupt.iter().for_each(|bad| bad_replicas::found_bad(shared, bad));
+        Ok(reply)
+    }
+
+    fn add_sources(&self, worker: ServerId, request: &mut pb::CopyRequest) -> Result<(), Refusal> {
+        let (shared, view) = (&self.shared, self.view());
+        for id in BTreeSet::from_iter(request.runs.iter().map(|run| ChunkId(run.chunk))) {
+            let is_kept = |it: &pb::ChunkInfo| {
+                it.chunk.iter().all(|it| it.state() != pb::ChunkState::Deleting)
+            };
+            request.sources.extend(chunk_info(&view, id).map_err(shared.stops())?.filter(is_kept));
+        }
+        for named in request.sources.iter_mut().flat_map(|info| &mut info.servers) {
+            named.alive &=
+                shared.leader_state().beats.alive(ServerId(named.server), &shared.limits);
+        }
+        if let Some(key) = authority::ticket_key(shared, &view)? {
+            let holder =
+                view.get::<Servers>(&worker).map_err(shared.stops())?.unwrap_or_default().key;
+            authority::add_tickets(&key, &holder, &mut request.sources, Right::Read);
+            authority::add_tickets(&key, &holder, request.target.as_mut_slice(), Right::Write);
+        }
+        Ok(())
     }
 
     /// Whether the chunk is sealed, and has all its shards and copies where they survive what they should.
@@ -117,7 +202,7 @@ impl MoverLink {
     /// Waits until the limit of speed allows so many bytes. ECANCELED if moves are paused, or the term has ended.
     pub(crate) async fn pace(&self, term: Term, bytes: u64) -> Result<(), Errno> {
         loop {
-            let limit = upkeep(&self.shared).move_limit();
+            let limit = pace::limit(&self.shared);
             if limit == 0 || self.term() != Some(term) {
                 return Err(Errno::ECANCELED);
             }
@@ -131,7 +216,7 @@ impl MoverLink {
 
     /// Seals a chunk that a mount keeps open. The leader's rounds tell its servers.
     pub(crate) async fn seal(&self, id: ChunkId) -> Result<(), Errno> {
-        if upkeep(&self.shared).move_limit() > 0 {
+        if pace::limit(&self.shared) > 0 {
             seals::expect_seals(&self.shared, &[id]);
             self.commit(Kind::SealChunk(pb::SealChunkCmd { chunk: id.get() })).await?;
         }

@@ -1,6 +1,14 @@
 //! The limit of speed that rebalancing and the mover share.
 
+use crate::master::Shared;
+use crate::master::leadership::upkeep;
 use crate::seam::{self, Mono};
+
+/// The present limit, bytes per second.
+pub(super) fn limit(shared: &Shared) -> u64 {
+    let settings = upkeep(shared);
+    settings.move_limit(shared.leader_state().beats.count(&shared.limits))
+}
 
 /// A chunk moves at full speed, and the next one waits until the limit has made up for it.
 #[derive(Default)]

@@ -1,6 +1,13 @@
 //! Reads a whole table without holding up the other tasks of the master.
 
+use crate::ids::{ChunkId, ServerId};
+use crate::master::Shared;
+use crate::namespace::tables::{Chunks, Degraded, ServerChunks};
+use crate::pb::Chunk;
 use crate::tables::{Read, Table, TableError, View};
+use crate::wire::Refusal;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Number of rows that are read before other tasks get a turn.
 const ROWS_AT_ONCE: usize = 1024;
@@ -26,4 +33,56 @@ pub(crate) async fn each_row<T: Table>(
         }
         tokio::task::yield_now().await;
     }
+}
+
+/// The chunks of a [`fold_chunks`].
+pub(crate) enum Among {
+    All,
+    /// The degraded ones, those with these ids, and those with a replica on one of these servers.
+    Doubtful(BTreeSet<u64>, Vec<ServerId>),
+}
+
+impl Among {
+    /// The first chunks from this id on, and the id at which the next ones begin.
+    fn page(&self, view: &View, from: ChunkId) -> Result<(Vec<Chunk>, Option<u64>), TableError> {
+        let most = crate::shrunk!(ROWS_AT_ONCE);
+        let Among::Doubtful(named, servers) = self else {
+            let rows = view.range::<Chunks>(&from, None).take(most).map(|row| Ok(row?.1));
+            let chunks = rows.collect::<Result<Vec<_>, TableError>>()?;
+            let next = chunks.get(most - 1).map(|last| last.id + 1);
+            return Ok((chunks, next));
+        };
+        let degraded = view.range::<Degraded>(&from, None).take(most).map(|row| Ok(row?.0.get()));
+        let named = Vec::from_iter(named.range(from.get()..).take(most).copied());
+        let mut lists = vec![named, degraded.collect::<Result<_, TableError>>()?];
+        for server in servers {
+            let end = (ServerId(server.get() + 1), ChunkId(0));
+            let rows = view.range::<ServerChunks>(&(*server, from), Some(&end)).take(most);
+            lists.push(rows.map(|row| Ok(row?.0.1.get())).collect::<Result<_, TableError>>()?);
+        }
+        let next = lists.iter().filter_map(|list| Some(list.get(most - 1)? + 1)).min();
+        let ids = lists.into_iter().flatten().filter(|id| next.is_none_or(|next| *id < next));
+        let rows = BTreeSet::from_iter(ids).into_iter().map(|id| view.get::<Chunks>(&ChunkId(id)));
+        Ok((rows.filter_map(Result::transpose).collect::<Result<_, _>>()?, next))
+    }
+}
+
+/// Shows each of these chunks to `visit`, on other threads than the master's.
+pub(crate) async fn fold_chunks<S: Send + 'static>(
+    shared: &Shared,
+    (view, among): (&View, Among),
+    mut state: S,
+    visit: fn(&mut S, &Chunk),
+) -> Result<S, Refusal> {
+    let (among, mut next) = (Arc::new(among), Some(0));
+    while let Some(from) = next {
+        let (view, among) = (view.clone(), among.clone());
+        let read = move || {
+            let (chunks, next) = among.page(&view, ChunkId(from))?;
+            chunks.iter().for_each(|chunk| visit(&mut state, chunk));
+            Ok((state, next))
+        };
+        (state, next) = shared.aside(read).await?;
+    }
+    Ok(state)
 }

@@ -3,12 +3,14 @@
 use super::{Tally, Verdict, all, each, hold, id_index, index};
 use crate::ids::{ChunkId, Generation, ServerId, SessionId};
 use crate::namespace::chunks::is_degraded;
+use crate::namespace::chunks::totals::Counts;
 use crate::namespace::holes::hole_unit;
 use crate::namespace::tables::{
-    Chunks, ClassNames, Classes, Counters, Degraded, Deletable, Deleting, Doomed, Garbage, Holes,
-    OpenChunks, PendingReplicas, Punching, Refs, ServerChunks, ServerUuids, Servers,
+    ChunkTotals, Chunks, ClassNames, Classes, Counters, Degraded, Deletable, Deleting, Digests,
+    Doomed, Garbage, Holes, OpenChunks, PendingReplicas, Punching, Refs, ServerChunks, ServerUuids,
+    Servers,
 };
-use crate::pb::{Chunk, ChunkState, Hole, PendingReplicaRow, Replica, ServerRow};
+use crate::pb::{Chunk, ChunkState, ChunkTotalsRow, Hole, PendingReplicaRow, Replica, ServerRow};
 use crate::tables::{Read, Table};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +33,7 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     index::<Degraded>(read, tally)?;
     index::<Deletable>(read, tally)?;
     index::<Deleting>(read, tally)?;
+    totals(read, tally)?;
     references(read, tally)?;
     rows::<Holes>(read, tally, |id, row| holes(id, &chunk(read, id)?, &row.holes))?;
     rows::<Punching>(read, tally, |id, _| {
@@ -63,6 +66,27 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
         );
     }
     id_index::<ClassNames>(read, tally)
+}
+
+/// The totals and the digests are those of the chunks that were counted.
+fn totals(read: &impl Read, tally: &mut Tally) -> Verdict {
+    let stored = read.get::<ChunkTotals>(&0)?.unwrap_or_default();
+    hold!(stored.range_bits < u64::BITS / 2, "digests have ranges of {} bits", stored.range_bits);
+    let mut due =
+        Counts::of(ChunkTotalsRow { chunks: 0, deleting: 0, deleting_bytes: 0, ..stored });
+    for row in read.range::<Chunks>(&ChunkId(0), Some(&ChunkId(stored.counted_below))) {
+        due.add(&row?.1, 1);
+        std::mem::take(&mut due.digests)
+            .iter()
+            .for_each(|(key, sum)| tally.due(Digests::NAME, key, *sum));
+    }
+    for row in each::<Digests>(read)? {
+        let (key, row) = row?;
+        tally.due(Digests::NAME, key, row.sum.wrapping_neg());
+    }
+    let wrong = || super::Violation(format!("{stored:?} should be {:?}", due.totals));
+    tally.note((due.totals == stored).then_some(()).ok_or_else(wrong));
+    Ok(())
 }
 
 /// The chunk's row; one without a state if there is none.

@@ -44,6 +44,7 @@ fn needed_by(kind: &Kind) -> Option<Feature> {
         Regions(_) | BeginEpoch(_) | PromoteCopy(_) => Feature::Regions,
         Monitor(_) | Maintain(_) | DrainDisk(_) | RemoveClass(_) => Feature::Monitor,
         Upkeep(_) | AdoptReplicas(_) | InheritReplicas(_) => Feature::Upkeep,
+        CountChunks(_) => Feature::Digests,
         Move(_) => Feature::Moves,
         AllowAcls(_) => Feature::Acls,
         Snapshot(_) => Feature::History,

@@ -10,7 +10,7 @@ use mooseng::codec::{encode_record, kind};
 use mooseng::ids::{ChunkId, ServerId};
 use mooseng::limits::{BLOCK_BYTES, CELL_BYTES, CHUNK_BYTES_MAX, Limits};
 use mooseng::namespace::Namespace;
-use mooseng::namespace::tables::{Chunks, Counters, ServerChunks};
+use mooseng::namespace::tables::{ChunkTotals, Chunks, Counters, ServerChunks};
 use mooseng::pb::{self, proposal::Kind};
 use mooseng::raft::TABLES;
 use mooseng::seam::Disk;
@@ -114,6 +114,11 @@ impl Tables {
         }
         counters.next_id = chunk.id + 1;
         self.room()?.put::<Counters>(&0, &counters)?;
+        self.room()?.delete::<ChunkTotals>(&0)?;
+        let (range_bits, most) = (day.world.limits().report_page.ilog2(), u32::MAX);
+        let kind = Some(Kind::CountChunks(pb::CountChunksCmd { range_bits, most }));
+        let count = pb::Command { proposals: vec![pb::Proposal { kind }], ..Default::default() };
+        self.0.apply(Default::default(), Default::default(), &count)?;
         self.checkpoint().map(|()| held)
     }
 

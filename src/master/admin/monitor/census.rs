@@ -1,23 +1,25 @@
-//! Counts the chunks by their state. That reads the row of each, so `status` does it only in a small cluster, and
-//! otherwise shows the last count of the background work.
+//! Counts the chunks by their state. In a small cluster `status` reads the row of each. In a large one it shows the last count of
+//! the background work, which takes the totals from the tables and reads only the chunks that may lack a replica.
 
 use crate::ids::{ChunkId, ReplicaKey, ServerId};
 use crate::master::Shared;
 use crate::master::chunks::replicas::shard_len;
 use crate::master::chunkservers;
-use crate::master::jobs::audit::{Lag, Policies};
-use crate::master::jobs::scan::each_row;
+use crate::master::jobs::audit::{Auditor, Findings};
+use crate::master::jobs::scan::{Among, fold_chunks};
+use crate::namespace::chunk_totals;
 use crate::namespace::tables::Chunks;
 use crate::pb;
 use crate::placement::{self, ServerView};
 use crate::seam::{self, Mono};
 use crate::tables::{Read, TableError, View};
+use crate::wire::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Most chunks that `status` counts by itself.
 const COUNTED_AT_ONCE: usize = 10_000;
-/// The pause is this many times as long as the count, which so takes a tenth of the leader's time at most.
+/// The pause is this many times as long as the count, which so takes a tenth of a core at most.
 const PAUSE_FACTOR: u32 = 9;
 
 type Servers = BTreeMap<ServerId, ServerView>;
@@ -32,11 +34,10 @@ pub(super) struct Census {
     pub under_replicated: u64,
     pub in_maintenance: u64,
     pub unreadable: u64,
-    pub below_policy: u64,
     pub deleting: u64,
     /// Bytes in the replicas of these, with their holes.
     pub deleting_bytes: u64,
-    pub lag: Lag,
+    pub policies: Findings,
 }
 
 /// What this leader keeps between counts.
@@ -56,9 +57,9 @@ fn is_small(shared: &Shared, view: &View) -> bool {
 }
 
 /// The newest numbers that are to be had quickly; `None` until a large cluster was counted once in this term.
-pub(super) async fn latest(shared: &Shared, view: &View) -> Result<Option<Census>, TableError> {
+pub(super) async fn latest(shared: &Shared, view: &View) -> Result<Option<Census>, Refusal> {
     if is_small(shared, view) {
-        return count(shared, view).await.map(Some);
+        return count(shared, view, None).await.map(Some);
     }
     Ok(shared.leader_state().counting.last.clone())
 }
@@ -67,11 +68,10 @@ pub(super) async fn latest(shared: &Shared, view: &View) -> Result<Option<Census
 pub(super) async fn run(shared: &Shared) {
     loop {
         let (began, view) = (seam::now(), shared.raft.view());
-        if shared.raft.is_leader_ready()
-            && !is_small(shared, &view)
-            && let Err(error) = count(shared, &view).await
-        {
-            shared.broken(&error);
+        if shared.raft.is_leader_ready() && !is_small(shared, &view) {
+            // After an error this master ends.
+            let totals = chunk_totals(&view).map_err(shared.stops()).ok().flatten();
+            let _ = count(shared, &view, totals).await;
         }
         drop(view);
         let pause: Duration = seam::now().since(began) * PAUSE_FACTOR;
@@ -93,46 +93,58 @@ fn servers(shared: &Shared) -> Result<(Servers, bool), TableError> {
     Ok((servers, is_informed && leader.term == shared.raft.term()))
 }
 
-async fn count(shared: &Shared, view: &View) -> Result<Census, TableError> {
-    let (term, (servers, is_informed)) = (shared.raft.term(), servers(shared)?);
+/// Without `totals` this reads all chunks.
+async fn count(
+    shared: &Shared,
+    view: &View,
+    totals: Option<pb::ChunkTotalsRow>,
+) -> Result<Census, Refusal> {
+    let (term, (servers, is_informed)) =
+        (shared.raft.term(), servers(shared).map_err(shared.stops())?);
+    let rows = chunkservers::rows(shared).map_err(shared.stops())?;
     let mut returning = servers.clone();
-    for row in
-        chunkservers::rows(shared)?.iter().filter(|row| chunkservers::is_maintained(shared, row))
-    {
+    for row in rows.iter().filter(|row| chunkservers::is_maintained(shared, row)) {
         returning.entry(ServerId(row.id)).and_modify(|server| server.alive = true);
     }
-    let (bad, none, policies) =
-        (shared.leader_state().bad.all(), BTreeSet::new(), Policies::read(view)?);
-    let mut census =
-        Census { at: seam::now(), is_informed, lag: Lag::new(&policies), ..Census::default() };
-    each_row::<Chunks>(view, ChunkId(0), |id, chunk| {
-        let (regions, bad) =
-            (policies.of(chunk.class, &servers), bad.get(&id.get()).unwrap_or(&none));
-        census.below_policy += u64::from(regions.is_below_policy(&chunk));
-        census.lag.add(shared, &chunk, regions.behind(&chunk, bad));
-        let state = state_of(&chunk, &servers, bad);
-        census.chunks += u64::from(state != State::Deleting);
-        match state {
-            State::Whole => {}
-            State::Deleting => {
-                census.deleting += 1;
-                census.deleting_bytes += shard_len(&chunk) * chunk.replicas.len() as u64;
-            }
-            State::Unreadable => census.unreadable += 1,
-            State::UnderReplicated => {
-                census.under_replicated += 1;
-                census.in_maintenance +=
-                    u64::from(state_of(&chunk, &returning, bad) == State::Whole);
-            }
-        }
-        ChunkId(id.get() + 1)
-    })
-    .await?;
+    let is_away =
+        |it: &ServerView| crate::guard!(CENSUS_SKIPS_SILENT_SERVERS, !it.alive) || !it.counts();
+    let away = servers.iter().filter(|(_, it)| is_away(it)).map(|(id, _)| *id).collect();
+    let auditor = Auditor::new(shared, view, servers)?;
+    let among =
+        totals.map_or(Among::All, |_| Among::Doubtful(auditor.bad.keys().copied().collect(), away));
+    let census = Census { at: seam::now(), is_informed, ..Census::default() };
+    let (mut census, auditor, _) =
+        fold_chunks(shared, (view, among), (census, auditor, returning), visit).await?;
     let mut leader = shared.leader_state();
+    census.policies = auditor.found;
+    if let Some(pb::ChunkTotalsRow { chunks, deleting, deleting_bytes, .. }) = totals {
+        let is_informed = is_informed && leader.audited.is_some();
+        let policies = leader.audited.clone().unwrap_or(census.policies);
+        census = Census { chunks, deleting, deleting_bytes, is_informed, policies, ..census };
+    }
     if leader.term == term {
         leader.counting.last = Some(census.clone());
     }
     Ok(census)
+}
+
+/// `returning` are the servers as they will be after their maintenance.
+fn visit((census, auditor, returning): &mut (Census, Auditor, Servers), chunk: &pb::Chunk) {
+    let (regions, bad) = auditor.count(chunk);
+    let state = state_of(chunk, regions.servers, bad);
+    census.chunks += u64::from(state != State::Deleting);
+    match state {
+        State::Whole => {}
+        State::Deleting => {
+            census.deleting += 1;
+            census.deleting_bytes += shard_len(chunk) * chunk.replicas.len() as u64;
+        }
+        State::Unreadable => census.unreadable += 1,
+        State::UnderReplicated => {
+            census.under_replicated += 1;
+            census.in_maintenance += u64::from(state_of(chunk, returning, bad) == State::Whole);
+        }
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]

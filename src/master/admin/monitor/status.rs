@@ -29,24 +29,24 @@ pub(in crate::master::admin) async fn of_cluster(
     let mut status = local(shared, &view).map_err(broken)?;
     access::describe(shared, &view, &mut status)?;
     ask_masters(shared, &mut status.masters).await;
-    let census = census::latest(shared, &view).await.map_err(broken)?;
+    let census = census::latest(shared, &view).await?;
     let is_unknown = census.as_ref().is_none_or(|census| !census.is_informed);
     status.counted = !crate::guard!(UNKNOWN_COUNTS_SHOWN_AS_FINE, is_unknown);
     status.counted_ms = census.as_ref().map_or(0, |it| seam::now().since(it.at).as_millis() as u64);
     let mut census = census.unwrap_or_default();
     (status.chunks, status.deleting) = (census.chunks, census.deleting);
-    (status.unreadable, status.below_policy) = (census.unreadable, census.below_policy);
+    (status.unreadable, status.below_policy) = (census.unreadable, census.policies.below_policy);
     (status.under_replicated, status.in_maintenance) =
         (census.under_replicated, census.in_maintenance);
     for (region, limit) in
         view.get::<RegionSettings>(&0).map_err(broken)?.unwrap_or_default().limits
     {
-        census.lag.of(&region).bytes_per_second = limit;
+        census.policies.lag.of(&region).bytes_per_second = limit;
     }
     status.upkeep = Some(upkeep::status(shared, census.deleting_bytes));
     status.history = Some(crate::master::jobs::history::status(shared, &view).map_err(broken)?);
     status.quotas = quotas::all(&view).map_err(broken)?;
-    status.regions = census.lag.regions();
+    status.regions = census.policies.lag.regions();
     status.servers = servers(shared, &view, true).map_err(broken)?;
     status.mounts = mounts(shared, &view).map_err(broken)?;
     status.classes = access::rows::<Classes>(shared, &view, &1)?;

@@ -1,0 +1,90 @@
+//! Gives a chunkserver the digests of the replicas that it should hold, so that it reports only where it differs (rule A13).
+
+use crate::checksum::{DIGEST_LEVELS, REPORT_RANGES_MAX};
+use crate::ids::{ChunkId, ServerId};
+use crate::master::Shared;
+use crate::master::leadership::{Answer, must_lead, refusal};
+use crate::namespace::chunk_totals;
+use crate::namespace::tables::{Digests, ServerChunks};
+use crate::pb;
+use crate::posix::Feature;
+use crate::tables::{Read, TableError, View};
+use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
+use std::collections::BTreeMap;
+
+/// Most digests in a reply. The server lists the replicas of all later ranges.
+const DIGESTS_MAX: usize = 256 << 10;
+/// Chunks that one command counts, which takes about 5 ms.
+const COUNTED_AT_ONCE: u32 = 2048;
+
+/// Has the next chunks of an upgraded cluster counted. A new cluster needs one such command.
+pub(crate) async fn count_step(shared: &Shared) -> Result<(), Refusal> {
+    let is_counted = chunk_totals(&shared.raft.view()).map_err(shared.stops())?.is_some();
+    if is_counted || !shared.raft.has(Feature::Digests) || shared.raft.space_is_low() {
+        return Ok(());
+    }
+    // The replicas of the narrowest range fit into a page.
+    let range_bits = shared.limits.report_page.ilog2();
+    let command = pb::CountChunksCmd { range_bits, most: crate::shrunk!(COUNTED_AT_ONCE, 1) };
+    shared.propose(pb::proposal::Kind::CountChunks(command)).await.map(drop).map_err(refusal)
+}
+
+/// Refuses ranges that are too many, or that do not ascend.
+pub(super) fn vet(ranges: &[pb::ChunkIds]) -> Result<(), Refusal> {
+    if ranges.len() <= REPORT_RANGES_MAX
+        && ranges.iter().flat_map(|it| [it.from, it.end]).is_sorted()
+    {
+        return Ok(());
+    }
+    let why = format!("a report has at most {REPORT_RANGES_MAX} ranges, which must ascend");
+    Err(Refusal::new(RefusalCode::BadRequest, why))
+}
+
+/// Answers the call Digests.
+pub(crate) async fn answer(shared: &Shared, request: pb::DigestsRequest) -> Answer {
+    must_lead(shared)?;
+    vet(&request.ranges)?;
+    let (view, term) = (shared.raft.view(), shared.raft.term().get());
+    let totals = chunk_totals(&view).map_err(shared.stops())?;
+    let is_given = request.level < DIGEST_LEVELS && !crate::fault!("master: no digests");
+    let Some(totals) = totals.filter(|_| crate::guard!(REPORTS_LIST_ALL_REPLICAS, is_given)) else {
+        return Ok(Outgoing::new::<calls::Digests>(&pb::DigestsReply {
+            term,
+            ..Default::default()
+        }));
+    };
+    let (bits, bad) = (totals.bits(request.level), shared.leader_state().bad.chunks());
+    let reply = shared.aside(move || read(&view, &request, bits, &bad)).await?;
+    Ok(Outgoing::new::<calls::Digests>(&pb::DigestsReply { term, ..reply }))
+}
+
+fn read(
+    view: &View,
+    request: &pb::DigestsRequest,
+    bits: u32,
+    bad: &[u64],
+) -> Result<pb::DigestsReply, TableError> {
+    let (server, mut sums, mut end) = (ServerId(request.server), BTreeMap::new(), u64::MAX);
+    let key = |range| (u64::from(request.level), server, range);
+    let within = |ids: &pb::ChunkIds| {
+        view.range::<Digests>(&key(ids.from >> bits), Some(&key(ids.end.div_ceil(1 << bits))))
+    };
+    for row in request.ranges.iter().flat_map(within) {
+        let ((.., range), row) = row?;
+        if sums.len() == crate::shrunk!(DIGESTS_MAX) {
+            end = range << bits;
+            break;
+        }
+        sums.insert(range, row.sum);
+    }
+    // A replica that counts as bad may be good again, which only its entry in a report shows.
+    for chunk in bad.iter().filter(|_| crate::guard!(DIGEST_HIDES_RECOVERED_REPLICA, true)) {
+        if let Some(sum) = sums.get_mut(&(chunk >> bits))
+            && view.contains::<ServerChunks>(&(server, ChunkId(*chunk)))?
+        {
+            *sum = sum.wrapping_add(1);
+        }
+    }
+    let (ranges, sums) = sums.into_iter().unzip();
+    Ok(pb::DigestsReply { term: 0, bits, end, ranges, sums })
+}
