@@ -387,7 +387,7 @@ impl Machine {
         let (mut cookie, limit) = (0, 1 + draw.below(4) as u32);
         let mut entries = Vec::new();
         loop {
-            let query = pb::ReaddirQuery { inode, cookie, limit, with_attrs: true };
+            let query = pb::ReaddirQuery { inode, cookie, limit, with_attrs: true, reads_max: 0 };
             let Some(Found::Readdir(page)) = self.query(Query::Readdir(query))?.result else {
                 panic!("no entries");
             };

@@ -10,7 +10,7 @@ use crate::errno::{Errno, refuse_if};
 use crate::ids::SessionId;
 use crate::limits::LINKS_MAX;
 use crate::pb::{self, Amount, Attr, CreateOp, DentryRow, FileKind, OpResult, SessionRow};
-use crate::posix::effects;
+use crate::posix::{Feature, effects};
 
 impl State<'_> {
     // ---- entries: each is a row in `Dentries` and one in `Cookies` ----
@@ -21,10 +21,15 @@ impl State<'_> {
         let (to, cookie) = (&to.attr, dir.row.next_cookie);
         dir.row.next_cookie += 1;
         dir.row.entries += 1;
-        let name_row = pb::CookieRow { name: name.to_vec().into() };
-        self.insert_row::<Cookies>(&(dir.id(), cookie), name_row)?;
+        self.insert_row::<Cookies>(&(dir.id(), cookie), self.cookie_row(name, to))?;
         let row = DentryRow { inode: to.inode, kind: to.kind, cookie };
         Ok(self.insert_row::<Dentries>(&(dir.id(), name.to_vec()), row)?)
+    }
+
+    fn cookie_row(&self, name: &[u8], to: &Attr) -> pb::CookieRow {
+        let (inode, kind) =
+            if self.has(Feature::CookieTargets) { (to.inode, to.kind) } else { (0, 0) };
+        pb::CookieRow { name: name.to_vec().into(), inode, kind }
     }
 
     /// Points a name at an inode. A name that existed before keeps its cookie, so that a client that is reading the
@@ -37,6 +42,13 @@ impl State<'_> {
         cookie: u64,
     ) -> Outcome<()> {
         self.name_gained(to, (dir.id(), name))?;
+        if crate::guard!(COOKIE_KEEPS_OLD_INODE, self.has(Feature::CookieTargets)) {
+            self.put_row::<Cookies>(
+                self.scope(dir),
+                &(dir.id(), cookie),
+                self.cookie_row(name, &to.attr),
+            )?;
+        }
         let row = DentryRow { inode: to.attr.inode, kind: to.attr.kind, cookie };
         Ok(self.put_row::<Dentries>(self.scope(dir), &(dir.id(), name.to_vec()), row)?)
     }

@@ -89,6 +89,11 @@ impl Namespace {
         Namespace { db, limits }
     }
 
+    /// A copy whose changes are thrown away.
+    pub fn scratch(&self) -> Namespace {
+        Namespace::new(self.db.scratch(), self.limits.clone())
+    }
+
     /// The tables.
     pub fn db(&self) -> &Db {
         &self.db

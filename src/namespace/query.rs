@@ -191,17 +191,23 @@ fn readdir(
     let limit = if crate::fault!("namespace: page of a directory cut short") { 1 } else { limit };
     let next = q.cookie.saturating_add(1);
     let (from, to) = ((dir.id(), next), (dir.id(), dir.row.next_cookie.max(next)));
+    let reads_end = read.levels().pages_read().all + u64::from(q.reads_max);
     let mut rows = read.range::<Cookies>(&from, Some(&to));
-    let mut entries = Vec::new();
+    let mut entries = Vec::with_capacity(limit.min(dir.row.entries as usize));
     for row in rows.by_ref().take(limit) {
         let ((_, cookie), row) = row?;
-        let (entry, holder) = dir_entry(read, &dir, (cookie, row.name), q.with_attrs)?;
+        let (entry, holder) = dir_entry(read, &dir, (cookie, row), q.with_attrs)?;
         if let Asker::Session(session) = asker
             && is_held(read, holder, session)?
         {
             result.also_held.push(entry.inode);
         }
         entries.push(entry);
+        if crate::guard!(PREFETCH_READS_ANY_PAGES, q.reads_max > 0)
+            && read.levels().pages_read().all >= reads_end
+        {
+            break;
+        }
     }
     if !result.also_held.is_empty() {
         return Err(Fault::Held(InodeId(result.also_held.remove(0))));
@@ -211,20 +217,31 @@ fn readdir(
     Ok(ReaddirResult { entries, end, parent, next_cookie: dir.row.next_cookie })
 }
 
+/// The inode and the kind of a name. Only the row of an older release costs a search.
+pub(super) fn target(
+    read: &impl Read,
+    dir: InodeId,
+    row: &pb::CookieRow,
+) -> Result<Option<(u64, i32)>, TableError> {
+    if row.inode != 0 {
+        return Ok(Some((row.inode, row.kind)));
+    }
+    Ok(read.get::<Dentries>(&(dir, row.name.to_vec()))?.map(|it| (it.inode, it.kind)))
+}
+
 /// An entry of the directory. With attributes, also the session in the inode's row that holds it, or 0.
 fn dir_entry(
     read: &impl Read,
     dir: &Inode,
-    (cookie, name): (u64, bytes::Bytes),
+    (cookie, named): (u64, pb::CookieRow),
     with_attrs: bool,
 ) -> Outcome<(DirEntry, u64)> {
-    let dentry = read.get::<Dentries>(&(dir.id(), name.to_vec()))?.ok_or(Errno::EIO)?;
-    let row = if with_attrs { read.get::<Inodes>(&InodeId(dentry.inode))? } else { None };
+    let (inode, kind) = target(read, dir.id(), &named)?.ok_or(Errno::EIO)?;
+    let row = if with_attrs { read.get::<Inodes>(&InodeId(inode))? } else { None };
     let no_xattrs = row.as_ref().is_some_and(|row| row.xattrs == 0);
     let holder = row.as_ref().map_or(0, |row| row.holder);
     let attr = row.and_then(|row| row.attr);
-    let (inode, kind) = (dentry.inode, dentry.kind);
-    Ok((DirEntry { name, inode, kind, cookie, attr, no_xattrs }, holder))
+    Ok((DirEntry { name: named.name, inode, kind, cookie, attr, no_xattrs }, holder))
 }
 
 fn readlink(link: Inode) -> Outcome<bytes::Bytes> {

@@ -33,7 +33,7 @@ tables! {
     Inodes = 3: InodeId => pb::InodeRow;
     /// (directory, name) -> inode.
     Dentries = 4: (InodeId, Vec<u8>) => pb::DentryRow;
-    /// (directory, cookie) -> name: the order in which a directory is read.
+    /// (directory, cookie) -> name and inode: the order in which a directory is read.
     Cookies = 5: (InodeId, u64) => pb::CookieRow;
     /// (inode, file offset) -> a piece of the file. Pieces of one inode never overlap.
     Extents = 6: (InodeId, u64) => pb::Extent;

@@ -244,7 +244,7 @@ impl Rig {
     }
 
     pub fn readdir(&self, inode: u64, cookie: u64, limit: u32) -> pb::ReaddirResult {
-        let query = pb::ReaddirQuery { inode, cookie, limit, with_attrs: true };
+        let query = pb::ReaddirQuery { inode, cookie, limit, with_attrs: true, reads_max: 0 };
         match self.query(Query::Readdir(query)).result {
             Some(Answer::Readdir(result)) => result,
             other => panic!("{other:?}"),

@@ -73,6 +73,8 @@ pub enum Feature {
     LateConversion,
     /// The tables keep the totals of the chunks, and digests of each server's replicas.
     Digests,
+    /// The row of a cookie names the inode and its kind.
+    CookieTargets,
 }
 
 impl Feature {
@@ -85,7 +87,9 @@ impl Feature {
             | Upkeep | Moves | Birth | Whiteouts | Clones | Acls | History | Quotas | Rewrites => {
                 RULES_0_3
             }
-            PrivateTrash | Room | RisingCtime | LateConversion | Digests => RULES_0_4,
+            PrivateTrash | Room | RisingCtime | LateConversion | Digests | CookieTargets => {
+                RULES_0_4
+            }
         }
     }
 

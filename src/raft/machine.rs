@@ -292,6 +292,7 @@ const STOPPING: &str = "this master is shutting down";
 pub struct Applier {
     pub shared: Arc<Shared>,
     pub log: Log,
+    pub rehearsal: super::rehearsal::Rehearsal,
 }
 
 /// A checkpoint, its last entry, and its membership.
@@ -406,11 +407,12 @@ impl RaftStateMachine<Types> for Applier {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().collect();
+        let entries = Vec::from_iter(entries);
         if crate::fault!("raft: entries applied late") {
             tokio::time::sleep(Duration::from_millis(30)).await;
         }
-        let results = self.shared.apply(entries);
+        let rehearsed = self.rehearsal.run(&self.shared, &entries).await;
+        let results = rehearsed.and_then(|()| self.shared.apply(entries));
         seam::settle().await;
         results.map_err(|(at, error)| StorageIOError::apply(at, AnyError::new(&error)).into())
     }

@@ -27,6 +27,7 @@ mod purge;
 mod reach;
 mod reads;
 mod receive;
+mod rehearsal;
 mod rules;
 mod runtime;
 mod space;
@@ -219,7 +220,7 @@ impl RaftNode {
             Arc::new(openraft_config(&config)?),
             peers.clone(),
             log.clone(),
-            Applier { shared: shared.clone(), log: log.clone() },
+            Applier { shared: shared.clone(), log: log.clone(), rehearsal: Default::default() },
         )
         .await
         .map_err(|e| start_error(&shared, e.to_string()))?;
@@ -549,8 +550,10 @@ async fn has_led_others(
     if !vote.is_some_and(|vote| vote.committed && vote.node == config.node) {
         return Ok(false);
     }
-    let (mut log, mut applier) =
-        (log.clone(), Applier { shared: shared.clone(), log: log.clone() });
+    let (mut log, mut applier) = (
+        log.clone(),
+        Applier { shared: shared.clone(), log: log.clone(), rehearsal: Default::default() },
+    );
     let members = openraft::StorageHelper::new(&mut log, &mut applier).get_membership().await;
     let members = members.map_err(|error| start_error(shared, error.to_string()))?;
     Ok(members.effective().nodes().count() > 1)

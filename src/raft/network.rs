@@ -349,11 +349,12 @@ impl Link {
         Ok(reply)
     }
 
-    /// Sends one piece of a snapshot, several times if necessary.
+    /// Sends one piece of a snapshot, several times if necessary, and beyond that while the snapshot `is_worth` it.
     async fn send_piece(
         &self,
         request: &pb::RaftSnapshotRequest,
         piece: &Bytes,
+        is_worth: impl Fn() -> bool,
     ) -> Result<pb::RaftSnapshotReply, CallError> {
         let mut retries = 0;
         loop {
@@ -381,8 +382,8 @@ impl Link {
                     retries += 1
                 }
                 Ok((reply, _)) => return Ok(reply),
-                Err(error) if retries == SNAPSHOT_RETRIES => return Err(error),
-                Err(_) => retries += 1,
+                Err(error) if retries == SNAPSHOT_RETRIES && !is_worth() => return Err(error),
+                Err(_) => retries = SNAPSHOT_RETRIES.min(retries + 1),
             }
             tokio::time::sleep(self.peers.limits.heartbeat).await;
         }
@@ -412,6 +413,7 @@ impl Link {
             epoch: self.peers.epoch.own,
         };
         let (mut after, mut received, mut sent) = (Some(Vec::new()), 0, FuturesOrdered::new());
+        let (began, view, mut resumed) = (seam::now(), &view, 0);
         loop {
             let link = self.peers.piece(self.target, &self.master.address);
             let bytes = self.peers.limits.snapshot_piece_bytes.min(link);
@@ -423,7 +425,12 @@ impl Link {
                 let (piece, last) = cut(view.clone(), from, bytes).await?;
                 let this = pb::RaftSnapshotRequest { done: last.is_none(), ..request.clone() };
                 (after, request.offset) = (last, request.offset + piece.len() as u64);
-                sent.push_back(async move { (self.send_piece(&this, &piece).await, this, piece) });
+                // The leader waits for the follower as long as a new snapshot would take to come this far.
+                let until = seam::now() + seam::now().since(began);
+                let is_worth = move || seam::now() < until && !view.is_in_the_way();
+                sent.push_back(async move {
+                    (self.send_piece(&this, &piece, is_worth).await, this, piece)
+                });
                 continue;
             }
             let Some((reply, this, piece)) = sent.next().await else {
@@ -435,7 +442,11 @@ impl Link {
                 return Ok(theirs);
             }
             received += piece.len() as u64;
-            if reply.next_offset < received {
+            if (resumed + 1..received).contains(&reply.next_offset) && !reply.last_key.is_empty() {
+                mark!("raft: snapshot goes on where its follower is");
+                [request.offset, received, resumed] = [reply.next_offset; 3];
+                (after, sent) = (Some(reply.last_key.to_vec()), FuturesOrdered::new());
+            } else if reply.next_offset < received {
                 return Err(malformed(format!("expects offset {}", reply.next_offset)).into());
             }
         }

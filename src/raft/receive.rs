@@ -25,6 +25,9 @@ use std::sync::Arc;
 use tokio::sync::{MutexGuard, oneshot};
 use tokio::task::JoinHandle;
 
+/// The rows of a snapshot are made durable after so many of the longest pieces, so that a restart loses no more.
+const PIECES_UNSAVED_MAX: u64 = 32;
+
 /// The snapshot that is being received, or the last one that was.
 #[derive(Default)]
 pub struct Receiving {
@@ -225,17 +228,18 @@ impl Core {
         let request = incoming.decode::<calls::RaftSnapshot>()?;
         self.check(peer, &envelope!(request))?;
         let vote = vote_from_pb(&request.vote).map_err(bad)?;
-        let reply = |vote: Vote, next_offset, installed| {
+        let reply = |vote: Vote, (next_offset, last_key), installed| {
             let vote = Some(vote_to_pb(&vote));
             Outgoing::new::<calls::RaftSnapshot>(&pb::RaftSnapshotReply {
                 vote,
                 next_offset,
                 installed,
+                last_key,
             })
         };
         let own_vote = self.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(fatal)?;
         if vote < own_vote {
-            return Ok(reply(own_vote, 0, false));
+            return Ok(reply(own_vote, Default::default(), false));
         }
         let meta = request
             .meta
@@ -248,12 +252,16 @@ impl Core {
         let mut receiving = self.turn(&meta.id, request.offset).await;
         if request.offset == 0 && receiving.id != meta.id {
             self.begin_receiving(&mut receiving, &meta.id).await?;
+        } else if crate::guard!(SNAPSHOT_BEGINS_ANEW, receiving.id.is_empty()) {
+            self.resume_receiving(&mut receiving, &meta.id).await;
         }
         // The sender repeats a piece if the answer was lost. Its rows are here already.
         let is_next = receiving.id == meta.id && receiving.offset == request.offset;
         if is_next && let Some(install) = receiving.install.take() {
-            let payload = incoming.payload.clone();
-            let pushed = self.shared.work.run(move || push_rows(install, &payload)).await;
+            let (payload, id) = (incoming.payload.clone(), meta.id.clone());
+            let unsaved = self.limits.snapshot_piece_bytes as u64 * PIECES_UNSAVED_MAX;
+            let pushed =
+                self.shared.work.run(move || push_rows(install, &payload, &id, unsaved)).await;
             let install =
                 pushed.unwrap_or_else(|| Err(stopping())).inspect_err(|_| receiving.id.clear())?;
             receiving.offset += incoming.payload.len() as u64;
@@ -271,8 +279,11 @@ impl Core {
         if request.done && receiving.id == meta.id {
             vote_now = receiving.finish().await?.unwrap_or(vote);
         }
-        let next_offset = if receiving.id == meta.id { receiving.offset } else { 0 };
-        Ok(reply(vote_now, next_offset, self.has_applied(last)))
+        let key =
+            receiving.install.as_ref().map_or(Bytes::new(), |it| it.last_key().to_vec().into());
+        let next =
+            if receiving.id == meta.id { (receiving.offset, key) } else { Default::default() };
+        Ok(reply(vote_now, next, self.has_applied(last)))
     }
 
     /// Waits until the pieces before this offset are here, or none has come for a while.
@@ -313,11 +324,24 @@ impl Core {
         Ok(())
     }
 
+    /// Goes on with the snapshot `id`, if this master was receiving it before its restart.
+    async fn resume_receiving(&self, receiving: &mut Receiving, id: &str) {
+        let resume = self.shared.lock().machine.db().resume_install(id.to_owned());
+        if let Some(install) = self.shared.work.run(resume).await.flatten() {
+            tracing::info!(
+                bytes = install.offset(),
+                "the copy of the tables goes on where it stopped"
+            );
+            (receiving.id, receiving.offset) = (id.to_owned(), install.offset());
+            receiving.install = Some(Box::new(install));
+        }
+    }
+
     /// Called while the node stops. Afterwards no received snapshot writes or removes files.
     pub(super) async fn stop_receiving(&self) {
         let mut receiving = self.receiving.lock().await;
         let _ = receiving.finish().await;
-        *receiving = Receiving::default();
+        std::mem::take(&mut *receiving).install.inspect(|install| install.leave());
     }
 
     /// Whether the state includes the entry `id`. If so, everything up to that entry is durable here.
@@ -461,9 +485,16 @@ async fn install_received(
     Ok(installed.map_err(fatal)?.vote)
 }
 
-/// Adds the rows of one piece.
-fn push_rows(mut install: Box<Install>, rows: &[u8]) -> Result<Box<Install>, Refusal> {
+/// Adds the rows of one piece of the snapshot `id`, and saves them after each `unsaved` bytes.
+fn push_rows(
+    mut install: Box<Install>,
+    rows: &[u8],
+    id: &str,
+    unsaved: u64,
+) -> Result<Box<Install>, Refusal> {
+    let is_due = install.offset() % unsaved + rows.len() as u64 >= unsaved;
     let pushed = crate::namespace::vet_piece(rows).and_then(|()| install.push_piece(rows));
+    let pushed = pushed.and_then(|()| if is_due { install.save(id) } else { Ok(()) });
     pushed.map_err(|error| snapshot_refusal(&error))?;
     Ok(install)
 }

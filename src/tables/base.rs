@@ -182,6 +182,10 @@ impl Base {
         Err(fault.error(StorageError::Io(fault.corrupt(detail))))
     }
 
+    pub(super) fn pages_read(&self) -> super::PagesRead {
+        *self.store.blocks.pages_read.lock()
+    }
+
     /// Whether both read the same file, even if it was opened twice.
     pub(super) fn is_same_file(&self, other: &Base) -> bool {
         self.store.blocks.id() == other.store.blocks.id()

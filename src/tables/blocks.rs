@@ -46,7 +46,19 @@ pub(super) struct Blocks {
     retired: AtomicBool,
     /// Whether readers use the file. Then a full disk must not count as an error of the file.
     has_readers: AtomicBool,
+    pub(super) pages_read: Mutex<PagesRead>,
 }
+
+/// How often a table file has been read, by any thread.
+#[derive(Clone, Copy, Default)]
+pub struct PagesRead {
+    pub all: u64,
+    /// Those that took longer than a copy from the system's cache.
+    pub slow: u64,
+}
+
+/// A read from the system's cache is quicker than this.
+const SLOW_READ: std::time::Duration = std::time::Duration::from_micros(50);
 
 /// The present content of all slots. Never locked during a call of the disk.
 struct State {
@@ -93,7 +105,15 @@ impl Blocks {
 
     fn over(file: Arc<dyn DiskFile>, id: u64, fault: Arc<Fault>, state: State) -> Blocks {
         let (retired, has_readers) = (false.into(), false.into());
-        Blocks { file, id, fault, state: Mutex::new(state), retired, has_readers }
+        Blocks {
+            file,
+            pages_read: Mutex::default(),
+            id,
+            fault,
+            state: Mutex::new(state),
+            retired,
+            has_readers,
+        }
     }
 
     /// Opens an existing file. First makes the bytes durable that a killed process may have left in the page cache.
@@ -334,7 +354,10 @@ impl redb::StorageBackend for Blocks {
             out.copy_from_slice(&self.state.lock().header[offset as usize..][..out.len()]);
             return Ok(());
         }
-        self.read_blocks(offset / BLOCK, out)
+        let (read, took) = seam::cost::timed(|| self.read_blocks(offset / BLOCK, out));
+        let mut pages = self.pages_read.lock();
+        *pages = PagesRead { all: pages.all + 1, slow: pages.slow + u64::from(took > SLOW_READ) };
+        read
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

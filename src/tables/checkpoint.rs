@@ -34,6 +34,8 @@ pub(super) struct Files {
     epoch: Mutex<u64>,
     /// Whether a snapshot uses the temporary file.
     installing: Mutex<bool>,
+    /// Whether that file, if it exists, is of an earlier process or for the next one.
+    may_have_leftover: Mutex<bool>,
     /// All states of the table file that readers may still use.
     shown: Mutex<Vec<Weak<Base>>>,
 }
@@ -47,16 +49,34 @@ impl Files {
             slack_bytes: limits.table_slack_bytes,
             epoch: Mutex::new(0),
             installing: Mutex::default(),
+            may_have_leftover: Mutex::new(true),
             shown: Mutex::default(),
         }
     }
 
-    /// Removes temporary files that a crash left behind.
+    /// Removes the unfinished checkpoint that a crash left behind.
     pub(super) fn clean(&self) -> Result<(), TableError> {
-        for suffix in ["new", "install"] {
-            self.disk.remove_if_present(&self.temporary(suffix)).map_err(|e| self.io_error(e))?;
+        self.disk.remove_if_present(&self.temporary("new")).map_err(|e| self.io_error(e))
+    }
+
+    /// Removes the unfinished snapshot of an earlier process, which this one has not gone on with.
+    pub(super) fn drop_leftover(&self) {
+        let mut may_have = self.may_have_leftover.lock();
+        if std::mem::take(&mut *may_have) {
+            let _ = self.disk.remove(&self.temporary("install"));
         }
-        Ok(())
+    }
+
+    /// Opens that snapshot, if there is one and it is intact.
+    pub(super) fn open_leftover(self: &Arc<Files>) -> Option<(Arc<Store>, InstallLock)> {
+        let may_have = *self.may_have_leftover.lock();
+        let lock = may_have.then(|| self.begin_install())?.ok()?;
+        Some((Store::open(&*self.disk, &self.temporary("install"), self.cache_bytes).ok()?, lock))
+    }
+
+    /// Makes the names of the files durable.
+    fn sync_names(&self) -> Result<(), TableError> {
+        self.disk.sync_dir(self.directory()).map_err(|error| self.io_error(error))
     }
 
     pub(super) fn exists(&self) -> Result<bool, TableError> {
@@ -65,7 +85,7 @@ impl Files {
 
     /// Opens the file. First makes its name durable, in case an earlier process was killed before it could.
     pub(super) fn open(&self) -> Result<Arc<Store>, TableError> {
-        self.disk.sync_dir(self.directory()).map_err(|error| self.io_error(error))?;
+        self.sync_names()?;
         Store::open(&*self.disk, &self.path, self.cache_bytes)
     }
 
@@ -81,7 +101,7 @@ impl Files {
             crate::mark!("snapshot refused while another one is being installed");
             return Err(TableError::Snapshot("another one is being installed"));
         }
-        *installing = true;
+        (*installing, *self.may_have_leftover.lock()) = (true, false);
         Ok(InstallLock(self.clone()))
     }
 
@@ -167,6 +187,16 @@ impl Files {
 pub(super) struct InstallLock(Arc<Files>);
 
 impl InstallLock {
+    /// Lets the file survive a power loss.
+    pub(super) fn sync_name(&self) -> Result<(), TableError> {
+        self.0.sync_names()
+    }
+
+    /// Leaves the file to the next process.
+    pub(super) fn leave(&self) {
+        *self.0.may_have_leftover.lock() = true;
+    }
+
     /// Replaces the table file by the temporary file, which must be durable. Returns the new epoch and the rows.
     pub(super) fn publish(self, store: &Arc<Store>) -> Result<(u64, Arc<Base>), TableError> {
         let base = self.0.show(store)?;
@@ -180,8 +210,10 @@ impl InstallLock {
 impl Drop for InstallLock {
     fn drop(&mut self) {
         let mut installing = self.0.installing.lock();
-        // After `publish` no file has this name. If a removal fails, the next start removes the file.
-        let _ = self.0.disk.remove(&self.0.temporary("install"));
+        // After `publish` no file has this name. If a removal fails, the next process removes the file.
+        if !*self.0.may_have_leftover.lock() {
+            let _ = self.0.disk.remove(&self.0.temporary("install"));
+        }
         *installing = false;
     }
 }

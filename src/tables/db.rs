@@ -131,6 +131,12 @@ impl Db {
         self.view.clone()
     }
 
+    /// Tables with the same rows, whose changes stay in memory. They are made in O(1).
+    pub fn scratch(&self) -> Db {
+        let Db { overlay_bytes, rows, row_bytes, .. } = *self;
+        Db { view: self.view(), overlay_bytes, rows, row_bytes, ..Db::memory() }
+    }
+
     /// Approximate memory of the overlay, bytes.
     pub fn overlay_bytes(&self) -> usize {
         self.overlay_bytes
@@ -182,6 +188,7 @@ impl Db {
             return None;
         }
         let files = self.files.clone()?;
+        files.drop_leftover();
         if !pressed && !files.has_room(self.checkpoint_bytes(self.view.overlay.len())) {
             crate::mark!("checkpoint waits for space");
             return None;
@@ -213,6 +220,12 @@ impl Db {
     /// snapshot is being received or installed, because both would use the same file.
     pub fn begin_install(&self) -> Result<Install, TableError> {
         Install::new(self.files.as_ref())
+    }
+
+    /// The work that goes on with the snapshot `id`, if an earlier process has [saved](Install::save) a part of it. It blocks.
+    pub fn resume_install(&self, id: String) -> impl FnOnce() -> Option<Install> + use<> {
+        let files = self.files.clone();
+        move || Install::resume(&files?, &id)
     }
 
     /// Replaces all rows by those of the installed snapshot. A running checkpoint becomes void.

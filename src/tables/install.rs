@@ -21,8 +21,8 @@ pub struct Install {
     fill: Option<Fill>,
     file: Option<(Arc<Store>, InstallLock)>,
     /// Rows since the last batch; all rows if the tables have no file.
-    level: Level,
-    level_bytes: usize,
+    batch: Vec<(KeyBytes, Arc<[u8]>)>,
+    batch_bytes: usize,
     last: Vec<u8>,
     meta: pb::CheckpointMeta,
 }
@@ -58,6 +58,44 @@ impl Install {
         Ok(Install { fill, file, ..Install::default() })
     }
 
+    pub(super) fn resume(files: &Arc<Files>, id: &str) -> Option<Install> {
+        let (store, lock) = files.open_leftover()?;
+        let meta = store
+            .base()
+            .ok()?
+            .meta()
+            .ok()
+            .filter(|meta| !id.is_empty() && meta.unfinished == id)?;
+        let (fill, last) = (Some(store.fill().ok()?), meta.last_key.to_vec());
+        Some(Install { fill, file: Some((store, lock)), last, meta, ..Install::default() })
+    }
+
+    /// Makes the rows so far durable as a part of the snapshot `id`. Blocks.
+    pub fn save(&mut self, id: &str) -> Result<(), TableError> {
+        let (unfinished, last_key) = (id.to_owned(), self.last.clone().into());
+        self.write_rows(&pb::CheckpointMeta { unfinished, last_key, ..self.meta.clone() })?;
+        let go_on = |(store, lock): &(Arc<Store>, InstallLock)| {
+            lock.sync_name().and_then(|()| store.fill())
+        };
+        self.fill = self.file.as_ref().map(go_on).transpose()?;
+        Ok(())
+    }
+
+    /// Leaves the saved rows to the next process.
+    pub fn leave(&self) {
+        self.file.iter().for_each(|(_, lock)| lock.leave());
+    }
+
+    /// The bytes of the pieces so far.
+    pub fn offset(&self) -> u64 {
+        self.meta.row_bytes + self.meta.rows * size_of::<[u32; 2]>() as u64
+    }
+
+    /// The key of the last row so far.
+    pub fn last_key(&self) -> &[u8] {
+        &self.last
+    }
+
     /// Adds the next raw row. Keys must ascend. Blocks while the disk writes a batch.
     pub fn push(&mut self, key: &[u8], row: &[u8]) -> Result<(), TableError> {
         // No key of a row begins with 255. The table file keeps the checkpoint's own record under such a key.
@@ -69,9 +107,9 @@ impl Install {
         self.meta.rows += 1;
         self.meta.row_bytes += (key.len() + row.len()) as u64;
         self.meta.state_hash = self.meta.state_hash.wrapping_add(row_hash(key, row));
-        self.level_bytes += key.len() + row.len();
-        self.level.insert(KeyBytes::new(key), Slot::Fresh(row.into()));
-        if self.level_bytes >= crate::shrunk!(BATCH_BYTES, 4096) { self.spill() } else { Ok(()) }
+        self.batch_bytes += key.len() + row.len();
+        self.batch.push((KeyBytes::new(key), row.into()));
+        if self.batch_bytes >= crate::shrunk!(BATCH_BYTES, 4096) { self.spill() } else { Ok(()) }
     }
 
     /// Adds the rows of a [piece](super::View::piece).
@@ -87,7 +125,8 @@ impl Install {
         }
         (meta.rows, meta.row_bytes) = (self.meta.rows, self.meta.row_bytes);
         self.write_rows(&meta)?;
-        Ok(Received { file: self.file, level: self.level, meta })
+        let level = self.batch.into_iter().map(|(key, row)| (key, Slot::Fresh(row))).collect();
+        Ok(Received { file: self.file, level, meta })
     }
 
     fn write_rows(&mut self, meta: &pb::CheckpointMeta) -> Result<(), TableError> {
@@ -95,20 +134,15 @@ impl Install {
         self.fill.take().map_or(Ok(()), |fill| fill.finish(meta))
     }
 
-    /// Writes the rows of `level` to the file. Without a file they stay in memory.
+    /// Writes the rows of the batch to the file. Without a file they stay in memory.
     fn spill(&mut self) -> Result<(), TableError> {
         let Some(fill) = &self.fill else {
             return Ok(());
         };
-        let level = std::mem::take(&mut self.level);
-        self.level_bytes = 0;
+        self.batch_bytes = 0;
+        let mut rows = self.batch.drain(..);
         fill.change(|table| {
-            for (key, slot) in &level {
-                if let Some(row) = slot.row() {
-                    table.insert(key.as_slice(), &**row)?;
-                }
-            }
-            Ok(())
+            rows.try_for_each(|(key, row)| table.insert(key.as_slice(), &*row).map(drop))
         })
     }
 }

@@ -85,6 +85,11 @@ impl View {
         self.base.as_ref().is_some_and(|base| base.is_in_the_way())
     }
 
+    /// The reads of this view's table file since it was opened.
+    pub fn pages_read(&self) -> super::PagesRead {
+        self.base.as_ref().map(|base| base.pages_read()).unwrap_or_default()
+    }
+
     /// Every row with its raw key, in order of keys. This is the content of a snapshot for another master.
     pub fn rows(&self) -> Rows<'_> {
         self.raw_range(&[], &[u8::MAX])

@@ -78,7 +78,13 @@ pub(super) fn queries() -> pb::QueryRequest {
     let all = [
         Query::Lookup(pb::LookupQuery { parent: 1, name: "a".into() }),
         Query::Getattr(pb::GetattrQuery { inode: 1 }),
-        Query::Readdir(pb::ReaddirQuery { inode: 1, cookie: 3, limit: 9, with_attrs: true }),
+        Query::Readdir(pb::ReaddirQuery {
+            inode: 1,
+            cookie: 3,
+            limit: 9,
+            with_attrs: true,
+            reads_max: 0,
+        }),
         Query::Readlink(pb::ReadlinkQuery { inode: 2 }),
         Query::Extents(pb::ExtentsQuery { inode: 2, from: 0, to: 9_000, limit: 5 }),
         Query::Getxattr(pb::GetxattrQuery { inode: 2, name: "user.a".into() }),

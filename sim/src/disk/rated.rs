@@ -1,17 +1,22 @@
 //! The disk of a measured run. It has a rate and a sync time, and no faults. It keeps no pages of zeros, and makes the files of
 //! its *stock* only when they are opened, so that hundreds of full disks fit into memory.
 
-use crate::trace;
+use crate::{stats, trace};
 use bytes::Bytes;
 use mooseng::seam::{self, Disk, DiskFile, DiskLock, Mutex, OpenMode, Space};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const PAGE: usize = 4096;
 static ZEROS: [u8; PAGE] = [0; PAGE];
+/// Counters of the reads of a [cold](RatedDisk::turn_cold) disk: all, and those on the thread that polls its machine's tasks.
+pub const COLD_READS: &str = "reads of a cold disk";
+pub const COLD_READS_INLINE: &str = "reads of a cold disk that held up all tasks";
+/// The time of each, microseconds.
+const COLD_READ_US: u64 = 500;
 
 /// How fast a disk is.
 #[derive(Clone, Copy)]
@@ -41,6 +46,7 @@ pub trait Stock: Send + Sync {
 struct Device {
     speed: Speed,
     busy_until_ns: AtomicU64,
+    is_cold: AtomicBool,
 }
 
 impl Device {
@@ -107,9 +113,14 @@ pub struct RatedDisk {
 impl RatedDisk {
     /// An empty disk of so many bytes.
     pub fn new(speed: Speed, bytes: u64) -> Arc<RatedDisk> {
-        let device = Arc::new(Device { speed, busy_until_ns: AtomicU64::new(0) });
+        let device = Arc::new(Device { speed, busy_until_ns: 0.into(), is_cold: false.into() });
         let (files, dirs, stock) = Default::default();
         Arc::new(RatedDisk { device, bytes, files, dirs, stock })
+    }
+
+    /// From now on each read waits for a seek, and is counted.
+    pub fn turn_cold(&self) {
+        self.device.is_cold.store(true, Ordering::Relaxed);
     }
 
     /// Copies a file of another disk. Both share its unchanged pages.
@@ -208,7 +219,11 @@ impl DiskFile for File {
             let page = content.pages.get(&number).map_or(&ZEROS, |page| page);
             buf[part.clone()].copy_from_slice(&page[at..][..part.len()]);
         }
-        if !self.0.speed.is_cached {
+        if self.0.is_cold.load(Ordering::Relaxed) {
+            stats::count(COLD_READS);
+            stats::add(COLD_READS_INLINE, (!seam::cost::IS_ASIDE.get()).into());
+            self.0.wait(COLD_READ_US);
+        } else if !self.0.speed.is_cached {
             self.0.transfer(len);
             self.0.wait(0);
         }

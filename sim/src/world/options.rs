@@ -75,6 +75,8 @@ pub struct Options {
 pub struct Measured {
     /// The size of chunks. With small ones, few bytes give many servers work.
     pub chunk_mib: usize,
+    /// The size of the masters' caches. With small ones, few rows make the tables cold.
+    pub cache_kib: usize,
 }
 
 /// Latency of messages, and faults of single frames.
@@ -302,7 +304,8 @@ impl Options {
             Limits { wal_segment_bytes: 256 << 10, inodes_held_max, ..production }
         };
         limits.trash_time = Duration::from_secs(self.trash_s);
-        if let Some(Measured { chunk_mib }) = self.measured {
+        if let Some(Measured { chunk_mib, cache_kib }) = self.measured {
+            limits.redb_cache_bytes = cache_kib << 10;
             // The scrubs of full disks would take most of the run's real time.
             (limits.chunk_bytes, limits.scrub_bytes_per_second) = (chunk_mib << 20, 4 << 10);
             limits.append_bytes_max = limits.append_bytes_max.min(limits.chunk_bytes);

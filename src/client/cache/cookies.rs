@@ -64,14 +64,20 @@ impl Order {
 
     /// All names of this page, which begins after the cookie `after`, were recorded.
     pub fn read(&mut self, after: u64, page: &ReaddirResult) {
+        let upto = self.end_of(after, page);
+        self.join(after, upto);
+    }
+
+    /// Notes the last cookie of the directory from such a page, and returns the last one that the page covers.
+    pub fn end_of(&mut self, after: u64, page: &ReaddirResult) -> u64 {
         let last = last_cookie(after, page);
         self.last = last.or(self.last);
         let seen = page.entries.last().map_or(after, |entry| entry.cookie);
-        self.join(after, if page.end { last.unwrap_or(seen).max(seen) } else { seen });
+        if page.end { last.unwrap_or(seen).max(seen) } else { seen }
     }
 
     /// Adds a range of known cookies, and merges it with those that it touches.
-    fn join(&mut self, mut after: u64, mut upto: u64) {
+    pub fn join(&mut self, mut after: u64, mut upto: u64) {
         let before = self.known.range(..=after).next_back();
         if let Some((&start, _)) = before.filter(|(_, end)| **end >= after) {
             after = start;

@@ -5,6 +5,8 @@
 //! them. If an operation of this mount has raised the counter by exactly one, its changes are made in the entries too.
 //! After any other change all entries are dropped.
 
+mod packed;
+
 use super::cookies::{Next, Order};
 use super::lasting_names::LastingNames;
 use super::prefetch::Misses;
@@ -81,6 +83,8 @@ pub struct Dir {
     /// Whether `entries` has every name of the directory.
     complete: bool,
     order: Order,
+    /// Names that are not in `entries` and `order` yet.
+    packed: Option<Box<packed::Packed>>,
     /// The parent directory, if it is known.
     parent: Option<InodeId>,
     misses: Misses,
@@ -113,12 +117,12 @@ impl Dir {
 
     /// Cached names, including absent ones.
     pub fn len(&self) -> usize {
-        self.entries.len() + self.lasting.len()
+        self.entries.len() + self.lasting.len() + self.packed.as_ref().map_or(0, |it| it.len())
     }
 
     /// Whether this mount has listed the directory lately.
     pub fn is_listed(&self, now: Mono) -> bool {
-        self.complete && now < self.valid.horizon
+        (self.complete || self.packed.is_some()) && now < self.valid.horizon
     }
 
     /// Whether the names are those from when the directory's change counter had this value.
@@ -154,7 +158,7 @@ impl Dir {
     /// Drops the names. The change counter stays, so names found from now on are cached again.
     pub fn forget_names(&mut self) {
         self.entries.clear();
-        self.order = Order::default();
+        (self.order, self.packed) = Default::default();
         self.complete = false;
     }
 
@@ -193,6 +197,7 @@ impl Dir {
 
     /// Records the result of a lookup whose answer [`Dir::observe`] accepted.
     pub fn record(&mut self, name: &[u8], target: Option<Target>) {
+        self.unpack();
         let Some(target) = target else { return self.remove(name) };
         match self.entries.get_mut(name) {
             // The position belongs to the name, whatever inode the name leads to.
@@ -236,6 +241,7 @@ impl Dir {
         }
         self.renew(valid);
         self.change = change;
+        self.unpack();
         for (name, target) in names {
             if target.is_some() && self.hint(name).is_none() {
                 self.order.name_added();
@@ -259,15 +265,45 @@ impl Dir {
 
     /// Records a page of the listing that begins after `cookie`, whose answer [`Dir::observe`] accepted.
     pub fn page(&mut self, cookie: u64, page: &ReaddirResult) {
+        self.parent = Some(InodeId(page.parent)).filter(|parent| parent.get() != 0);
+        let is_bare = cookie > 0 && page.entries.first().is_some_and(|entry| entry.attr.is_none());
+        let range = cookie..self.order.end_of(cookie, page);
+        if is_bare
+            && !self.complete
+            && self.packed.get_or_insert_default().push(range, &page.entries)
+        {
+            crate::mark!("names of a listing kept packed");
+            return;
+        }
+        self.unpack();
         for entry in &page.entries {
-            let target = Target { inode: InodeId(entry.inode), kind: entry.kind() };
-            let name = Bytes::copy_from_slice(&entry.name);
-            self.order.put(entry.cookie, name.clone());
-            self.entries.insert(name, Some(Entry { target, cookie: entry.cookie }));
+            self.put(
+                entry.cookie,
+                &entry.name,
+                Target { inode: InodeId(entry.inode), kind: entry.kind() },
+            );
         }
         self.order.read(cookie, page);
         self.complete |= self.order.is_whole();
-        self.parent = Some(InodeId(page.parent)).filter(|parent| parent.get() != 0);
+    }
+
+    fn put(&mut self, cookie: u64, name: &[u8], target: Target) {
+        // A slice would keep its whole page in memory.
+        let name = Bytes::copy_from_slice(name);
+        self.order.put(cookie, name.clone());
+        self.entries.insert(name, Some(Entry { target, cookie }));
+    }
+
+    /// Must be called before a name is recorded.
+    fn unpack(&mut self) {
+        let Some(packed) =
+            self.packed.take_if(|_| crate::guard!(PACKED_NAME_OUTLIVES_REMOVAL, true))
+        else {
+            return;
+        };
+        packed.names(0).for_each(|it| self.put(it.cookie, &it.name, it.target));
+        self.order.join(packed.range.start, packed.range.end);
+        self.complete |= self.order.is_whole();
     }
 
     /// The parent directory and the last cookie that a name can have, if both are known for the newest state of the
@@ -293,7 +329,10 @@ impl Dir {
             Next::Names(_) if !self.is_newest() => Next::Ask(cookie),
             Next::Names(names) => Next::Names(names.into_iter().filter_map(listed).collect()),
             Next::End => Next::End,
-            Next::Ask(from) => Next::Ask(from),
+            Next::Ask(from) => {
+                let packed = self.packed.as_ref().filter(|_| self.is_newest());
+                packed.map_or(Next::Ask(from), |packed| packed.after(from, last, count))
+            }
         }
     }
 
@@ -314,6 +353,11 @@ impl Dir {
             _ => self.order.read_to(),
         };
         self.misses.missed(now, ttl, names).then_some(from)
+    }
+
+    /// Most reads of the masters' disk for the page that [`Dir::missed`] asked for.
+    pub fn reads_max(&self) -> u32 {
+        self.misses.reads_max
     }
 
     /// The page that [`Dir::missed`] asked for has arrived, or reading it has failed.

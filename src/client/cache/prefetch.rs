@@ -2,7 +2,8 @@
 //!
 //! For the masters a page costs as much as some tens of lookups. The client reads the first page after a few lookups
 //! that missed the cache. If the cache then answers many lookups from that page, the client reads another page after
-//! the next miss. If not, it waits for twice as many misses as before.
+//! the next miss. If not, it waits for twice as many misses as before. Until a page was useful, the masters read less from
+//! their disk for it than they did for the misses.
 
 use crate::seam::Mono;
 use std::cell::Cell;
@@ -14,6 +15,8 @@ const NEEDED_FIRST: u32 = 3;
 const NEEDED_MAX: u32 = 1024;
 /// A page was useful if it answered more than one lookup for every so many of its names.
 const NAMES_FOR_ONE_HIT: usize = 16;
+/// Most reads of the masters' disk for a page. That is enough for a whole page of files that were made together.
+const READS_MAX: u32 = 128;
 
 /// Statistics of the lookups in one directory.
 #[derive(Debug)]
@@ -28,12 +31,14 @@ pub struct Misses {
     needed: u32,
     /// Whether a page is being read.
     reading: bool,
+    /// Most reads of the masters' disk for that page.
+    pub reads_max: u32,
 }
 
 impl Default for Misses {
     fn default() -> Misses {
         let (last, hits) = (Mono::default(), Cell::default());
-        Misses { count: 0, last, hits, needed: NEEDED_FIRST, reading: false }
+        Misses { count: 0, last, hits, needed: NEEDED_FIRST, reading: false, reads_max: 0 }
     }
 }
 
@@ -58,6 +63,7 @@ impl Misses {
             return false;
         }
         self.needed = if useful { NEEDED_FIRST } else { (self.needed * 2).min(NEEDED_MAX) };
+        self.reads_max = if useful { READS_MAX } else { self.count.div_ceil(3).min(READS_MAX) };
         self.count = 0;
         self.hits.set(0);
         self.reading = true;

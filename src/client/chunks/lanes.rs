@@ -34,6 +34,8 @@ pub(super) struct Lane {
     /// The file and the offset at which the lane's stream goes on.
     next: Option<(InodeId, u64)>,
     reserved_until: Mono,
+    /// Until then its servers count as in use, because a stream pauses between two flights.
+    used_until: Mono,
 }
 
 impl Lane {
@@ -65,9 +67,10 @@ impl Group {
         self.lanes.iter().filter(|lane| lane.busy).count()
     }
 
-    /// Names each server once for every lane that works with it.
-    pub fn busy_servers(&self) -> impl Iterator<Item = ServerId> {
-        self.lanes.iter().filter(|lane| lane.busy).filter_map(Lane::servers).flatten()
+    /// Names each server once for every lane that works with it, or did so a moment ago.
+    pub fn used_servers(&self) -> impl Iterator<Item = ServerId> {
+        let is_used = |lane: &&Lane| lane.busy || seam::now() < lane.used_until;
+        self.lanes.iter().filter(is_used).filter_map(Lane::servers).flatten()
     }
 
     /// A long append has left its links with pieces of so many bytes. `others` lanes work in the mount's other groups.
@@ -149,7 +152,9 @@ impl Group {
 
     /// Whether this idle lane would work with servers that no other one does.
     fn has_idle_servers(&self, lane: usize, layout: Layout) -> bool {
-        let busy = BTreeSet::from_iter(self.busy_servers());
+        let busy = BTreeSet::from_iter(
+            self.lanes.iter().filter(|it| it.busy).filter_map(Lane::servers).flatten(),
+        );
         let opening = self.lanes.iter().filter(|it| it.busy && it.servers().is_none()).count();
         let is_apart =
             !self.lanes[lane].servers().into_iter().flatten().any(|it| busy.contains(&it));
@@ -186,6 +191,7 @@ impl Group {
         limits: &Limits,
         mut pack: impl FnMut(&Segment) -> Option<(u64, u64)>,
     ) -> Vec<Taken> {
+        self.lanes[lane].used_until = seam::now() + STREAM_PAUSE * 2;
         let takes_short = lane == 0 || self.waiting.iter().all(|it| it.lane != Some(lane));
         let (mut taken, mut nth) = (Vec::new(), 0);
         while let Some(segment) = self.waiting.get_mut(nth) {

@@ -444,7 +444,7 @@ impl Writers {
             return Err(OpenError::Expired(current.nth));
         }
         let busy =
-            self.groups.lock().values().flat_map(Group::busy_servers).map(ServerId::get).collect();
+            self.groups.lock().values().flat_map(Group::used_servers).map(ServerId::get).collect();
         let request = pb::OpenChunkRequest {
             session: current.id.get(),
             request: self.request_number(key, lane),

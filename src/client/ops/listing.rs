@@ -314,8 +314,17 @@ impl Client {
         let cookie = inode.lock().dir().missed(name, now, self.limits.attr_ttl, names);
         let (Some(cookie), Some(me)) = (cookie, self.me.upgrade()) else { return };
         crate::mark!("directory read ahead");
+        let reads_max = inode.lock().dir().reads_max();
+        let query = pb::ReaddirQuery {
+            inode: parent.get(),
+            cookie,
+            limit: names as u32,
+            with_attrs: true,
+            reads_max,
+        };
         self.runtime.spawn(async move {
-            let _ = me.page(parent, cookie, names, true).await;
+            let answer = me.loader.ask_nearest(Query::Readdir(query)).await;
+            let _ = answer.and_then(|answer| me.record_page(parent, cookie, answer));
             inode.lock().dir().read_done();
             inode.changed.notify_waiters();
         });
@@ -381,7 +390,7 @@ impl Client {
         with_attrs: bool,
     ) -> Result<Answer, Errno> {
         let limit = limit.clamp(1, self.cache.page_entries()) as u32;
-        let query = pb::ReaddirQuery { inode: ino.get(), cookie, limit, with_attrs };
+        let query = pb::ReaddirQuery { inode: ino.get(), cookie, limit, with_attrs, reads_max: 0 };
         self.loader.ask_nearest(Query::Readdir(query)).await
     }
 

@@ -78,7 +78,7 @@ fn read(
     view: &View,
     bytes_max: usize,
 ) -> (Result<Vec<pb::QueryResult>, TableError>, Duration) {
-    let (began, grant, mut bytes) = (seam::now(), &asked.pass.grant, 0);
+    let (grant, mut bytes) = (&asked.pass.grant, 0);
     let results = asked.queries.iter().map_while(|query| {
         // The reply must fit into a frame, and one caller must not keep the others waiting. The caller sends the
         // remaining queries again.
@@ -92,5 +92,5 @@ fn read(
         };
         Some(result.inspect(|result| bytes += result.encoded_len()))
     });
-    (results.collect(), seam::now().since(began))
+    seam::cost::timed(|| results.collect())
 }

@@ -90,11 +90,12 @@ fn entries(read: &impl Read, tally: &mut Tally) -> Verdict {
         if is_dir {
             tally.stored(SUBDIRECTORY, id);
         }
-        tally.due(COOKIE, (id, entry.cookie, name), 1);
+        tally.due(COOKIE, (id, entry.cookie, name, entry.inode, entry.kind), 1);
     }
     for row in each::<Cookies>(read)? {
         let ((id, cookie), row) = row?;
-        tally.stored(COOKIE, (id, cookie, row.name));
+        let (inode, kind) = crate::namespace::query::target(read, id, &row)?.unwrap_or_default();
+        tally.stored(COOKIE, (id, cookie, row.name, inode, kind));
     }
     Ok(())
 }

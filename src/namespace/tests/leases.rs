@@ -208,7 +208,13 @@ fn a_listing_with_attributes_names_all_held_entries() {
     rig.hold(a);
     rig.hold(c);
     let list = |with_attrs| {
-        Query::Readdir(pb::ReaddirQuery { inode: ROOT, cookie: 0, limit: 9, with_attrs })
+        Query::Readdir(pb::ReaddirQuery {
+            inode: ROOT,
+            cookie: 0,
+            limit: 9,
+            with_attrs,
+            reads_max: 0,
+        })
     };
     assert_eq!(rig.ask_as_mount(list(true)).errno, 0, "the holder's own");
     rig.swap(&mut other);

@@ -60,7 +60,7 @@ impl Watcher for Reports {
 }
 
 async fn run(seed: u64, servers: u32, replicas: u64) {
-    let plan = measured(seed, 64).chunkservers(servers).frames(|net| net.ports = None);
+    let plan = measured(seed, super::USUAL).chunkservers(servers).frames(|net| net.ports = None);
     let day = plan.layout(stock::LAYOUT.data, stock::LAYOUT.parity).prepare();
     let (Day { world, cluster, steps }, longest_ns) = (&day, Arc::new(AtomicU64::new(0)));
     cluster.start_movers();

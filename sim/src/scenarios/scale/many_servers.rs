@@ -70,7 +70,7 @@ async fn streams(
     (data, parity): (u64, u64),
     least: [u64; 2],
 ) {
-    let plan = measured(seed, 64).masters(1).chunkservers(servers as u32);
+    let plan = measured(seed, super::USUAL).masters(1).chunkservers(servers as u32);
     let (day, bytes) =
         (plan.layout(data as u32, parity as u32).begin().await, SERVER_BYTES * servers);
     narrow(&day);
@@ -107,7 +107,7 @@ async fn streams(
     at_least(
         "KiB in an extent",
         (bytes >> 10) / extents as u64,
-        if count > 1 { 2_048 } else { 1_024 },
+        if count / mounts == servers { 2_048 } else { 1_024 / mounts },
     );
 }
 

@@ -6,6 +6,7 @@ mod many_servers;
 mod mutants;
 mod stock;
 mod streams;
+mod tables;
 mod upkeep;
 
 use super::Subject;
@@ -27,6 +28,8 @@ pub(super) static SUBJECT: Subject = Subject {
         upkeep::SCALED,
         election::SMALL,
         election::SCALED,
+        tables::COLD,
+        tables::INTERRUPTED,
     ],
     planted: mutants::ALL,
     shares: &[],
@@ -36,17 +39,19 @@ const MEASURED: &str = "figures of speed measured";
 const PATIENCE: Duration = Duration::from_secs(600);
 /// The speed of a chunkserver's port, Mbit/s.
 const MBITS: u64 = 24;
+/// The sizes of production.
+const USUAL: Measured = Measured { chunk_mib: 64, cache_kib: 32 << 10 };
 
 /// The number of chunkservers for the seeds 1 to 4, and so on.
 fn size(seed: u64) -> u32 {
     [200, 3, 12, 48][seed as usize % 4]
 }
 
-/// A measured day in one data centre, with three masters and chunks of so many MiB.
-fn measured(seed: u64, chunk_mib: usize) -> CalmDay {
+/// A measured day in one data centre, with three masters.
+fn measured(seed: u64, sizes: Measured) -> CalmDay {
     let plan = CalmDay::new(seed).masters(3).production_limits().shares(true).clocks_off_ms(0);
     let plan = plan.latency_us(100, 300).frames(|net| net.ports = Some(PortOptions::GIGABIT));
-    let measured = Some(Measured { chunk_mib });
+    let measured = Some(sizes);
     CalmDay::of(Options { measured, monitored: true, ..plan.options() }).patience(PATIENCE)
 }
 

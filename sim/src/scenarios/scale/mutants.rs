@@ -17,4 +17,14 @@ pub(super) const ALL: &[Planted] = planted! {
         "all reads of a chunk wait for the same server";
     DISK_SYNCS_IN_TURN in [many_servers 8]:
         "a disk changes one replica at a time";
+    REPORTS_LIST_ALL_REPLICAS in [many_replicas 1]:
+        "a new leader has each server list all its replicas";
+    MOVER_RUNS_ONE_JOB in [many_movers 1]:
+        "one chunkserver at a time copies for the mover";
+    PREFETCH_READS_ANY_PAGES in [cold_tables 1]:
+        "the third lookup in a directory reads a page of the tables for each subdirectory";
+    APPLY_READS_COLD_PAGES in [cold_tables 1]:
+        "the master's thread waits for the disk while it applies a command";
+    SNAPSHOT_BEGINS_ANEW in [interrupted_snapshot 3]:
+        "a follower that restarts during a snapshot needs all of it again";
 };

@@ -2,7 +2,7 @@
 //! their replicas into the stocks of the disks. No file refers to them.
 
 use crate::cluster::rows::machine;
-use crate::disk::rated::Stock;
+use crate::disk::rated::{RatedDisk, Speed, Stock};
 use crate::scenarios::support::calm_day::Day;
 use crate::world::Role;
 use mooseng::checksum::block_crc;
@@ -13,7 +13,6 @@ use mooseng::namespace::Namespace;
 use mooseng::namespace::tables::{ChunkTotals, Chunks, Counters, ServerChunks};
 use mooseng::pb::{self, proposal::Kind};
 use mooseng::raft::TABLES;
-use mooseng::seam::Disk;
 use mooseng::tables::{Db, Read, TableError};
 use prost::Message;
 use std::collections::BTreeMap;
@@ -56,21 +55,26 @@ impl Stock for Replicas {
     }
 }
 
+/// Fills the log with commands that change nothing, so that the masters write checkpoints.
+pub async fn checkpoint(Day { world, cluster, .. }: &Day) {
+    for _ in 0..20 {
+        let kind = Some(Kind::RemoveClass("?".repeat(200_000)));
+        _ = cluster.leader(world).expect("a leader").propose(pb::Proposal { kind }).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 /// Stops the cluster, gives it so many replicas, and starts it again.
 pub async fn fill(day: &Day, replicas: u64) {
     let Day { world, cluster, .. } = day;
     let disk = |name: &str| cluster.rated.lock()[name].clone();
-    // Long commands, which change nothing, lead to the first checkpoint.
-    while !disk("m1").exists(TABLES).expect("no faults") {
-        let kind = Some(Kind::RemoveClass("?".repeat(100_000)));
-        _ = cluster.leader(world).expect("a leader").propose(pb::Proposal { kind }).await;
-    }
+    checkpoint(day).await;
     let servers = (1..=world.options.chunkservers.into()).map(ServerId);
     let names = Vec::from_iter(servers.map(|id| machine(world, &cluster.calm_view(world), id)));
     day.kill(&world.all_names());
     tokio::time::sleep(Duration::from_secs(1)).await;
     // The killed masters still have their tables open.
-    let scratch = crate::disk::rated::RatedDisk::new(crate::disk::rated::Speed::MASTER, 1 << 50);
+    let scratch = RatedDisk::new(Speed::MASTER, 1 << 50);
     scratch.copy_from(&disk("m1"), TABLES);
     let limits = Limits { redb_cache_bytes: 256 << 20, ..Limits::production() };
     let (db, meta) = Db::open(scratch.clone(), TABLES, &limits).expect("tables");

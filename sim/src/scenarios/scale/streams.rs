@@ -38,7 +38,7 @@ const WRITTEN: &str = "streams written";
 const READING: u8 = 1;
 
 async fn run(seed: u64, servers: u32) {
-    let day = measured(seed, 64).chunkservers(servers).begin().await;
+    let day = measured(seed, super::USUAL).chunkservers(servers).begin().await;
     narrow(&day);
     let mounts = servers.div_ceil(STREAMS);
     (1..=mounts).for_each(|number| _ = day.program(number, streams));

@@ -35,7 +35,9 @@ pub const SCALED: Scenario = Scenario {
 };
 
 async fn run(seed: u64, servers: u32, mib: u64) {
-    let day = measured(seed, 1).chunkservers(servers + 1).prepare();
+    let day = measured(seed, super::Measured { chunk_mib: 1, ..super::USUAL })
+        .chunkservers(servers + 1)
+        .prepare();
     let Day { world, cluster, .. } = &day;
     cluster.server_bytes.lock().insert(1, 1 << 62);
     cluster.start_movers();

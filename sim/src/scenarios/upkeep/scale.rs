@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 pub const NEWEST_CHUNK_LOST: Scenario = Scenario {
     name: "newest_chunk_lost",
     about: "a server loses its newest replica, and has more than the leader compares between two reports",
-    seeds: 1,
+    seeds: 2,
     limit: Duration::from_secs(600),
     must_count: &["O6 chunks checked"],
     run: |seed| Box::pin(newest_chunk_lost(seed)),
@@ -37,6 +37,7 @@ pub const NEWEST_CHUNK_LOST: Scenario = Scenario {
 pub const HUNDRED_SERVERS: Scenario = Scenario {
     name: "hundred_servers",
     about: "one of 100 servers is lost, and all others repair at once",
+    seeds: 1,
     must_count: &[REPAIRED],
     run: |seed| Box::pin(hundred_servers(seed)),
     ..NEWEST_CHUNK_LOST
@@ -45,6 +46,7 @@ pub const HUNDRED_SERVERS: Scenario = Scenario {
 pub const BUSY_GROUP_CATCHES_UP: Scenario = Scenario {
     name: "busy_group_catches_up",
     about: "a master gets a snapshot while the others write many segments of the log",
+    seeds: 1,
     must_count: &[CAUGHT_UP],
     run: |seed| Box::pin(busy_group_catches_up(seed)),
     ..NEWEST_CHUNK_LOST
@@ -70,6 +72,10 @@ async fn make_chunks(day: &Day, count: usize) {
 
 async fn newest_chunk_lost(seed: u64) {
     let day = CalmDay::new(seed).chunkservers(2).begin().await;
+    if seed % 2 == 1 {
+        // The reports list all replicas, as they do during an upgrade.
+        crate::plan::choose_point("master: no digests", crate::rng::Ratio::ALWAYS);
+    }
     let Day { world, cluster, .. } = &day;
     make_chunks(&day, 400).await;
     let view = cluster.calm_view(world);

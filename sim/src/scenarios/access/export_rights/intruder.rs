@@ -163,6 +163,7 @@ impl Intruder {
                 cookie: 0,
                 limit: 4,
                 with_attrs: true,
+                reads_max: 0,
             }),
             (3..=4, Some(replica)) => {
                 Query::Chunks(pb::ChunksQuery { chunks: vec![replica.chunk] })

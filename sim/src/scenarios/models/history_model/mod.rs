@@ -324,7 +324,7 @@ impl Run {
         let (mut all, limit) = (Vec::<pb::DirEntry>::new(), self.rng.range(1, 4) as u32);
         loop {
             let cookie = all.last().map_or(0, |last| last.cookie);
-            let query = pb::ReaddirQuery { inode, cookie, limit, with_attrs: true };
+            let query = pb::ReaddirQuery { inode, cookie, limit, with_attrs: true, reads_max: 0 };
             let result = self.ask(by, Query::Readdir(query))?;
             let (Some(pb::query_result::Result::Readdir(page)), Some(dir)) =
                 (result.result, result.dir)

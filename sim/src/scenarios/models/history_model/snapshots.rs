@@ -104,6 +104,7 @@ impl Run {
                 cookie: self.rng.below(6),
                 limit: 3,
                 with_attrs: true,
+                reads_max: 0,
             }),
             Query::Listxattr(pb::ListxattrQuery { inode }),
             Query::Getxattr(pb::GetxattrQuery { inode, name: "user.a".into() }),

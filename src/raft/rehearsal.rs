@@ -1,0 +1,55 @@
+//! Keeps `apply` from waiting for the disk. While the tables are cold, other threads first apply each proposal to a scratch copy.
+//! That brings its rows into the cache, and needs no list of what each operation reads.
+
+use super::machine::Shared;
+use super::types::{Entry, LogId};
+use crate::ids::{LogIndex, Term};
+use crate::tables::{Read, TableError};
+use crate::{pb, seam};
+use openraft::entry::EntryPayload;
+
+/// So many calls of `apply` are rehearsed after a slow read. With warm tables a rehearsal would only double the work.
+const AFTER_SLOW_READ: u32 = 16;
+/// Most threads that read at once.
+const THREADS_MAX: usize = 8;
+
+/// Whether the tables are cold.
+#[derive(Default)]
+pub struct Rehearsal {
+    slow_reads: u64,
+    left: u32,
+}
+
+impl Rehearsal {
+    /// Must be called before these entries are applied.
+    pub async fn run(
+        &mut self,
+        shared: &Shared,
+        entries: &[Entry],
+    ) -> Result<(), (LogId, TableError)> {
+        let slow = shared.lock().machine.db().levels().pages_read().slow;
+        let is_cold = std::mem::replace(&mut self.slow_reads, slow) < slow;
+        self.left = if is_cold { AFTER_SLOW_READ } else { self.left.saturating_sub(1) };
+        if !crate::guard!(APPLY_READS_COLD_PAGES, self.left > 0) {
+            return Ok(());
+        }
+        let (machine, mut parts) = (shared.lock().machine.scratch(), Vec::new());
+        for entry in entries {
+            let EntryPayload::Normal(logged) = &entry.payload else { continue };
+            let all = &logged.command.proposals;
+            for some in all.chunks(all.len().div_ceil(THREADS_MAX).max(1)) {
+                parts.push((
+                    entry.log_id,
+                    pb::Command { proposals: some.to_vec(), ..*logged.command },
+                ));
+            }
+        }
+        let apply = move |(id, command): (LogId, pb::Command)| {
+            let done =
+                machine.scratch().apply(Term(id.leader_id.term), LogIndex(id.index + 1), &command);
+            done.map(drop).map_err(|error| (id, error))
+        };
+        let all = shared.work.run(|| seam::concurrently(THREADS_MAX, parts, apply)).await;
+        all.into_iter().flatten().collect()
+    }
+}
