@@ -38,9 +38,31 @@ def create(root, first, end):
     print(f"up to {end} files: {rate:.0f} a second, the slowest in {slowest:.2f} s")
 
 
-def stat(root, count):
+def stat(root, count, master):
+    def pages():
+        return int(open(f"/proc/{master}/io").read().split("read_bytes:")[1].split()[0]) / 4096
+
+    before = pages()
     times = [timed(os.stat, path(root, number)) for number in random.sample(range(int(count)), 2000)]
-    print(f"cold stat of random names among {count}: {len(times) / sum(times):.0f} a second")
+    print(f"cold stat of random names among {count}: {len(times) / sum(times):.0f} a second,",
+          f"{(pages() - before) / len(times):.2f} pages from the disk for each")
+
+
+def names(directory):
+    began, count = time.monotonic(), len(os.listdir(directory))
+    print(f"{count / (time.monotonic() - began):.0f} names a second")
+
+
+def calls(root, seconds, master):
+    """Syncs a few bytes again and again. They stay with the masters."""
+    def used():
+        return sum(map(int, open(f"/proc/{master}/stat").read().split()[13:15])) / os.sysconf("SC_CLK_TCK")
+
+    file, end, before, times = os.open(f"{root}/small", os.O_CREAT | os.O_WRONLY | os.O_SYNC), time.monotonic() + int(seconds), used(), []
+    while time.monotonic() < end:
+        times.append(timed(os.pwrite, file, b"x", 0))
+        time.sleep(0.01)
+    print(f"the slowest of {len(times)} calls took {max(times):.3f} s; the master used {used() - before:.2f} s of a core")
 
 
 def stream(way, file, server):

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures databases, images, data sets and many files. $1 is one of the functions below: database, synced, image, stopped,
-# slow, cached, files.
-# Needs root, and Debian's fio, iproute2, postgresql and python3.
+# slow, cached, files, names, replicas.
+# Needs root, and Debian's fio, iproute2, jq, postgresql and python3.
 . "$(dirname "$0")/common.sh"
 export MOOSENG_CLUSTER__MASTERS=$host
 work() { python3 "$BENCHES/loads.py" "$@"; }
@@ -103,13 +103,35 @@ files() {
         echo "  tables $(du -m master1/tables.redb | cut -f1) MiB, master $(($(ps -o rss= ${master_pids[1]}) >> 10)) MiB resident, chunks $(du -sm server1 | cut -f1) MiB"
         [ $to = 100000 ] || [ $to = $count ] || continue
         mooseng umount mount > /dev/null && kill ${master_pids[1]} && soon "! kill -0 ${master_pids[1]}"
-        cold && local_master 1 && soon "mooseng-mount $host mount" && work stat mount $to
+        cold && local_master 1 && soon "mooseng-mount $host mount" && work stat mount $to ${master_pids[1]}
     done
     work create mount $count $((count + step / 2)) &
     local load=$! began=$SECONDS
     local_master 2 --join "$(mooseng token master 2> /dev/null)"
     until mooseng master add $(master_address 2); do sleep 1; done
     echo "a second master has joined in $((SECONDS - began)) s" && wait $load
+}
+
+# A new mount lists the names of a directory with FILES (200,000) files.
+names() {
+    LAYOUT=1+0 local_cluster 1 && mounts mount && mkdir mount/all
+    (cd mount/all && seq -f file-%.0f "${FILES:-200000}" | shuf | xargs touch)
+    for _ in 1 2 3 4 5; do remount && work names mount/all; done | sort -n | sed -n 3p
+}
+
+# A chunkserver with REPLICAS (200,000) replicas restarts, while a mount syncs a small file.
+replicas() {
+    LAYOUT=1+0 local_cluster 1
+    local server=$! count=${REPLICAS:-200000} n
+    MOOSENG_LIMITS__CHUNK_BYTES=65536 mounts mount{1..8}
+    for n in {1..8}; do echo mount$n/$n; done | xargs -P 0 -I {} dd if=/dev/urandom of={} bs=64K count=$((count / 8)) conv=fsync status=none
+    umount mount? && mounts mount && sleep 5
+    mooseng --json status | jq -r '"\(.servers[0].replicas) replicas"'
+    work calls mount 30 ${master_pids[1]} &
+    local load=$!
+    kill $server && wait $server
+    mooseng-chunkserver --data server1 --listen $host:9431 &
+    wait $load && mooseng health
 }
 
 "${1:?name a measurement}"

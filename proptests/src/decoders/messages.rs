@@ -67,6 +67,8 @@ of_calls!(
     Rebuild,
     Stat,
     Punch,
+    Digests,
+    CopyRuns,
 );
 
 /// Messages that belong to no call: the first one of a connection, entries of the log, and records on disks.

@@ -301,6 +301,7 @@ fn calls_of_daemons(trial: &mut Trial) {
         &[],
         pb::HeartbeatRequest { server: 2, ..Default::default() },
     );
+    trial.only::<calls::Digests>(server, pb::DigestsRequest { server: 1, ..Default::default() });
     trial.only::<calls::Report>(server, pb::ReportRequest { server: 1, ..Default::default() });
 }
 
@@ -327,6 +328,7 @@ fn calls_to_chunkservers(trial: &mut Trial, inode: u64) {
         master,
         pb::RebuildRequest { target: replica, term, ..Default::default() },
     );
+    trial.none_but::<calls::CopyRuns>(master, pb::CopyRequest { term, ..Default::default() });
     trial.only::<calls::Stat>(master, Default::default());
     // The server has not taken the high term.
     let term = trial.cluster.status()["term"].as_u64().unwrap();

@@ -40,12 +40,14 @@ const DIRS: u64 = 100;
 const RECEIVED: &str = "bytes of snapshots received";
 
 fn name(number: u64) -> Vec<u8> {
-    format!("{number:040}").into_bytes()
+    format!("{number:0250}").into_bytes()
 }
 
 async fn cold(seed: u64) {
-    let day =
-        measured(seed, super::Measured { cache_kib: 512, ..super::USUAL }).masters(1).begin().await;
+    let day = measured(seed, super::Measured { cache_kib: 2048, ..super::USUAL })
+        .masters(1)
+        .begin()
+        .await;
     let maker = day.program(1, async |machine: Machine| {
         let client = machine.mount().await;
         let node = |kind| NewNode { kind, mode: 0o700, uid: 0, gid: 0, rdev: 0 };
@@ -76,6 +78,8 @@ async fn cold(seed: u64) {
         let (dirs, before) = (join_all((0..DIRS).map(&dir)).await, stats::get(COLD_READS_INLINE));
         for dir in dirs {
             calm(client.unlink(dir, &name(30)).await);
+            // The rows of one command must fit into the cache.
+            sleep(Duration::from_millis(50)).await;
         }
         calm(client.shutdown().await);
         judge([(
