@@ -105,9 +105,10 @@ impl Group {
         for helper in 0..LANES_MIN + self.further {
             let longest = (0..LANES_MAX).max_by_key(|lane| owned[*lane]).unwrap_or(0);
             let backlog = common.max(owned[longest]);
-            if self.lanes[helper].busy
-                || backlog <= self.append_bytes.max(limits.flush_bytes as u64)
-            {
+            // A short file stays in one piece.
+            let is_stream = self.lanes[longest].next.is_some_and(|(_, end)| end > RUN_BYTES);
+            let least = limits.flush_bytes as u64 / if is_stream { 2 } else { 1 };
+            if self.lanes[helper].busy || backlog <= self.append_bytes.max(least) {
                 continue;
             }
             let is_second = self.busy() < LANES_MIN && backlog > limits.append_bytes_max as u64;

@@ -18,18 +18,20 @@ use crate::wire::{
     SLOW_PIECE_BYTES, calls,
 };
 use bytes::Bytes;
-use futures_util::future::{Either, join_all, select, try_join3};
+use futures_util::future::{Either, join_all, select, select_all, try_join_all, try_join3};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 /// Most pieces under way on links that are crowded or unknown, because these may all be this machine's own (rule N2).
 const PIECES_MAX: usize = 8;
 /// Most long reads under way on one slow link. The second one keeps it busy between two calls of the first.
 const TURNS_MAX: usize = 2;
+/// Behind slow links the copies of a chunk share a read in parts of so many bytes.
+const PART_BYTES: u64 = 256 << 10;
 /// A read of at most so many bytes waits for no turn.
 const SHORT_BYTES: u64 = 16 << 10;
 /// A read is hedged when it takes so many times as long as those of the chunk's quickest server, and at least this long.
@@ -105,6 +107,8 @@ struct Fetch {
 struct Queue {
     bytes: AtomicU64,
     turns: Semaphore,
+    /// One for each turn, for reads that any copy can answer.
+    places: Arc<Semaphore>,
     /// Whether the server has answered its last read, so that the speed of its link is known.
     answers: AtomicBool,
     /// Held by the one piece that is under way until then.
@@ -210,6 +214,7 @@ impl Replicas {
                 answers: false.into(),
                 first: ().into(),
                 turns: Semaphore::new(TURNS_MAX),
+                places: Semaphore::new(TURNS_MAX).into(),
             })
         };
         self.queues.lock().entry(site.server).or_insert_with(new).clone()
@@ -230,19 +235,50 @@ impl Replicas {
         low: u64,
         high: u64,
     ) -> Result<Vec<(u64, Bytes)>, Bad> {
-        if info.layout.is_copies() {
-            self.copy(info, low, high - low).await.map(|data| vec![(low, data)])
-        } else {
-            self.striped(info, low, high).await
+        if !info.layout.is_copies() {
+            return self.striped(info, low, high).await;
         }
+        let (order, len) = (self.order(info), high - low);
+        let is_slow = |it: &&Site| len > self.pool.piece(&it.address, Direction::In) as u64;
+        if !crate::guard!(
+            READS_USE_ONE_COPY,
+            len > SHORT_BYTES && order.first().is_some_and(is_slow)
+        ) {
+            return self.copy(info, &order, low, len).await.map(|data| vec![(low, data)]);
+        }
+        let part = |off: u64| async move {
+            let mut order = self.order(info);
+            let _place = self.first_free(info, &mut order).await;
+            self.copy(info, &order, off, PART_BYTES.min(high - off)).await.map(|data| (off, data))
+        };
+        // The box keeps the future of every read small.
+        Box::pin(try_join_all((low..high).step_by(PART_BYTES as usize).map(part))).await
     }
 
-    /// Reads blocks of a chunk of copies from the first replica that has them.
-    async fn copy(&self, info: &Info, off: u64, len: u64) -> Result<Bytes, Bad> {
-        let order = self.order(info);
+    /// Reads blocks of a chunk of copies from the first of these replicas that has them.
+    async fn copy(&self, info: &Info, order: &[&Site], off: u64, len: u64) -> Result<Bytes, Bad> {
         let Some((first, rest)) = order.split_first() else { return Err(Bad::Silent) };
         let others = || self.any_of(info, rest, (off, len));
         self.hedged(info, first, len, || self.read(info, first, off, len), others).await
+    }
+
+    /// Waits until one of the best copies has a turn, and puts that one first. An earlier choice would leave one server with a
+    /// queue while the other rests.
+    async fn first_free(&self, info: &Info, order: &mut [&Site]) -> Option<OwnedSemaphorePermit> {
+        loop {
+            order.sort_by_cached_key(|it| self.is_doubtful(info, it));
+            let best = order
+                .iter()
+                .take_while(|it| it.region == order[0].region && !self.is_doubtful(info, it));
+            let places = Vec::from_iter(
+                best.map(|it| Box::pin(self.queue(it).places.clone().acquire_owned())),
+            );
+            let (place, nth, _) = select_all(Some(places).filter(|all| !all.is_empty())?).await;
+            if !self.is_doubtful(info, order[nth]) {
+                order.swap(0, nth);
+                return place.ok();
+            }
+        }
     }
 
     /// Reads from these replicas in turn until one has the blocks.

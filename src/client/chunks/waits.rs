@@ -143,7 +143,9 @@ impl Waits {
         let gathered =
             self.unless_stopped(pool, (sites, patience), patience.gather((pool, sites), calls));
         let (replies, times) = gathered.await?;
-        self.compare(sites, sync, &times);
+        // One crowded link alone may be a slow port.
+        let is_crowded = sites.iter().filter(|site| pool.is_crowded(&site.address)).count() > 1;
+        self.compare(sites, sync, &times, if is_crowded { CROWDED_BY } else { LATE_BY });
         let replies = replies.into_iter().zip(sites);
         replies.map(|(reply, site)| reply.ok_or_else(|| self.leave(site))).collect()
     }
@@ -168,7 +170,7 @@ impl Waits {
         site.server
     }
 
-    fn compare(&self, sites: &[Site], sync: bool, times: &[Duration]) {
+    fn compare(&self, sites: &[Site], sync: bool, times: &[Duration], late_by: Duration) {
         let (mut all, mut rows) = (self.findings.lock(), self.rows.lock());
         for (site, time) in sites.iter().zip(times) {
             // A server in another region is slower by its distance.
@@ -184,7 +186,7 @@ impl Waits {
                 ..Default::default()
             });
             wait.calls += 1;
-            if *time >= usual + usual.max(LATE_BY) {
+            if *time >= usual + usual.max(late_by) {
                 let (late_us, row) =
                     ((*time - usual).as_micros() as u64, rows.entry(server).or_default());
                 (wait.late, wait.late_us) = (wait.late + 1, wait.late_us + late_us);

@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A mount keeps at most so many pieces dirty for each two lanes, which its links carry in about five seconds (rule N2). It must commit
+/// A mount keeps at most so many pieces dirty for each lane but one, which its links carry in about five seconds (rule N2). It must commit
 /// them within a minute when another mount wants their file.
 const PIECES_DIRTY_MAX: usize = 32;
 /// So many bytes may be dirty on any link: two flights.
@@ -129,7 +129,7 @@ impl Writers {
         if len * 2 >= group.append_bytes.min(FIRST_PIECE_BYTES as u64) {
             group.adapt(piece / key.layout.data(), busy - group.busy());
         }
-        let carried = (piece * PIECES_DIRTY_MAX * (busy / 2).max(1)).max(DIRTY_BYTES_MIN);
+        let carried = (piece * PIECES_DIRTY_MAX * (busy.max(2) - 1)).max(DIRTY_BYTES_MIN);
         let grown = self.dirty_allowed.load(Ordering::Relaxed) + len as usize * DIRTY_GROWTH;
         self.dirty_allowed.store(carried.min(grown), Ordering::Relaxed);
     }
