@@ -157,10 +157,11 @@ impl Group {
             self.lanes.iter().filter(|it| it.busy).filter_map(Lane::servers).flatten(),
         );
         let opening = self.lanes.iter().filter(|it| it.busy && it.servers().is_none()).count();
-        let is_apart =
-            !self.lanes[lane].servers().into_iter().flatten().any(|it| busy.contains(&it));
-        let are_enough = busy.len() + (opening + 1) * layout.shards() <= self.servers;
-        crate::guard!(STREAM_LEAVES_SERVERS_IDLE, is_apart && are_enough)
+        let idle = self.servers.saturating_sub(busy.len() + opening * layout.shards());
+        let own = self.lanes[lane].servers().map(|all| all.filter(|it| !busy.contains(it)).count());
+        // A new chunk costs the masters two commands, so it must gain more.
+        let gains = own.map_or(idle >= layout.shards(), |own| own.min(idle) * 2 >= layout.shards());
+        crate::guard!(STREAM_LEAVES_SERVERS_IDLE, gains)
     }
 
     /// The lane `to` gets the stream of the lane `from`, except for the first `kept` bytes that wait.

@@ -5,6 +5,8 @@
 //! chunks.
 
 use super::{MEASURED, PATIENCE, judge, measured, stock};
+use crate::cluster::rows::machine;
+use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{Day, Machine};
 use crate::scenarios::support::files::{calm, create};
@@ -12,7 +14,10 @@ use crate::world::frames::Watcher;
 use crate::{stats, trace};
 use futures_util::future::join_all;
 use mooseng::client::Client;
+use mooseng::ids::{ChunkId, ServerId};
+use mooseng::namespace::tables::ServerChunks;
 use mooseng::pb;
+use mooseng::tables::Read;
 use mooseng::wire::hook::FrameInfo;
 use mooseng::wire::{Call, calls};
 use prost::Message;
@@ -95,6 +100,24 @@ async fn run(seed: u64, servers: u32, replicas: u64) {
         ("ms for which the leader stood still", stall_ns.unwrap_or(0) / 1_000_000, 0..50),
         ("thousandths of a core for the idle leader", idle_ns / WATCHED.as_micros() as u64, 0..100),
     ]);
+    counts_silent_server(&day, replicas).await;
+}
+
+/// O21: `status` counts all chunks, and exactly those of a silent server as lacking a replica.
+async fn counts_silent_server(Day { world, cluster, .. }: &Day, replicas: u64) {
+    let (view, [from, end]) =
+        (cluster.calm_view(world), [1, 2].map(|id| (ServerId(id), ChunkId(0))));
+    let shards = u64::from(stock::LAYOUT.data + stock::LAYOUT.parity);
+    let right = (replicas / shards, view.range::<ServerChunks>(&from, Some(&end)).count() as u64);
+    world.kill(&machine(world, &view, from.0));
+    sleep(Duration::from_secs(7)).await;
+    let found = match cluster.ask(world, pb::admin_call::Call::Status(pb::StatusRequest {})).await {
+        Ok(pb::admin_answer::Answer::Status(status)) => (status.chunks, status.under_replicated),
+        other => violation("O21", format!("there is no status: {other:?}")),
+    };
+    if found != right {
+        violation("O21", format!("status has {found:?} as all and lacking chunks, not {right:?}"));
+    }
 }
 
 /// Waits for a condition, at most for [`WATCHED`]. Returns how long, milliseconds.

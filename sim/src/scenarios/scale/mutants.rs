@@ -19,6 +19,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a disk changes one replica at a time";
     REPORTS_LIST_ALL_REPLICAS in [many_replicas 1]:
         "a new leader has each server list all its replicas";
+    CENSUS_SKIPS_SILENT_SERVERS in [many_replicas 1]:
+        "a large cluster counts the chunks of a silent server as whole";
     MOVER_RUNS_ONE_JOB in [many_movers 1]:
         "one chunkserver at a time copies for the mover";
     PREFETCH_READS_ANY_PAGES in [cold_tables 1]:
