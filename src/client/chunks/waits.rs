@@ -54,7 +54,11 @@ impl Patience {
         while let Some(last) = replies.iter().position(Option::is_none) {
             let answer = if calls.len() == 1 && replies.len() > 1 {
                 let is_crowded = sites.iter().any(|site| pool.is_crowded(&site.address));
-                let least = if is_crowded { CROWDED_BY } else { HOLDS_UP_BY };
+                let least = if crate::guard!(CROWDED_LINK_TAKEN_FOR_SLOW, is_crowded) {
+                    CROWDED_BY
+                } else {
+                    HOLDS_UP_BY
+                };
                 let free = least.max(seam::now().since(began) * (HOLDS_UP_FACTOR - 1));
                 self.last(last, free, calls.next()).await.flatten()
             } else {

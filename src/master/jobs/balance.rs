@@ -102,8 +102,10 @@ pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
 pub(crate) fn is_calm(shared: &Shared, servers: &Servers) -> bool {
     let is_repairing = shared.leader_state().repair.is_busy(&shared.limits);
     let counted = || servers.values().filter(|server| server.counts());
-    !is_repairing
-        && counted().filter(|server| !server.alive).count() <= counted().count() / SILENT_ONE_IN
+    let silent = counted().filter(|server| !server.alive).count();
+    let are_few =
+        crate::guard!(MOVES_WAIT_FOR_ALL_SERVERS, silent <= counted().count() / SILENT_ONE_IN);
+    !is_repairing && (silent == 0 || are_few)
 }
 
 impl Region {

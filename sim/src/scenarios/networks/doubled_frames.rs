@@ -29,6 +29,7 @@ const MOUNTS: usize = 12;
 async fn run(seed: u64) {
     let day = CalmDay::new(seed).server_disks(3).frames(|net| net.duplicate = Ratio::one_in(1));
     let day = day.begin().await;
+    crate::plan::choose_point("seam: work takes effect at its end", Ratio::one_in(2));
     for disk in day.world.names(Role::Chunkserver).iter().flat_map(|name| day.world.disks(name)) {
         disk.set_faults(|faults| (faults.slow, faults.slow_ms_max) = (Ratio::one_in(2), 20));
     }

@@ -17,4 +17,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a master stands for election right after its restart";
     ELECTION_WITHOUT_PREVOTE in [leader_lease 2]:
         "a master stands for election without asking the others first";
+    CHUNK_COUNTED_TWICE in [upgrade 3]:
+        "a chunk that changes before the leader has had it counted counts twice";
 };

@@ -57,6 +57,9 @@ async fn run(seed: u64) {
     let machines: Vec<String> = (1..=masters).map(|number| format!("m{number}")).collect();
     let old = OLD[(seed % OLD.len() as u64) as usize];
     machines.iter().for_each(|name| cluster.install(name, old));
+    // Chunks change while the leader counts them.
+    let counted = "size: mooseng::master::chunkservers::digests::COUNTED_AT_ONCE";
+    crate::plan::choose_point(counted, crate::rng::Ratio::ALWAYS);
     day.form().await;
     let ended = Arc::new(AtomicU32::new(0));
     for number in 1..=MOUNTS {
@@ -154,7 +157,7 @@ async fn use_once(client: &Arc<Client>, number: u32, round: u64) {
     // The mount pins the removed file until it releases the handle.
     let open = format!("{number}-open");
     let (_, handle) = create(client, &open).await;
-    calm(client.write(handle, 0, vec![number as u8; 3_000].into()).await);
+    calm(client.write(handle, 0, vec![number as u8; 60_000].into()).await);
     calm(client.unlink(ROOT, open.as_bytes()).await);
     client.release(handle).await;
 }

@@ -33,7 +33,7 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 /// Calls that tell the state of a machine, and Append: when an append fails, its writer gives the chunk up.
-const CALLS: [&str; 5] = ["Heartbeat", "Report", "ReportChunk", "Seal", "Append"];
+const CALLS: [&str; 6] = ["Heartbeat", "Digests", "Report", "ReportChunk", "Seal", "Append"];
 
 async fn run(seed: u64) {
     let drawn = cluster_chaos::options(seed);

@@ -104,17 +104,15 @@ async fn run(seed: u64, servers: u32, replicas: u64) {
 }
 
 /// O21: `status` counts all chunks, and exactly those of a silent server as lacking a replica.
-async fn counts_silent_server(Day { world, cluster, .. }: &Day, replicas: u64) {
+async fn counts_silent_server(day @ Day { world, cluster, .. }: &Day, replicas: u64) {
     let (view, [from, end]) =
         (cluster.calm_view(world), [1, 2].map(|id| (ServerId(id), ChunkId(0))));
     let shards = u64::from(stock::LAYOUT.data + stock::LAYOUT.parity);
     let right = (replicas / shards, view.range::<ServerChunks>(&from, Some(&end)).count() as u64);
     world.kill(&machine(world, &view, from.0));
     sleep(Duration::from_secs(7)).await;
-    let found = match cluster.ask(world, pb::admin_call::Call::Status(pb::StatusRequest {})).await {
-        Ok(pb::admin_answer::Answer::Status(status)) => (status.chunks, status.under_replicated),
-        other => violation("O21", format!("there is no status: {other:?}")),
-    };
+    let status = super::status(day).await;
+    let found = (status.chunks, status.under_replicated);
     if found != right {
         violation("O21", format!("status has {found:?} as all and lacking chunks, not {right:?}"));
     }

@@ -4,6 +4,7 @@
 mod election;
 mod many_servers;
 mod mutants;
+mod shortcuts;
 mod stock;
 mod streams;
 mod tables;
@@ -11,6 +12,7 @@ mod upkeep;
 
 use super::Subject;
 use super::support::calm_day::{CalmDay, Day};
+use super::upkeep::status;
 use crate::failure::violation;
 use crate::world::options::Measured;
 use crate::world::ports::PortOptions;
@@ -28,6 +30,7 @@ pub(super) static SUBJECT: Subject = Subject {
         upkeep::SCALED,
         election::SMALL,
         election::SCALED,
+        shortcuts::SCENARIO,
         tables::COLD,
         tables::INTERRUPTED,
     ],

@@ -43,15 +43,19 @@ async fn run(seed: u64, servers: u32) {
     let mounts = servers.div_ceil(STREAMS);
     (1..=mounts).for_each(|number| _ = day.program(number, streams));
     let (writing, all) = (share(&day, 1, 8).await, u64::from(mounts * STREAMS));
-    while stats::get(WRITTEN) < all {
-        sleep(Duration::from_millis(100)).await;
+    // One connection after another waits as if it had lost packets.
+    let names = day.world.names(Role::Chunkserver);
+    for name in names.iter().cycle().take_while(|_| stats::get(WRITTEN) < all) {
+        day.world.slow_link("c1", name, 400);
+        sleep(Duration::from_millis(600)).await;
+        day.world.slow_link("c1", name, 0);
     }
     let sent = carried(&day, 1) * 100 / ((all * STREAM_MIB * 2) << 20);
     day.steps.reach(READING);
     judge([
         ("per cent of the ports for writing", writing, 75..105),
         ("per cent of the ports for reading", share(&day, 0, 4).await, 70..105),
-        ("per cent of the stored bytes sent", sent, 100..110),
+        ("per cent of the stored bytes sent", sent, 100..107),
     ]);
 }
 

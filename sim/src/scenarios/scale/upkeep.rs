@@ -1,4 +1,5 @@
-//! A further chunkserver with a replica of each chunk is lost. After the repair the file is converted from two copies to 2+1.
+//! A further chunkserver with a replica of each chunk is lost. After the repair the file is converted from two copies to 2+1,
+//! in a large cluster while another server is silent.
 //!
 //! Checked (O24): both are quicker than a few servers could be, and the bytes do not pass a master. Not checked: the bytes, which
 //! are zeros (`converted`).
@@ -19,11 +20,11 @@ use std::time::Duration;
 
 pub const SMALL: Scenario = Scenario {
     name: "many_movers",
-    about: "twelve chunkservers share a repair and a conversion",
+    about: "21 chunkservers share a repair and a conversion",
     seeds: 1,
     limit: PATIENCE,
     must_count: &[MEASURED],
-    run: |seed| Box::pin(run(seed, 12, 48)),
+    run: |seed| Box::pin(run(seed, 21, 64)),
 };
 
 pub const SCALED: Scenario = Scenario {
@@ -42,9 +43,6 @@ async fn run(seed: u64, servers: u32, mib: u64) {
     cluster.server_bytes.lock().insert(1, 1 << 62);
     cluster.start_movers();
     day.form().await;
-    let (name, layout) = ("coded".to_owned(), Some(pb::Layout { data: 2, parity: 1 }));
-    let class = Call::CreateClass(pb::CreateClassRequest { name, layout, ..Default::default() });
-    cluster.administer(world, class).await.expect("a calm day");
     day.program(1, move |machine| writes(machine, mib)).ends(PATIENCE, "no file is made").await;
     narrow(&day);
     let is_first = |id: &ServerId| machine(world, &cluster.calm_view(world), *id) == "s1";
@@ -54,21 +52,34 @@ async fn run(seed: u64, servers: u32, mib: u64) {
     let repair_ms =
         until(&day, |all| all.iter().flat_map(|it| &it.replicas).all(|it| it.server != lost.0));
     let (repair_ms, leader) = (repair_ms.await, day.leader().await);
-    day.program(2, async |machine: Machine| {
-        let client = machine.mount().await;
-        calm(client.convert(InodeId(calm(client.lookup(ROOT, b"file").await).inode), 1).await);
-        client
-    });
-    until(&day, |all| all.iter().any(|chunk| chunk.class == 1)).await;
+    if servers > 20 {
+        world.kill("s2");
+        tokio::time::sleep(world.limits().server_suspect).await;
+    }
+    convert(&day).await;
+    let waited_ms = until(&day, |all| all.iter().any(|chunk| chunk.class == 1)).await;
     let before = world.carried(&leader)[1];
     let conversion_ms = until(&day, |all| all.iter().all(|chunk| chunk.class == 1)).await;
     // The time for which the file would occupy one port in each six, or the only one.
     let slow_ms = (mib << 20) / (MBITS * 125) / u64::from(servers / 6).max(1);
     judge([
         ("ms for the repair", repair_ms, 0..slow_ms),
+        ("s before the conversion", waited_ms / 1_000, 0..15),
         ("ms for the conversion", conversion_ms, 0..slow_ms * 3 / 2),
         ("MiB that the leader received", (world.carried(&leader)[1] - before) >> 20, 0..mib / 10),
     ]);
+}
+
+/// Has a second mount ask for the file as 2+1, in the class 1.
+pub(super) async fn convert(day: &Day) {
+    let (name, layout) = ("coded".to_owned(), Some(pb::Layout { data: 2, parity: 1 }));
+    let class = Call::CreateClass(pb::CreateClassRequest { name, layout, ..Default::default() });
+    day.cluster.administer(&day.world, class).await.expect("a calm day");
+    day.program(2, async |machine: Machine| {
+        let client = machine.mount().await;
+        calm(client.convert(InodeId(calm(client.lookup(ROOT, b"file").await).inode), 1).await);
+        client
+    });
 }
 
 async fn writes(machine: Machine, mib: u64) {
@@ -82,7 +93,7 @@ async fn writes(machine: Machine, mib: u64) {
 }
 
 /// Waits for a condition on the chunks in use. Returns how long, milliseconds.
-async fn until(day: &Day, holds: impl Fn(&[pb::Chunk]) -> bool) -> u64 {
+pub(super) async fn until(day: &Day, holds: impl Fn(&[pb::Chunk]) -> bool) -> u64 {
     let began_ns = trace::now_ns();
     loop {
         let view = day.cluster.calm_view(&day.world);

@@ -118,7 +118,13 @@ async fn holds(machine: Machine) -> Arc<Client> {
         // The old chunks are deleted meanwhile.
         sleep(Duration::from_secs(2)).await;
         for (attr, handle, content) in &held {
-            let read = calm(client.read(*handle, 0, content.len()).await).concat();
+            let restarts =
+                || mooseng::marks::hits().get("extents were out of date").copied().unwrap_or(0);
+            let (before, read) =
+                (restarts(), calm(client.read(*handle, 0, content.len()).await).concat());
+            if restarts() > before + 8 {
+                violation("O7", format!("one read begins {} times anew", restarts() - before));
+            }
             let now = calm(client.getattr_now(InodeId(attr.inode)).await);
             if read != **content || now != *attr {
                 violation(

@@ -93,7 +93,7 @@ async fn set(day: &Day, kind: Kind) {
     insist(day, Call::SetUpkeep(pb::UpkeepCmd { kind: Some(kind) })).await;
 }
 
-async fn status(day: &Day) -> pb::StatusReply {
+pub(super) async fn status(day: &Day) -> pb::StatusReply {
     match insist(day, Call::Status(pb::StatusRequest {})).await {
         Answer::Status(status) => status,
         other => unreachable!("{other:?}"),

@@ -59,4 +59,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a mount answers creates and closes early although a quota may refuse them";
     NEW_QUOTA_BREAKS_PROMISES in [quotas 8]:
         "a new quota refuses what mounts have answered before they knew of it";
+    DELETIONS_BOUND_FOR_CLUSTER in [hundred_servers 1]:
+        "a hundred servers delete no more chunks in a second than eight";
 };

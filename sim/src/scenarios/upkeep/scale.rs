@@ -1,6 +1,6 @@
 //! Three limits that only large or busy clusters reach. Small limits and tiny chunks bring them near.
 //!
-//! Checked: a missing replica is found although reports come faster than the leader compares them (O6); repair uses all
+//! Checked: a missing replica is found although reports come faster than the leader compares them (O6); repair and deletion use all
 //! servers; a master catches up under a load that fills many segments during its snapshot (O7). Not checked: faults
 //! meanwhile.
 
@@ -119,6 +119,27 @@ async fn hundred_servers(seed: u64) {
     if rate < WANTED {
         violation("O7", format!("{before} chunks are repaired at {rate} a second"));
     }
+    day.program(2, async |machine: Machine| {
+        let client = machine.mount().await;
+        for file in 0..CHUNKS / 10 {
+            calm(client.unlink(ROOT, format!("f{file}").as_bytes()).await);
+        }
+        client
+    });
+    let fewer_than = |count| {
+        move || match cluster.calm_view(world).range::<Chunks>(&ChunkId(0), None).count() {
+            left if left < count => Ok(()),
+            left => Err(format!("{left} chunks are left")),
+        }
+    };
+    within("ms until deletion began", PATIENCE, trace::now_ns(), fewer_than(CHUNKS * 9 / 10)).await;
+    within(
+        "ms until it ended",
+        Duration::from_millis(700),
+        trace::now_ns(),
+        fewer_than(CHUNKS / 10),
+    )
+    .await;
     cluster.check_tables(world);
 }
 
