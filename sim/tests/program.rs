@@ -121,7 +121,8 @@ fn a_sweep_of_all_scenarios_names_each_and_says_when_its_time_was_too_short() {
     let (code, text) = program(&["sweep", "--all", "--minutes", "0.002", "--from", "1"]);
     assert_eq!(code, 1, "{text}");
     assert!(text.contains("from 1 on, 0 failed") && text.contains("have run no seed"), "{text}");
-    assert!(scenarios::ALL.iter().all(|one| text.contains(&format!("\n{} ", one.name))), "{text}");
+    let is_named = |name| text.contains(&format!("\n{name} "));
+    assert!(scenarios::ALL.iter().all(|one| is_named(one.name) == (one.seeds > 0)), "{text}");
     assert_eq!(program(&["sweep", "--all", "--minutes", "0"]).0, 2);
     assert_eq!(program(&["sweep", "--all", "toy_journal"]).0, 2);
 }

@@ -188,6 +188,7 @@ struct LeaderState {
     repair: jobs::repair::RepairState,
     balance: jobs::balance::Balance,
     backlog: Backlog,
+    streams: mounts::open_chunk::Streams,
     pace: jobs::pace::Pace,
     links: jobs::transfer::Links,
     garbage: jobs::garbage::GarbageState,

@@ -23,8 +23,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The name of the mover's session in `mooseng mounts`.
-const HOST: &str = "(mover)";
 /// Chunks that a search reads from one view of the tables.
 const CHUNKS_AT_ONCE: usize = 256;
 /// Most chunks that one search notes for moving, and most that it watches for changes.
@@ -38,6 +36,8 @@ const JOBS_IN_SESSION: usize = crate::posix::OPEN_CHUNKS_MAX / 2;
 const WHOLE_PAUSE_FACTOR: u32 = 200;
 /// The pause after a search is this many times as long as the search, which so takes 5 % of a core at most.
 const PAUSE_FACTOR: u32 = 20;
+/// A search that no administrator waits for also pauses between its pages when it has read for so long.
+const SPRINT: Duration = Duration::from_secs(1);
 /// Longest pause after jobs have failed.
 const FAILED_PAUSE_MAX: Duration = Duration::from_secs(300);
 
@@ -174,7 +174,7 @@ impl Mover<'_> {
         let (first, mut busy) = (self.first.take().unwrap_or(ChunkId(0)), Duration::ZERO);
         let is_whole = asked > self.converted || began >= self.whole_at;
         let mut converts = BTreeSet::new();
-        while let Some(from) = next.take() {
+        while let Some(from) = next.take().filter(|_| self.link.term() == Some(self.term)) {
             let (view, mut to_seal, page_began) = (self.link.view(), Vec::new(), seam::now());
             for (id, chunk) in page(&view, from, is_whole)? {
                 next = Some(ChunkId(id.get() + 1));
@@ -206,7 +206,11 @@ impl Mover<'_> {
             }
             drop(view);
             tokio::task::yield_now().await;
-            busy += seam::now().since(page_began);
+            let took = seam::now().since(page_began);
+            busy += took;
+            if busy > SPRINT && asked == self.converted {
+                tokio::time::sleep(SPRINT.min(took * PAUSE_FACTOR)).await;
+            }
             for id in to_seal {
                 // The next search tries again.
                 let _ = self.link.seal(id).await;
@@ -310,7 +314,7 @@ impl Mover<'_> {
         let config = ClientConfig {
             masters,
             cluster: None,
-            host: HOST.to_owned(),
+            host: MoverLink::HOST.to_owned(),
             limits: Arc::new(limits),
         };
         let client = Client::connect_as(config, trust).await.map_err(|error| {

@@ -104,6 +104,8 @@ pub struct Shared {
     pub raising: AtomicU32,
     observe: Option<Observe>,
     pub work: DiskWork,
+    /// Size of the tables' cache.
+    pub cache_bytes: usize,
     overlay_bytes_checkpoint: usize,
 }
 
@@ -133,6 +135,7 @@ impl Shared {
             finished: Notify::new(),
             running: AtomicBool::new(false),
             pressed: AtomicBool::new(false),
+            cache_bytes: limits.redb_cache_bytes,
             operations: AtomicU64::new(0),
             rules: AtomicU32::new(rules),
             raising: AtomicU32::new(0),

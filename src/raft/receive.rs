@@ -316,6 +316,7 @@ impl Core {
         };
         let install = self.shared.work.run(begin).await.ok_or_else(stopping)?;
         let install = install.map_err(|error| snapshot_refusal(&error))?;
+        tracing::info!("the leader sends a copy of the tables");
         *receiving = Receiving {
             id: id.to_owned(),
             install: Some(Box::new(install)),

@@ -10,6 +10,8 @@ use openraft::entry::EntryPayload;
 
 /// So many calls of `apply` are rehearsed after a slow read. With warm tables a rehearsal would only double the work.
 const AFTER_SLOW_READ: u32 = 16;
+/// A smaller cache loses the pages before `apply` reads them, bytes.
+const CACHE_BYTES_MIN: usize = 1 << 20;
 /// Most threads that read at once.
 const THREADS_MAX: usize = 8;
 
@@ -30,7 +32,9 @@ impl Rehearsal {
         let slow = shared.lock().machine.db().levels().pages_read().slow;
         let is_cold = std::mem::replace(&mut self.slow_reads, slow) < slow;
         self.left = if is_cold { AFTER_SLOW_READ } else { self.left.saturating_sub(1) };
-        if !crate::guard!(APPLY_READS_COLD_PAGES, self.left > 0) {
+        let pays = self.left > 0 && shared.cache_bytes >= CACHE_BYTES_MIN;
+        if !crate::guard!(APPLY_READS_COLD_PAGES, pays || crate::fault!("raft: needless rehearsal"))
+        {
             return Ok(());
         }
         let (machine, mut parts) = (shared.lock().machine.scratch(), Vec::new());

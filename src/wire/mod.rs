@@ -41,7 +41,8 @@ pub use error::{CallError, Refusal, RefusalCode};
 pub use handshakes::Handshakes;
 pub use memory::Memory;
 pub use pace::{
-    Direction, FIRST_PIECE_BYTES, PIECE_TIME, PatientClock, ROOMY_PIECE_BYTES, SLOW_PIECE_BYTES,
+    CROWDED_FOR, Direction, FIRST_PIECE_BYTES, PIECE_TIME, PatientClock, ROOMY_PIECE_BYTES,
+    SLOW_PIECE_BYTES,
 };
 pub use pool::Pool;
 pub use server::{Handler, Server};

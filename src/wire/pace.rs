@@ -27,7 +27,7 @@ pub const SLOW_PIECE_BYTES: usize = 1 << 20;
 pub const ROOMY_PIECE_BYTES: usize = 64 << 10;
 
 /// A link counts as crowded for so long after a call that has shown it.
-const CROWDED_FOR: Duration = Duration::from_secs(2);
+pub const CROWDED_FOR: Duration = Duration::from_secs(2);
 
 /// The direction in which the bytes of a call travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +67,14 @@ impl Pace {
     /// Most bytes that one call should carry.
     pub fn piece(&self, direction: Direction) -> usize {
         self.state.lock().pieces[direction as usize]
+    }
+
+    /// The bytes that the link carries in [`PIECE_TIME`]. A long queue makes a link seem far and its pieces long, but not this.
+    pub fn room(&self, direction: Direction) -> usize {
+        let state = self.state.lock();
+        let wanted = PIECE_TIME.max(state.round_trip.saturating_mul(PIECE_ROUND_TRIPS));
+        (state.pieces[direction as usize] as u128 * PIECE_TIME.as_micros() / wanted.as_micros())
+            as usize
     }
 
     /// Whether calls have lately spent much of a piece's time on the link.

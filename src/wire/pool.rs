@@ -202,15 +202,21 @@ impl Pool {
     /// Most bytes that one call should carry to or from the peer at `address`, by the speed of the link (rule N2). At
     /// least 8 KiB.
     pub fn piece(&self, address: &str, direction: Direction) -> usize {
-        let state = self.state.lock();
-        let pace = state.peers.get(address).and_then(|entry| entry.pace.as_ref());
-        pace.map_or(FIRST_PIECE_BYTES, |pace| pace.piece(direction))
+        self.of_link(address, |pace| pace.piece(direction)).unwrap_or(FIRST_PIECE_BYTES)
+    }
+
+    /// The same without the addition for a far link; 0 for an unknown one. It says whether there is room for more streams.
+    pub fn room(&self, address: &str, direction: Direction) -> usize {
+        self.of_link(address, |pace| pace.room(direction)).unwrap_or(0)
     }
 
     /// Whether calls to the peer at `address` have lately waited for the link.
     pub fn is_crowded(&self, address: &str) -> bool {
-        let state = self.state.lock();
-        state.peers.get(address).and_then(|it| it.pace.as_ref()).is_some_and(|it| it.is_crowded())
+        self.of_link(address, Pace::is_crowded) == Some(true)
+    }
+
+    fn of_link<T>(&self, address: &str, read: impl FnOnce(&Pace) -> T) -> Option<T> {
+        self.state.lock().peers.get(address)?.pace.as_deref().map(read)
     }
 
     /// The clock for the deadlines of operations that need many calls.

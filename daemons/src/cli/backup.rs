@@ -43,7 +43,7 @@ enum BackupCommand {
 pub(super) enum MoveCommand {
     /// Set how fast bytes move for rebalancing, compaction and conversion in the whole cluster; repair has no limit
     Limit {
-        /// Bytes per second, such as 100M; 0 pauses. A new cluster has 32M
+        /// Bytes per second, such as 100M; 0 pauses. A new cluster has 8M for each chunkserver, at least 32M
         speed: String,
     },
 }

@@ -59,6 +59,7 @@ of_calls!(
     Register,
     Heartbeat,
     Report,
+    Digests,
     Append,
     Sync,
     Read,
@@ -67,7 +68,6 @@ of_calls!(
     Rebuild,
     Stat,
     Punch,
-    Digests,
     CopyRuns,
 );
 

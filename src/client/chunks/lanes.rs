@@ -1,7 +1,8 @@
 //! Decides which lane writes which waiting bytes (rule N4).
 //!
 //! Each stream keeps a lane, so that its extents are long. Short runs share the first lane. A lane without work of its own
-//! helps if its servers would be idle otherwise. A lane takes bytes in the order of their arrival, so no job starves.
+//! helps if its servers would be idle otherwise. A lane takes bytes in the order of their arrival, so no job starves. Only
+//! one small file goes ahead in each append, because a program mostly waits for it.
 
 use super::jobs::{Segment, Taken};
 use super::open_chunk::OpenChunk;
@@ -195,6 +196,13 @@ impl Group {
     ) -> Vec<Taken> {
         self.lanes[lane].used_until = seam::now() + STREAM_PAUSE * 2;
         let takes_short = lane == 0 || self.waiting.iter().all(|it| it.lane != Some(lane));
+        let is_small =
+            |it: &Segment| it.lane.is_none() && it.off + it.rope.len() <= self.append_bytes / 2;
+        if lane == 0
+            && let Some(small) = self.waiting.iter().position(is_small)
+        {
+            self.waiting.make_contiguous()[..=small].rotate_right(1);
+        }
         let (mut taken, mut nth) = (Vec::new(), 0);
         while let Some(segment) = self.waiting.get_mut(nth) {
             if !segment.lane.map_or(takes_short || segment.is_long(limits), |it| it == lane) {

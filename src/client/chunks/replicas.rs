@@ -14,8 +14,8 @@ use crate::limits::{BLOCK_BYTES, Limits};
 use crate::pb;
 use crate::seam::{self, Mono, Mutex};
 use crate::wire::{
-    CallError, Direction, FIRST_PIECE_BYTES, PIECE_TIME, Pool, ROOMY_PIECE_BYTES, RefusalCode,
-    SLOW_PIECE_BYTES, calls,
+    CROWDED_FOR, CallError, Direction, FIRST_PIECE_BYTES, PIECE_TIME, Pool, ROOMY_PIECE_BYTES,
+    RefusalCode, SLOW_PIECE_BYTES, calls,
 };
 use bytes::Bytes;
 use futures_util::future::{Either, join_all, select, select_all, try_join_all, try_join3};
@@ -109,9 +109,9 @@ struct Queue {
     turns: Semaphore,
     /// One for each turn, for reads that any copy can answer.
     places: Arc<Semaphore>,
-    /// Whether the server has answered its last read, so that the speed of its link is known.
-    answers: AtomicBool,
-    /// Held by the one piece that is under way until then.
+    /// Until then the speed of the server's link is known.
+    known_until: Mutex<Mono>,
+    /// Held by the one piece that is under way on an unknown link.
     first: tokio::sync::Mutex<()>,
 }
 
@@ -150,6 +150,8 @@ pub struct Replicas {
     queues: Mutex<BTreeMap<ServerId, Arc<Queue>>>,
     /// The piece that suited the link of the last read, bytes.
     piece: AtomicU64,
+    /// Whether that link had room for more reads.
+    is_roomy: AtomicBool,
     /// Servers that did not answer. They are asked last until the given time.
     slow: Mutex<BTreeMap<ServerId, Mono>>,
     /// How long the slowest recent reads of each server took.
@@ -172,6 +174,7 @@ impl Replicas {
             masters,
             pieces: Semaphore::new(PIECES_MAX),
             piece: AtomicU64::new(FIRST_PIECE_BYTES as u64),
+            is_roomy: AtomicBool::new(false),
             queues: Mutex::default(),
             slow: Mutex::default(),
             times: Mutex::default(),
@@ -203,7 +206,7 @@ impl Replicas {
     /// for any number behind a slow link of this machine.
     pub fn windows(&self) -> u64 {
         let is_roomy =
-            crate::guard!(READER_KEEPS_ONE_WINDOW, self.piece() >= ROOMY_PIECE_BYTES as u64);
+            crate::guard!(READER_KEEPS_ONE_WINDOW, self.is_roomy.load(Ordering::Relaxed));
         if is_roomy { self.queues.lock().len().max(3) as u64 - 2 } else { 1 }
     }
 
@@ -211,7 +214,7 @@ impl Replicas {
         let new = || {
             Arc::new(Queue {
                 bytes: 0.into(),
-                answers: false.into(),
+                known_until: Mutex::default(),
                 first: ().into(),
                 turns: Semaphore::new(TURNS_MAX),
                 places: Semaphore::new(TURNS_MAX).into(),
@@ -428,10 +431,13 @@ impl Replicas {
         let queued = Queued(self.queue(site), len);
         let (piece, is_known) = self.piece_of(site, &queued.0);
         let all = queued.0.bytes.fetch_add(len, Ordering::Relaxed) + len;
-        let is_quick = || piece >= SLOW_PIECE_BYTES as u64 || !self.pool.is_crowded(&site.address);
+        let is_quick = || {
+            piece >= SLOW_PIECE_BYTES as u64
+                || (self.has_room(site) && !self.pool.is_crowded(&site.address))
+        };
         // A short read is mostly one that a program waits for.
-        if all <= piece || len <= SHORT_BYTES.min(piece) || (len <= piece && is_known && is_quick())
-        {
+        let is_short = len <= SHORT_BYTES && (all <= piece * 4 || self.has_room(site));
+        if all <= piece || (len <= piece && (is_short || (is_known && is_quick()))) {
             return self.read_piece(info, site, offset, len).await;
         }
         // The box keeps the future of every read small.
@@ -441,12 +447,17 @@ impl Replicas {
     /// Most bytes that one call should ask of this replica, and whether its own link has shown that.
     fn piece_of(&self, site: &Site, queue: &Queue) -> (u64, bool) {
         let piece = self.pool.piece(&site.address, Direction::In) as u64 / BLOCK * BLOCK;
-        if !queue.answers.load(Ordering::Relaxed) {
+        if seam::now() >= *queue.known_until.lock() {
             // The narrow part of the other links may be this machine's own.
             return (piece.min(self.piece()), false);
         }
         self.piece.store(piece, Ordering::Relaxed);
+        self.is_roomy.store(self.has_room(site), Ordering::Relaxed);
         (piece, true)
+    }
+
+    fn has_room(&self, site: &Site) -> bool {
+        self.pool.room(&site.address, Direction::In) >= ROOMY_PIECE_BYTES
     }
 
     async fn read_in_pieces(
@@ -461,8 +472,8 @@ impl Replicas {
         let queue = self.queue(site);
         let _turn = queue.turns.acquire().await;
         while (all.len() as u64) < len {
-            let (piece, is_known) = self.piece_of(site, &queue);
-            let is_roomy = is_known && piece >= ROOMY_PIECE_BYTES as u64;
+            let is_known = self.piece_of(site, &queue).1;
+            let is_roomy = is_known && self.has_room(site);
             // On a link that may be very slow, a second call could miss its deadline behind the first.
             let _first = if is_known { None } else { Some(queue.first.lock().await) };
             let _piece = if is_roomy { None } else { Some(self.pieces.acquire().await) };
@@ -495,7 +506,10 @@ impl Replicas {
         let deadline = self.limits.chunk_read_deadline;
         let (pool, began) = (&self.pool, seam::now());
         let answer = pool.call::<calls::Read>(&site.address, &request, Vec::new(), deadline).await;
-        self.queue(site).answers.store(answer.is_ok(), Ordering::Relaxed);
+        if answer.is_err() || len > BLOCK {
+            *self.queue(site).known_until.lock() =
+                if answer.is_ok() { seam::now() + CROWDED_FOR } else { Mono(0) };
+        }
         let (reply, payload) = match answer {
             Ok(answer) => answer,
             Err(error) => return Err(self.failed(chunk, site, &error)),

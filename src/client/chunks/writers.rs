@@ -127,7 +127,9 @@ impl Writers {
         let group = groups.entry(key).or_default();
         // A short append says nothing about the speed.
         if len * 2 >= group.append_bytes.min(FIRST_PIECE_BYTES as u64) {
-            group.adapt(piece / key.layout.data(), busy - group.busy());
+            let rooms =
+                chunk.sites().iter().map(|it| self.masters.pool.room(&it.address, Direction::Out));
+            group.adapt(rooms.min().unwrap_or(0), busy - group.busy());
         }
         let carried = (piece * PIECES_DIRTY_MAX * (busy.max(2) - 1)).max(DIRTY_BYTES_MIN);
         let grown = self.dirty_allowed.load(Ordering::Relaxed) + len as usize * DIRTY_GROWTH;

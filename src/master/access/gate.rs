@@ -164,6 +164,10 @@ pub(crate) fn allows(export: &pb::ExportRow, from: &str) -> bool {
 
 /// Lets any process of the cluster pass. Followers answer such a call too, so the refusal is not final.
 pub(crate) fn known(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
+    // A new master has no rows until its copy of the tables is complete.
+    if peer.proof.is_some() && shared.pool.trust().credential().roster().has_key(&peer.key()) {
+        return Ok(());
+    }
     let found = standing(shared, &shared.raft.view(), peer).map(drop);
     found.map_err(|refusal| Refusal::new(RefusalCode::Unproven, refusal.message))
 }

@@ -11,7 +11,7 @@ use crate::master::chunks::{bad_replicas, replicas, seals};
 use crate::master::leadership::upkeep;
 use crate::master::{Shared, chunkservers};
 use crate::namespace::chunk_info;
-use crate::namespace::tables::{Chunks, Servers};
+use crate::namespace::tables::{Chunks, Servers, Sessions};
 use crate::pb::{self, proposal::Kind};
 use crate::placement;
 use crate::posix::Feature;
@@ -48,6 +48,9 @@ pub struct MoverLink {
 }
 
 impl MoverLink {
+    /// The name of the mover's sessions in `mooseng mounts`.
+    pub(crate) const HOST: &str = "(mover)";
+
     /// The term in which this master leads a group that knows moves.
     pub(crate) fn term(&self) -> Option<Term> {
         let (raft, begun) = (&self.shared.raft, self.shared.leader_state().term);
@@ -91,10 +94,6 @@ impl MoverLink {
         let chunks = if settings.keep_ms() > 0 { ROOM_CHUNKS_DELAYED } else { ROOM_CHUNKS };
         let room = chunks * shared.limits.chunk_bytes as u64;
         let takers = servers.iter().filter(|(id, view)| view.candidate(**id).can_take(room));
-        let has_old_mount = || {
-            let leader = shared.leader_state();
-            leader.sessions.ids().any(|session| leader.loads.of(session).is_none())
-        };
         Ok(if pace::limit(shared) == 0 {
             Some("moves are paused")
         } else if !balance::is_calm(shared, &servers) {
@@ -105,8 +104,23 @@ impl MoverLink {
             Some("all chunkservers are of an older version")
         } else {
             // Such a mount gives up a read that meets more than 16 chunks that have gone.
-            has_old_mount().then_some("a mount of an older version is connected")
+            self.may_have_old_mount()?
+                .then_some("a mount is of an older version, or has not reached this leader yet")
         })
+    }
+
+    /// Whether a mount has not named its load to this leader. The mover of a former leader never will.
+    fn may_have_old_mount(&self) -> Result<bool, TableError> {
+        let leader = self.shared.leader_state();
+        let unknown =
+            Vec::from_iter(leader.sessions.ids().filter(|id| leader.loads.of(*id).is_none()));
+        drop(leader);
+        for session in unknown {
+            if self.view().get::<Sessions>(&session)?.is_some_and(|row| row.host != Self::HOST) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// How many jobs should run at once. More would wait for each other, or for the limit of speed.

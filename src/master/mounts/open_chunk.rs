@@ -17,7 +17,7 @@ use crate::seam::{self, Mono};
 use crate::tables::{Read, TableError};
 use crate::trust::ticket::Right;
 use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -25,12 +25,31 @@ use std::time::Duration;
 const SLOW_DIVISOR: u64 = 8;
 /// The same for each chunk that the writer is writing there, beyond those of the idlest server.
 const BUSY_DIVISOR: u64 = 4096;
+/// The same if the server has just got a chunk of another mount.
+const TAKEN_DIVISOR: u64 = 32;
 /// Idleness counts for servers with at least this part of the median free space.
 const ROOMY_DIVISOR: u64 = 4;
 /// The leader reads at most so many of a request's busy servers.
 const BUSY_MAX: usize = 256;
 /// Shortest time between two log lines that say that there is no room.
 const WARN_AGAIN: Duration = Duration::from_secs(10);
+
+/// The servers that have last got chunks, each with the writer's session. By chance alone, the streams of many
+/// mounts would leave a quarter of the ports idle (rule N4).
+#[derive(Default)]
+pub(crate) struct Streams(VecDeque<(ServerId, u64)>);
+
+impl Streams {
+    /// Remembers three quarters of so many `servers`, so that the others' turn comes.
+    fn note(&mut self, session: u64, chosen: &[ServerId], servers: usize) {
+        chosen.iter().for_each(|server| self.0.push_front((*server, session)));
+        self.0.truncate(servers * 3 / 4);
+    }
+
+    fn of_others(&self, session: u64) -> BTreeSet<ServerId> {
+        self.0.iter().filter(|it| it.1 != session).map(|it| it.0).collect()
+    }
+}
 
 pub(crate) async fn open_chunk(
     shared: &Shared,
@@ -125,7 +144,8 @@ fn choose(
             view.free_bytes /= SLOW_DIVISOR;
         }
     }
-    let roomy = prefer_idle(&mut views, request);
+    let taken = shared.leader_state().streams.of_others(request.session);
+    let roomy = prefer_idle(&mut views, request, &taken);
     let regions = Regions { policy, servers: &views, domains: &Domains::of(&views) };
     let layout = request.layout.unwrap_or_default();
     let avoid: Vec<ServerId> = request.avoid.iter().map(|s| ServerId(*s)).collect();
@@ -137,7 +157,7 @@ fn choose(
         .or_else(|_| regions.choose(layout, &request.region, &[], seed));
     let is_misplaced =
         chosen.as_ref().is_ok_and(|chosen| regions.misplaced(chosen, layout.data).is_some());
-    let (term, leader) = (shared.raft.term(), shared.leader_state());
+    let (term, mut leader) = (shared.raft.term(), shared.leader_state());
     let is_new = leader.term != term || leader.beats.age() < shared.limits.server_suspect;
     if is_misplaced
         && is_new
@@ -152,6 +172,7 @@ fn choose(
     Ok(chosen.map(|chosen| {
         let is_near = |server: &&ServerId| chosen.iter().any(|it| region(it) == region(server));
         let servers = roomy.iter().filter(is_near).count() as u32;
+        leader.streams.note(request.session, &chosen, roomy.len());
         (chosen, servers)
     }))
 }
@@ -161,6 +182,7 @@ fn choose(
 fn prefer_idle(
     views: &mut BTreeMap<ServerId, ServerView>,
     request: &pb::OpenChunkRequest,
+    taken: &BTreeSet<ServerId>,
 ) -> Vec<ServerId> {
     let is_usable = |(id, view): &(&ServerId, &ServerView)| {
         view.alive && view.state == pb::ServerState::Active && !request.avoid.contains(&id.get())
@@ -177,7 +199,11 @@ fn prefer_idle(
         return roomy;
     };
     for (server, view) in views {
-        let more = if roomy.binary_search(server).is_ok() { lanes(server) } else { most } - fewest;
+        let is_roomy = roomy.binary_search(server).is_ok();
+        let more = if is_roomy { lanes(server) } else { most } - fewest;
+        if !busy.is_empty() && (taken.contains(server) || !(is_roomy || taken.is_empty())) {
+            view.free_bytes /= TAKEN_DIVISOR;
+        }
         if crate::guard!(LANES_SHARE_SERVERS, more > 0) {
             view.free_bytes /= BUSY_DIVISOR.pow(more.min(2) as u32);
         }
