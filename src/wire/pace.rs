@@ -105,8 +105,9 @@ impl Pace {
             fits.min(bytes * GROWTH_MAX).max(*piece)
         };
         if occupied > wanted / 2 && bytes < PIECE_BYTES_MIN * 2 {
-            // Even the shortest pieces take long. The route may have become longer, and then they must grow again.
-            state.round_trip += occupied / 16;
+            // Even the shortest pieces take long. The route may have become longer, and then they must grow again. The time
+            // behind this process's other transfers is no sign of that.
+            state.round_trip += occupied.min(seam::now().since(self.clock.0.lock().counted)) / 16;
         }
         if occupied > wanted / 3 {
             state.crowded_until = seam::now() + CROWDED_FOR;
