@@ -22,6 +22,8 @@ use tokio::sync::oneshot;
 
 /// Most grants in one reply. The client's next call acknowledges them, and gets more.
 const GRANTS_IN_REPLY: usize = 1024;
+/// Waits without news end at so many common times in their length, because waking up costs the leader more than an answer.
+const TICKS_IN_WAIT: u64 = 10;
 /// Most unacknowledged grants of a session. Beyond that the leader forgets them all, and the client has to ask.
 const UNHEARD_MAX: usize = 64 << 10;
 
@@ -308,7 +310,8 @@ pub(crate) async fn watch(
         }
         let longest = if is_restoring(shared) { RESTORING_WATCH } else { shared.limits.keepalive };
         let wait = Duration::from_millis(request.wait_ms.into()).min(longest);
-        let until = (seam::now() + wait).min(deadline - WATCH_ANSWER_TIME / 2);
+        let (Mono(end), tick) = (seam::now() + wait, wait.as_nanos() as u64 / TICKS_IN_WAIT);
+        let until = Mono(end - end % tick.max(1)).min(deadline - WATCH_ANSWER_TIME / 2);
         since = wait_for_news(shared, &request, until).await?;
     }
     let (term, errno) = sessions::confirm(shared, session).await?;

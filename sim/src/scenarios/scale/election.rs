@@ -90,15 +90,21 @@ async fn run(seed: u64, servers: u32, replicas: u64) {
     steps.reach(IDLE);
     sleep(Duration::from_secs(10)).await;
     let stall_ns = followers.iter().map(|name| world.take_used(name).stall_ns).max();
-    sleep(WATCHED).await;
-    let idle_ns = followers.iter().map(|name| world.take_used(name).ns).max().unwrap_or(0);
+    let load = async |time: Duration| {
+        sleep(time).await;
+        followers.iter().map(|name| world.take_used(name).ns).max().unwrap_or(0)
+            / time.as_micros() as u64
+    };
+    // Mounts keep the leases of their files for a minute, and call twice as often meanwhile.
+    let (holding, idle) = (load(Duration::from_secs(55)).await, load(WATCHED).await);
     judge([
         ("elections", term().unwrap_or(0) - before.unwrap_or(0), 1..2),
         ("ms of the longest call", longest_ns.load(Ordering::Relaxed) / 1_000_000, 0..2_000),
         ("ms until all replicas were known", informed_ms, 0..5_000),
         (LISTED, stats::get(LISTED), 0..1),
         ("ms for which the leader stood still", stall_ns.unwrap_or(0) / 1_000_000, 0..50),
-        ("thousandths of a core for the idle leader", idle_ns / WATCHED.as_micros() as u64, 0..100),
+        ("thousandths of a core while all mounts hold leases", holding, 0..200),
+        ("thousandths of a core for the idle leader", idle, 0..100),
     ]);
     counts_silent_server(&day, replicas).await;
 }
