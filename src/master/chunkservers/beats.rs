@@ -206,7 +206,13 @@ mod tests {
     fn a_server_that_starts_for_too_long_counts_as_silent() {
         use std::time::Duration;
         let (mut beats, server, mut limits) = (Beats::default(), ServerId(1), Limits::tiny());
-        let long_ago = Beat { at: Mono(0), incarnation: 1, disks: vec![], starting: Some(Mono(0)) };
+        let long_ago = Beat {
+            at: Mono(0),
+            incarnation: 1,
+            disks: vec![],
+            starting: Some(Mono(0)),
+            copies: false,
+        };
         beats.last.insert(server, long_ago);
         limits.server_dead = Duration::MAX / 60;
         beats.take_starting_beat(server, 2, &limits);
@@ -225,7 +231,7 @@ mod tests {
     fn remains_of_several_disks_do_not_add_up_to_room() {
         let disk = |free_bytes, failed| pb::DiskStatus { free_bytes, failed, ..Default::default() };
         let disks = vec![disk(70, false), disk(90, false), disk(900, true)];
-        let mut beat = Beat { at: Mono(0), incarnation: 1, disks, starting: None };
+        let mut beat = Beat { at: Mono(0), incarnation: 1, disks, starting: None, copies: false };
         assert_eq!((beat.free_bytes(), beat.room_bytes(), beat.chunks_that_fit(100)), (160, 90, 0));
         beat.disks[2].failed = false;
         assert_eq!((beat.room_bytes(), beat.chunks_that_fit(100)), (900, 9));
