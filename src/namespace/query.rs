@@ -191,7 +191,7 @@ fn readdir(
     let limit = if crate::fault!("namespace: page of a directory cut short") { 1 } else { limit };
     let next = q.cookie.saturating_add(1);
     let (from, to) = ((dir.id(), next), (dir.id(), dir.row.next_cookie.max(next)));
-    let reads_end = read.levels().pages_read().all + u64::from(q.reads_max);
+    let reads_end = read.levels().disk_reads() + u64::from(q.reads_max);
     let mut rows = read.range::<Cookies>(&from, Some(&to));
     let mut entries = Vec::with_capacity(limit.min(dir.row.entries as usize));
     for row in rows.by_ref().take(limit) {
@@ -204,7 +204,7 @@ fn readdir(
         }
         entries.push(entry);
         if crate::guard!(PREFETCH_READS_ANY_PAGES, q.reads_max > 0)
-            && read.levels().pages_read().all >= reads_end
+            && read.levels().disk_reads() >= reads_end
         {
             break;
         }

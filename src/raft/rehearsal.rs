@@ -29,7 +29,7 @@ impl Rehearsal {
         shared: &Shared,
         entries: &[Entry],
     ) -> Result<(), (LogId, TableError)> {
-        let slow = shared.lock().machine.db().levels().pages_read().slow;
+        let slow = shared.lock().machine.db().levels().disk_reads();
         let is_cold = std::mem::replace(&mut self.slow_reads, slow) < slow;
         self.left = if is_cold { AFTER_SLOW_READ } else { self.left.saturating_sub(1) };
         let pays = self.left > 0 && shared.cache_bytes >= CACHE_BYTES_MIN;

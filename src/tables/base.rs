@@ -182,8 +182,8 @@ impl Base {
         Err(fault.error(StorageError::Io(fault.corrupt(detail))))
     }
 
-    pub(super) fn pages_read(&self) -> super::PagesRead {
-        *self.store.blocks.pages_read.lock()
+    pub(super) fn disk_reads(&self) -> u64 {
+        self.store.blocks.disk_reads.load(Ordering::Relaxed)
     }
 
     /// Whether both read the same file, even if it was opened twice.

@@ -30,7 +30,7 @@ use crate::seam::{self, DiskFile};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The last 8 bytes of a root slot tell the least number of blocks that the file must have. redb's header lies before
 /// them.
@@ -46,15 +46,8 @@ pub(super) struct Blocks {
     retired: AtomicBool,
     /// Whether readers use the file. Then a full disk must not count as an error of the file.
     has_readers: AtomicBool,
-    pub(super) pages_read: Mutex<PagesRead>,
-}
-
-/// How often a table file has been read, by any thread.
-#[derive(Clone, Copy, Default)]
-pub struct PagesRead {
-    pub all: u64,
-    /// Those that took longer than a copy from the system's cache.
-    pub slow: u64,
+    /// How many reads have waited for the disk, on any thread.
+    pub(super) disk_reads: AtomicU64,
 }
 
 /// A read from the system's cache is quicker than this.
@@ -107,7 +100,7 @@ impl Blocks {
         let (retired, has_readers) = (false.into(), false.into());
         Blocks {
             file,
-            pages_read: Mutex::default(),
+            disk_reads: 0.into(),
             id,
             fault,
             state: Mutex::new(state),
@@ -355,8 +348,7 @@ impl redb::StorageBackend for Blocks {
             return Ok(());
         }
         let (read, took) = seam::cost::timed(|| self.read_blocks(offset / BLOCK, out));
-        let mut pages = self.pages_read.lock();
-        *pages = PagesRead { all: pages.all + 1, slow: pages.slow + u64::from(took > SLOW_READ) };
+        self.disk_reads.fetch_add((took > SLOW_READ).into(), Ordering::Relaxed);
         read
     }
 

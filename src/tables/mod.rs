@@ -31,7 +31,6 @@ mod disk_tests;
 #[cfg(test)]
 mod tests;
 
-pub use blocks::PagesRead;
 pub use checkpoint::{Checkpoint, Finished, Garbage};
 pub use db::Db;
 pub use hash::row_hash;

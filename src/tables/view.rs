@@ -85,9 +85,9 @@ impl View {
         self.base.as_ref().is_some_and(|base| base.is_in_the_way())
     }
 
-    /// The reads of this view's table file since it was opened.
-    pub fn pages_read(&self) -> super::PagesRead {
-        self.base.as_ref().map(|base| base.pages_read()).unwrap_or_default()
+    /// How many reads of this view's table file have waited for the disk since it was opened.
+    pub fn disk_reads(&self) -> u64 {
+        self.base.as_ref().map_or(0, |base| base.disk_reads())
     }
 
     /// Every row with its raw key, in order of keys. This is the content of a snapshot for another master.
