@@ -72,8 +72,8 @@ impl Install {
 
     /// Makes the rows so far durable as a part of the snapshot `id`. Blocks.
     pub fn save(&mut self, id: &str) -> Result<(), TableError> {
-        let (unfinished, last_key) = (id.to_owned(), self.last.clone().into());
-        self.write_rows(&pb::CheckpointMeta { unfinished, last_key, ..self.meta.clone() })?;
+        (self.meta.unfinished, self.meta.last_key) = (id.to_owned(), self.last.clone().into());
+        self.write_rows(&self.meta.clone())?;
         let go_on = |(store, lock): &(Arc<Store>, InstallLock)| {
             lock.sync_name().and_then(|()| store.fill())
         };
@@ -81,9 +81,10 @@ impl Install {
         Ok(())
     }
 
-    /// Leaves the saved rows to the next process.
+    /// Leaves the saved rows to the next process, if there are any.
     pub fn leave(&self) {
-        self.file.iter().for_each(|(_, lock)| lock.leave());
+        let saved = self.file.iter().filter(|_| !self.meta.unfinished.is_empty());
+        saved.for_each(|(_, lock)| lock.leave());
     }
 
     /// The bytes of the pieces so far.
