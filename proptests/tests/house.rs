@@ -16,6 +16,9 @@ const FLOORS: [&[&str]; 6] = [
     &["master", "client", "chunkserver", "mover", "trees"],
 ];
 
+/// The one import against the floors: the client's unit tests start real chunkservers.
+const TEST_CLUSTER: (&str, &str) = ("src/client/tests/cluster.rs", "chunkserver");
+
 /// The parts of `src/client` and `src/master`. A part imports only from the parts before it, and from `mod.rs`.
 const PARTS: [(&str, &str); 2] = [
     (
@@ -169,7 +172,7 @@ fn modules_import_downwards_only() {
         };
         for line in statements(&text) {
             for used in crate_names(&line) {
-                if rank(&used).is_some_and(|used| used > own) {
+                if rank(&used).is_some_and(|used| used > own) && (&*path, &*used) != TEST_CLUSTER {
                     wrong.push(format!("{path}: {module} must not use {used}: {}", line.trim()));
                 }
             }

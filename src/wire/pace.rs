@@ -89,6 +89,10 @@ impl Pace {
 
     /// A call, a ping or a hello has carried `bytes`, and has taken this time without the work of the peer's handler.
     pub fn passed(&self, direction: Direction, bytes: usize, took: Duration) {
+        self.passed_at(seam::now(), direction, bytes, took);
+    }
+
+    fn passed_at(&self, now: Mono, direction: Direction, bytes: usize, took: Duration) {
         let mut state = self.state.lock();
         state.round_trip = state.round_trip.min(took);
         if bytes < PIECE_BYTES_MIN {
@@ -107,14 +111,14 @@ impl Pace {
         if occupied > wanted / 2 && bytes < PIECE_BYTES_MIN * 2 {
             // Even the shortest pieces take long. The route may have become longer, and then they must grow again. The time
             // behind this process's other transfers is no sign of that.
-            state.round_trip += occupied.min(seam::now().since(self.clock.0.lock().counted)) / 16;
+            state.round_trip += occupied.min(now.since(self.clock.0.lock().counted)) / 16;
         }
         if occupied > wanted / 3 {
-            state.crowded_until = seam::now() + CROWDED_FOR;
+            state.crowded_until = now + CROWDED_FOR;
         }
         drop(state);
         if fits < SLOW_PIECE_BYTES && occupied > PIECE_TIME / 4 {
-            self.clock.hold_back(occupied);
+            self.clock.hold_back(now, occupied);
         }
     }
 
@@ -172,8 +176,8 @@ impl PatientClock {
     }
 
     /// A slow link has been occupied for this time, until now.
-    fn hold_back(&self, occupied: Duration) {
-        let (now, mut lag) = (seam::now(), self.0.lock());
+    fn hold_back(&self, now: Mono, occupied: Duration) {
+        let mut lag = self.0.lock();
         let counted = std::mem::replace(&mut lag.counted, now);
         lag.behind += occupied.min(now.since(counted)) * 15 / 16;
     }
@@ -188,7 +192,9 @@ mod tests {
         for _ in 0..pieces {
             let bytes = pace.piece(Direction::Out);
             let micros = round_trip_ms * 1000 + bytes as u64 * 1_000_000 / bytes_per_second;
-            pace.passed(Direction::Out, bytes, Duration::from_micros(micros));
+            let took = Duration::from_micros(micros);
+            let now = pace.clock.0.lock().counted + took;
+            pace.passed_at(now, Direction::Out, bytes, took);
         }
         pace.piece(Direction::Out)
     }
@@ -207,5 +213,16 @@ mod tests {
         assert!(after(&pace, 40, 300, 100_000_000) >= 4 << 20, "a longer route is no slow link");
         pace.failed();
         assert_eq!(pace.piece(Direction::Out), FIRST_PIECE_BYTES);
+    }
+
+    #[test]
+    fn the_wait_behind_other_transfers_is_no_longer_route() {
+        let (pace, mut now) = (Pace::new(Arc::default()), Mono(0));
+        pace.passed_at(now, Direction::In, 0, Duration::from_millis(1));
+        for _ in 0..10 {
+            now = now + Duration::from_millis(33);
+            pace.passed_at(now, Direction::In, PIECE_BYTES_MIN, Duration::from_millis(330));
+        }
+        assert!(!pace.seems_far(), "ten calls have shared a link of 2 Mbit/s");
     }
 }

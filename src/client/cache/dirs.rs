@@ -399,6 +399,7 @@ mod tests {
             inode: cookie,
             cookie,
             kind: FileKind::Regular.into(),
+            attr: Some(Attr::default()),
             ..DirEntry::default()
         };
         let entries = cookies.into_iter().map(entry).collect();
@@ -503,6 +504,23 @@ mod tests {
         assert_eq!(dir.get(b"q", at(1)), CachedName::Unknown);
         dir.page(20, &page([50], 61, false));
         assert_eq!(dir.get(b"q", at(1)), CachedName::Absent);
+    }
+
+    #[test]
+    fn pages_without_attributes_get_their_index_with_the_first_lookup() {
+        let mut dir = Dir::default();
+        dir.observe(1, at(1000));
+        dir.page(0, &page([3], 8, false));
+        for (cookie, mut bare) in [(3, page([4, 5], 8, false)), (5, page([7], 8, true))] {
+            bare.entries.iter_mut().for_each(|entry| entry.attr = None);
+            dir.page(cookie, &bare);
+        }
+        assert_eq!((dir.len(), listed(&dir, 3, 7)), (4, Next::Names(vec![4, 5, 7])));
+        assert_eq!(dir.get(b"n5", at(1)), CachedName::Unknown);
+        dir.record(b"n5", file(5));
+        assert_eq!(dir.get(b"n7", at(1)), CachedName::Is(InodeId(7)));
+        assert_eq!(dir.get(b"q", at(1)), CachedName::Absent);
+        assert_eq!((dir.len(), listed(&dir, 0, 7)), (4, Next::Names(vec![3, 4, 5, 7])));
     }
 
     #[test]
