@@ -274,8 +274,8 @@ fn timeline(dir: &Dir) -> String {
             &file,
         ])
     };
-    let (code, text) = (1..20).map(run).find(|(code, _)| *code != 0).expect("a failing seed");
-    assert_eq!(code, 12, "{text}");
+    // In some seeds an assertion of the library finds the bug before an oracle does.
+    assert!((1..20).map(run).any(|(code, _)| code == 12), "no oracle finds the bug");
     std::fs::read_to_string(&file).expect("a page")
 }
 

@@ -281,7 +281,10 @@ pub async fn maintain(core: Arc<Core>, mut space: Space) {
         // not have begun for want of space; then proposals wait, and the log does not grow.
         let overlay = core.shared.overlay_bytes();
         let log_is_long = since >= log_bytes_max || log_is_low && (since > 0 || overlay > 0);
-        core.shared.pressed.store(low && log_is_long, Ordering::Relaxed);
+        // With a full overlay proposals wait, so the log would never become long.
+        let is_stuck =
+            crate::guard!(FULL_OVERLAY_WAITS_FOR_SPACE, overlay >= core.limits.overlay_bytes_max);
+        core.shared.pressed.store(low && (log_is_long || is_stuck), Ordering::Relaxed);
 
         let due = log_is_long
             || overlay >= core.limits.overlay_bytes_checkpoint

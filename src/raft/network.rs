@@ -419,6 +419,7 @@ impl Link {
             let bytes = self.peers.limits.snapshot_piece_bytes.min(link);
             // Pieces that wait for a lost one must leave it a call.
             let most = SNAPSHOT_PIECES_MAX.min(self.peers.limits.requests_in_flight_max - 1);
+            let most = if crate::fault!("raft: snapshot pieces go one by one") { 1 } else { most };
             let fits = (sent.is_empty() || (received > 0 && sent.len() < most))
                 && (request.offset - received) as usize + bytes <= link;
             if let Some(from) = after.take_if(|_| fits) {

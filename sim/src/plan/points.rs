@@ -16,11 +16,12 @@ const SIZE: &str = "size: ";
 const ONE_IN: [u32; 7] = [2, 3, 5, 10, 20, 50, 100];
 /// These points are active only in scenarios that choose them, because the oracles of the others allow no such error or
 /// delay without a fault that explains it.
-const ONLY_CHOSEN: [&str; 4] = [
+const ONLY_CHOSEN: [&str; 5] = [
     "master: query overtaken",
     "master: answer overtaken",
     "client: write-back fails",
     "raft: entries applied late",
+    "raft: snapshot pieces go one by one",
 ];
 
 /// The points of this run.

@@ -1,6 +1,7 @@
 //! The disks of masters or chunkservers fill up, and get space again.
 
 mod master_full;
+mod mutants;
 mod servers_full;
 mod servers_full_then_freed;
 
@@ -13,6 +14,6 @@ pub(super) static SUBJECT: Subject = Subject {
         master_full::TIGHT,
         servers_full_then_freed::SCENARIO,
     ],
-    planted: &[],
+    planted: mutants::ALL,
     shares: &[],
 };

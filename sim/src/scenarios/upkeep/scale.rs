@@ -149,6 +149,7 @@ async fn busy_group_catches_up(seed: u64) {
     // A piece of a snapshot has 1 KiB, and takes 20 to 40 ms.
     let plan = CalmDay::new(seed).masters(3).latency_us(10_000, 20_000).patience(PATIENCE);
     let day = plan.begin().await;
+    crate::plan::choose_point("raft: snapshot pieces go one by one", crate::rng::Ratio::ALWAYS);
     let Day { world, cluster, steps } = &day;
     let follower = day.followers().remove(0);
     world.kill(&follower);
