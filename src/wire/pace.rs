@@ -149,6 +149,12 @@ impl PatientClock {
         seam::now() - self.0.lock().behind
     }
 
+    /// Whether bytes of this process have lately crossed a slow link.
+    pub fn is_held_back(&self) -> bool {
+        let Lag { behind, counted } = *self.0.lock();
+        !behind.is_zero() && seam::now() < counted + CROWDED_FOR
+    }
+
     /// The result of `work`; `None` if it has not ended when `deadline` has passed on this clock.
     pub fn timeout<F: Future>(
         &self,

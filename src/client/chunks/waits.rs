@@ -21,8 +21,8 @@ const HOLDS_UP_FACTOR: u32 = 4;
 const HOLDS_UP_BY: Duration = Duration::from_millis(20);
 /// A writer leaves a chunk when calls in a row have held it up for this long together.
 const PATIENCE: Duration = Duration::from_millis(200);
-/// On a crowded link a call may take this much longer. Other writers come and go there, and packets get lost.
-const CROWDED_BY: Duration = Duration::from_secs(1);
+/// On a crowded link a call may take this much longer. TCP needs 1.4 s there for a packet that is lost three times.
+const CROWDED_BY: Duration = Duration::from_secs(2);
 /// While a call takes longer than this, the writer pings the chunk's servers at this interval.
 const PING_AFTER: Duration = Duration::from_millis(40);
 const PING_DEADLINE: Duration = Duration::from_secs(2);
@@ -53,13 +53,8 @@ impl Patience {
         let mut times = vec![Duration::MAX; calls.len()];
         while let Some(last) = replies.iter().position(Option::is_none) {
             let answer = if calls.len() == 1 && replies.len() > 1 {
-                let is_crowded = sites.iter().any(|site| pool.is_crowded(&site.address));
-                let least = if crate::guard!(CROWDED_LINK_TAKEN_FOR_SLOW, is_crowded) {
-                    CROWDED_BY
-                } else {
-                    HOLDS_UP_BY
-                };
-                let free = least.max(seam::now().since(began) * (HOLDS_UP_FACTOR - 1));
+                let usual = seam::now().since(began) * (HOLDS_UP_FACTOR - 1);
+                let free = || usual.max(lateness_allowed(pool, sites));
                 self.last(last, free, calls.next()).await.flatten()
             } else {
                 calls.next().await
@@ -92,24 +87,38 @@ impl Patience {
     }
 
     /// Waits for the answer of the last server, which holds the writer up after the time `free`. `None` if the writer should leave it.
+    /// That time may grow meanwhile, when other calls show that the links are crowded.
     async fn last<T>(
         &self,
         nth: usize,
-        free: Duration,
+        free: impl Fn() -> Duration,
         answer: impl Future<Output = T>,
     ) -> Option<T> {
         let left = self.0.lock().get(nth).copied().flatten();
         let Some(left) = left.filter(|_| crate::guard!(WRITER_WAITS_FOR_SLOW_SERVER, true)) else {
             return Some(answer.await);
         };
-        let began = seam::now();
-        let answer = tokio::time::timeout(free + left, answer).await.ok()?;
-        let over = seam::now().since(began).saturating_sub(free);
+        let (began, mut given, mut answer) = (seam::now(), free(), std::pin::pin!(answer));
+        let answer = loop {
+            match tokio::time::timeout(seam::now().until(began + given + left), &mut answer).await {
+                Ok(answer) => break answer,
+                Err(_) => given = Some(free()).filter(|longer| *longer > given)?,
+            }
+        };
+        let over = seam::now().since(began).saturating_sub(given);
         let mut all = self.0.lock();
         all.iter_mut().flatten().for_each(|left| *left = PATIENCE);
         all[nth] = Some(if over.is_zero() { PATIENCE } else { left.saturating_sub(over) });
         Some(answer)
     }
+}
+
+/// How much later than the others one of these servers may answer in any case.
+fn lateness_allowed(pool: &Pool, sites: &[Site]) -> Duration {
+    // A new link has shown nothing yet, but is probably as full as the others.
+    let is_crowded =
+        sites.iter().any(|site| pool.is_crowded(&site.address)) || pool.clock().is_held_back();
+    if crate::guard!(CROWDED_LINK_TAKEN_FOR_SLOW, is_crowded) { CROWDED_BY } else { HOLDS_UP_BY }
 }
 
 /// A writer avoids a server that it has left for this long.
