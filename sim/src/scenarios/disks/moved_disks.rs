@@ -11,7 +11,7 @@ use crate::oracles::chunks;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::scenarios::support::files::{MADE, READ, REPAIRED, makes_and_reads_long};
-use crate::world::World;
+use crate::world::{Role, World};
 use crate::{stats, trace};
 use mooseng::ids::Uuid;
 use mooseng::seam::Disk;
@@ -51,7 +51,9 @@ async fn run(seed: u64) {
     machines.iter().for_each(|name| world.kill(name));
     let [from, to] = &machines;
     let before = machines.each_ref().map(|name| ids(world, name));
-    if kind == 2 || world.rng("away").chance(1, 3) {
+    // In these runs the only copies are read before their new servers have reported them.
+    let is_early = seed % 24 == 12;
+    if kind == 2 || (world.rng("away").chance(1, 3) && !is_early) {
         tokio::time::sleep(world.limits().server_dead + Duration::from_secs(2)).await;
     }
     for index in if kind == 2 { 0..2 } else { 1..2 } {
@@ -64,12 +66,25 @@ async fn run(seed: u64) {
     prepare(world, from, &before[0]);
     prepare(world, to, &before[1]);
     day.restart(&machines).await;
+    if is_early {
+        delay_reports(world, &machines, 100);
+        steps.reach(REPAIRED);
+        steps.wait_for(READ).await;
+        delay_reports(world, &machines, 0);
+    }
     spreads(&day).await;
     steps.reach(REPAIRED);
     steps.wait_for(READ).await;
     chunks::check(world, cluster).await;
     for mark in [MOVED, DOOMED] {
         stats::add(mark, marks::hits().get(mark).copied().unwrap_or(0));
+    }
+}
+
+/// Makes the frames between these chunkservers and the masters so many milliseconds late.
+fn delay_reports(world: &World, servers: &[String], late_ms: u64) {
+    for master in world.names(Role::Master) {
+        servers.iter().for_each(|server| world.slow_link(server, &master, late_ms));
     }
 }
 
