@@ -11,7 +11,7 @@ use crate::cluster::rows::{chunks_with_data, machine};
 use crate::disk::{DISK_BYTES, SimDisk};
 use crate::failure::violation;
 use crate::harness::Scenario;
-use crate::kernel::O_CREAT;
+use crate::kernel::{Kernel, O_CREAT, O_RDWR};
 use crate::oracles::chunks;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::rng::Ratio;
@@ -26,6 +26,7 @@ use crate::world::newcomers::Identified;
 use crate::world::ports::PortOptions;
 use crate::{plan, stats, trace};
 use mooseng::backup::{self, Backup};
+use mooseng::errno::Errno;
 use mooseng::ids::{ROOT, ServerId};
 use mooseng::namespace::tables::Servers;
 use mooseng::pb::{self, access_request::Kind, admin_answer::Answer, admin_call::Call};
@@ -36,12 +37,13 @@ use mooseng::trees::{clone, snapshots};
 use mooseng::wire::Direction;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 pub const SCENARIO: Scenario = Scenario {
     name: "coincidences",
     about: "rare meetings of features are arranged, one in each seed",
-    seeds: 8,
+    seeds: 9,
     limit: Duration::from_secs(600),
     must_count: &[ARRANGED],
     run: |seed| Box::pin(run(seed)),
@@ -51,7 +53,7 @@ const ARRANGED: &str = "coincidences arranged";
 
 async fn run(seed: u64) {
     let plan = CalmDay::new(seed).clocks_off_ms(50);
-    match seed % 8 {
+    match seed % 9 {
         1 => old_snapshot(plan.prepare()).await,
         2 => snapshot_after_a_start(plan.begin().await).await,
         3 => lost_region(plan.chunkservers(6).spread(true).begin().await).await,
@@ -59,7 +61,8 @@ async fn run(seed: u64) {
         5 => restless_file(plan.shares(false).begin().await).await,
         6 => vanishing_snapshot(plan.latency_us(2_000, 3_000).begin().await).await,
         7 => quota_at_close(plan.begin().await).await,
-        _ => clock_behind(plan.begin().await).await,
+        8 => clock_behind(plan.begin().await).await,
+        _ => late_chmod(plan.shares(true).begin().await).await,
     }
     stats::count(ARRANGED);
 }
@@ -350,4 +353,42 @@ async fn clock_behind(day: Day) {
         }
     });
     program.ends(CONVERGED, "the attribute is not set").await;
+}
+
+/// O3: a file is opened, and another mount makes it longer, before the kernel has applied the answer to a chmod. A mapping then
+/// reaches the new bytes. The kernel applies one answer in twelve late.
+async fn late_chmod(day: Day) {
+    const MODE: u32 = 0o600;
+    masters_know_rules(&day).await;
+    let program = day.program(1, |machine: Machine| async move {
+        let kernel = Kernel::new(machine.mount().await, Duration::ZERO, machine.rng("kernel"));
+        let (other, changer) = (machine.mount().await, kernel.process());
+        let answered = Arc::new(Notify::new());
+        let watcher = answered.clone();
+        kernel.watch_attributes(move |attr| {
+            if attr.mode & 0o777 == MODE {
+                watcher.notify_waiters();
+            }
+        });
+        for nth in 0..200 {
+            let (path, mut mapper) = (format!("/{nth}"), kernel.process());
+            let (_, written) = create(&other, &path[1..]).await;
+            calm(other.fsync(written, false).await);
+            let grows = async {
+                answered.notified().await;
+                let fd = calm(mapper.open(&path, O_RDWR).await);
+                calm(other.write(written, 0, vec![1].into()).await);
+                calm(other.fsync(written, false).await);
+                fd
+            };
+            let (fd, changed) = tokio::join!(biased; grows, changer.chmod(&path, MODE));
+            calm(changed);
+            if mapper.store(fd, 0, 2).await == Err(Errno::new(libc::EFAULT)) {
+                violation("O3", format!("a mapping of {path} ends before another mount's byte"));
+            }
+            mapper.exit().await;
+            other.release(written).await;
+        }
+    });
+    program.ends(CONVERGED * 4, "the files do not grow").await;
 }

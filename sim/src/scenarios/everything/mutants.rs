@@ -39,7 +39,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a mount drops the bytes of a file that is removed just after its close";
     MOVER_STARVES_LATER_CHUNKS in [everything 100]:
         "the mover always notes the same chunks, although their bytes cannot move";
-    XATTR_KEEPS_CTIME in [coincidences 20]:
+    XATTR_KEEPS_CTIME in [coincidences 60]:
         "a new extended attribute leaves ctime as it is while the clocks are behind, so `diff` misses it";
     UNDO_KEEPS_NEWER_NAMES in [everything 100]:
         "`undo --to --delete` leaves the names that the snapshot lacks";

@@ -73,8 +73,14 @@ async fn run(seed: u64) {
     let mut epoch = None;
     if errs {
         restore(&day, &older, None).await;
-        // Replicas that have moved since the backup count when their servers have reported.
-        finish_when_reported(&day, false).await;
+        // Replicas that have moved since the backup count when their servers have reported. One server is late in any case.
+        day.world.kill("s1");
+        sleep(day.world.limits().server_suspect).await;
+        let late = async {
+            sleep(Duration::from_secs(1)).await;
+            day.world.restart("s1").await;
+        };
+        tokio::join!(biased; finish_when_reported(&day, false), late);
         verify(&day, &older.files, Vec::new()).await;
         sleep(Duration::from_secs(8)).await;
         restore(&day, &newer, None).await;
