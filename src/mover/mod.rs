@@ -152,12 +152,15 @@ impl Mover<'_> {
         Ok(())
     }
 
+    fn search_of<'a>(&'a self, view: &'a View) -> Search<'a> {
+        let (limits, now_ns) = (self.link.limits(), self.link.clock_ns());
+        Search { view, limits, now_ns, is_converting: self.asked.value > self.converted }
+    }
+
     /// Examines a chunk as it is now.
     fn examine(&self, view: &View, chunk: &pb::Chunk) -> Result<Finding, TableError> {
-        let (limits, now_ns) = (self.link.limits(), self.link.clock_ns());
-        let search =
-            Search { view, limits, now_ns, is_converting: self.asked.value > self.converted };
-        search.examine(chunk, |version| {
+        let limits = self.link.limits();
+        self.search_of(view).examine(chunk, |version| {
             let known = self.watched.get(&ChunkId(chunk.id)).filter(|known| known.value == version);
             known.is_some_and(|known| seam::now().since(known.since) >= limits.compact_after)
         })
@@ -176,8 +179,10 @@ impl Mover<'_> {
         let mut converts = BTreeSet::new();
         while let Some(from) = next.take().filter(|_| self.link.term() == Some(self.term)) {
             let (view, mut to_seal, page_began) = (self.link.view(), Vec::new(), seam::now());
-            for (id, chunk) in page(&view, from, is_whole)? {
-                next = Some(ChunkId(id.get() + 1));
+            let mut chunks = page(&view, from, is_whole)?;
+            next = chunks.last().map(|(id, _)| ChunkId(id.get() + 1));
+            self.search_of(&view).sift(&mut chunks)?;
+            for (id, chunk) in chunks {
                 let found = self.examine(&view, &chunk)?;
                 if let Some(version) =
                     found.version.filter(|_| watched.len() < crate::shrunk!(CHUNKS_MAX))

@@ -10,7 +10,7 @@ use crate::namespace::{hole_unit, next_holes};
 use crate::pb::{self, MovedRun};
 use crate::placement::{Conversion, conversion};
 use crate::tables::{Read, TableError, View};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A chunk that has stopped changing is compacted if that frees this part of its live bytes.
@@ -88,6 +88,26 @@ fn add(runs: &mut Vec<MovedRun>, chunk: u64, (off, len, _): Reference) {
 }
 
 impl Search<'_> {
+    /// Leaves out those of these ascending chunks in which [`Search::examine`] would find nothing. This takes three searches
+    /// of the tables in all, and not three for each chunk.
+    pub fn sift(&self, chunks: &mut Vec<(ChunkId, pb::Chunk)>) -> Result<(), TableError> {
+        let (Some(first), Some(last), false) = (chunks.first(), chunks.last(), self.is_converting)
+        else {
+            return Ok(());
+        };
+        let end = ChunkId(last.0.get() + 1);
+        let garbage = self.view.range::<Garbage>(&first.0, Some(&end)).map(|row| Ok(row?.0));
+        let holes = self.view.range::<Holes>(&first.0, Some(&end)).map(|row| Ok(row?.0));
+        let lost = garbage.chain(holes).collect::<Result<BTreeSet<_>, TableError>>()?;
+        let classes =
+            self.view.range::<Classes>(&0, None).collect::<Result<BTreeMap<_, _>, _>>()?;
+        chunks.retain(|(id, chunk)| {
+            let is_due = |class| conversion(chunk, class, false, self.ages(chunk)).is_some();
+            lost.contains(id) || classes.get(&chunk.class.into()).is_none_or(is_due)
+        });
+        Ok(())
+    }
+
     /// Examines a chunk. `is_quiet` tells whether it has had this [`Finding::version`] for long enough.
     pub fn examine(
         &self,
@@ -141,9 +161,13 @@ impl Search<'_> {
         class: u32,
         is_asked: bool,
     ) -> Result<Option<Conversion>, TableError> {
-        let age = Duration::from_nanos(self.now_ns.saturating_sub(chunk.opened_ns));
         let class = self.view.get::<Classes>(&class.into())?.unwrap_or_default();
-        Ok(conversion(chunk, &class, is_asked, (age, self.limits.code_after)))
+        Ok(conversion(chunk, &class, is_asked, self.ages(chunk)))
+    }
+
+    /// The chunk's age, and the one at which copies are coded.
+    fn ages(&self, chunk: &pb::Chunk) -> (Duration, Duration) {
+        (Duration::from_nanos(self.now_ns.saturating_sub(chunk.opened_ns)), self.limits.code_after)
     }
 
     /// Sorts the references that should move into their groups. `own` is the conversion within the chunk's class.
