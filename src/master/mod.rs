@@ -179,6 +179,7 @@ struct LeaderState {
     strays: chunkservers::strays::Strays,
     silent_regions: chunkservers::silent_regions::SilentRegions,
     sessions: mounts::sessions::LiveSessions,
+    terms: mounts::terms::KnownTerms,
     cleared: mounts::recall::Cleared,
     room: mounts::space::Room,
     loads: mounts::loads::Loads,

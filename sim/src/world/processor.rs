@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Nanoseconds for each [`Cost`], for a frame that is sent or received, and for each of its bytes.
-const SEARCH_NS: u64 = 1_000;
+const SEARCH_NS: u64 = 2_000;
 const STEP_NS: u64 = 500;
 const CHANGE_NS: u64 = 3_000;
 const FRAME_NS: u64 = 15_000;

@@ -14,4 +14,5 @@ pub(super) mod settle;
 mod shares;
 pub(super) mod space;
 pub(super) mod statfs;
+pub(super) mod terms;
 pub(super) mod watch;

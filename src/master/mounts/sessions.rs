@@ -1,6 +1,6 @@
 //! Client sessions: the leader opens them, keeps them alive, and commits the expiry of silent ones (rule B2).
 
-use super::{lock_waits, recall, settle};
+use super::{lock_waits, recall, settle, terms};
 use crate::errno::Errno;
 use crate::ids::{ChunkId, SessionId, Term};
 use crate::master::Shared;
@@ -145,8 +145,9 @@ pub(crate) async fn confirm(shared: &Shared, session: SessionId) -> Result<(Term
 
 /// Whether the session has been opened and has not ended, as far as this master knows.
 pub(crate) fn is_live(shared: &Shared, session: SessionId) -> Result<bool, Refusal> {
-    let row = shared.raft.view().get::<Sessions>(&session);
-    Ok(row.map_err(shared.stops())?.is_some_and(|row| !row.ended))
+    let view = shared.raft.view();
+    Ok(terms::known(shared, &view, session).is_some()
+        || view.get::<Sessions>(&session).map_err(shared.stops())?.is_some_and(|row| !row.ended))
 }
 
 pub(crate) async fn close(

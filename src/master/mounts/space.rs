@@ -11,12 +11,11 @@
 
 use super::statfs;
 use crate::errno::Errno;
-use crate::ids::{ServerId, SessionId};
+use crate::ids::ServerId;
 use crate::master::Shared;
 use crate::master::chunkservers::beats::Beat;
 use crate::master::leadership::{clock, upkeep};
-use crate::namespace::tables::{Counters, Removals, Sessions, Snapshots};
-use crate::namespace::{history_of, is_limited};
+use crate::namespace::tables::{Counters, Removals, Snapshots};
 use crate::pb::{self, op};
 use crate::placement;
 use crate::posix;
@@ -94,16 +93,6 @@ pub(super) fn has_space(shared: &Shared) -> Result<bool, Refusal> {
     crate::maybe!(!has_space, "no room for early answers");
     shared.leader_state().room = Room(Some((now, has_space)));
     Ok(has_space)
-}
-
-/// Whether a quota may refuse an operation of the session, and whether the files that it removes may go to the trash.
-pub(super) fn terms_of(shared: &Shared, session: SessionId) -> Result<(bool, bool), TableError> {
-    let view = shared.raft.view();
-    let grant = view.get::<Sessions>(&session)?.and_then(|row| row.grant).unwrap_or_default();
-    // Only a volume inside may have a trash.
-    let has_trash = history_of(&view, grant.volume)? >= pb::History::Removals
-        || view.last_before::<Removals>(&u64::MAX)?.is_some();
-    Ok((is_limited(&view, &grant)?, has_trash))
 }
 
 /// Whether any chunkserver is nearly full.

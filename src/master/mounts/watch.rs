@@ -7,6 +7,7 @@
 //! want an inode keep asking for it (see `recall`).
 
 use super::recall::{self, Recalled, TELL_AGAIN};
+use super::terms::{self, Terms};
 use super::{sessions, settle, space};
 use crate::ids::{InodeId, LogIndex, SessionId, Term};
 use crate::limits::WATCH_ANSWER_TIME;
@@ -308,7 +309,9 @@ pub(crate) async fn watch(
         if let Some(report) = request.report.take() {
             shared.leader_state().loads.take(session, report, arrived);
         }
-        let longest = if is_restoring(shared) { RESTORING_WATCH } else { shared.limits.keepalive };
+        let known = terms::known(shared, &shared.raft.view(), session);
+        let restoring = known.map_or_else(|| is_restoring(shared), |terms| terms.restoring);
+        let longest = if restoring { RESTORING_WATCH } else { shared.limits.keepalive };
         let wait = Duration::from_millis(request.wait_ms.into()).min(longest);
         let (Mono(end), tick) = (seam::now() + wait, wait.as_nanos() as u64 / TICKS_IN_WAIT);
         let until = Mono(end - end % tick.max(1)).min(deadline - WATCH_ANSWER_TIME / 2);
@@ -322,7 +325,7 @@ pub(crate) async fn watch(
     crate::maybe!(!granted.is_empty(), "client told of a granted lock");
     // The flush is read first: a client that has carried it out must know the quota for which it was asked.
     let flush = shared.watches.flush(session);
-    let (limited, trash) = space::terms_of(shared, session).map_err(shared.stops())?;
+    let Terms { limited, trash, restoring } = terms::of(shared, session).map_err(shared.stops())?;
     let reply = pb::WatchReply {
         errno,
         ttl_ms: sessions::ttl_ms(shared),
@@ -333,7 +336,7 @@ pub(crate) async fn watch(
         roomy: space::has_space(shared)? && (request.reserves || !limited),
         limited,
         trash,
-        restoring: is_restoring(shared),
+        restoring,
         flush,
         roster_version: shared.pool.trust().credential().roster().version,
         shares: if errno == 0 { settle::news(shared, &request, arrived)? } else { None },

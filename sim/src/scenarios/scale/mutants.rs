@@ -17,6 +17,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "all reads of a chunk wait for the same server";
     DISK_SYNCS_IN_TURN in [many_servers 8]:
         "a disk changes one replica at a time";
+    WATCH_TELLS_OLD_TERMS in [quotas 8]:
+        "the leader tells a mount the quota, the trash and the life of its session as they were at its first call";
     REPORTS_LIST_ALL_REPLICAS in [many_replicas 1]:
         "a new leader has each server list all its replicas";
     CENSUS_SKIPS_SILENT_SERVERS in [many_replicas 1]:

@@ -1,0 +1,59 @@
+//! What the tables tell a session in each answer to Watch. A mount with shares calls twice a second, so the leader keeps the
+//! result for as long as no row changes.
+
+use crate::ids::SessionId;
+use crate::master::Shared;
+use crate::master::leadership::is_restoring;
+use crate::namespace::tables::{Removals, Sessions};
+use crate::namespace::{history_of, is_limited};
+use crate::pb;
+use crate::tables::{Read, TableError, View};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Copy)]
+pub(super) struct Terms {
+    /// A quota may refuse an operation of the session.
+    pub limited: bool,
+    /// The files that it removes may go to the trash.
+    pub trash: bool,
+    pub restoring: bool,
+}
+
+/// The terms of live sessions in the tables with this state hash.
+#[derive(Default)]
+pub(crate) struct KnownTerms {
+    hash: u64,
+    of_live: BTreeMap<SessionId, Terms>,
+}
+
+impl KnownTerms {
+    fn in_view(&mut self, view: &View) -> &mut BTreeMap<SessionId, Terms> {
+        if crate::guard!(WATCH_TELLS_OLD_TERMS, self.hash != view.hash()) {
+            *self = KnownTerms { hash: view.hash(), ..Default::default() };
+        }
+        &mut self.of_live
+    }
+}
+
+/// The terms of a session if they have been read since the last change of the tables. Then the session is live.
+pub(super) fn known(shared: &Shared, view: &View, session: SessionId) -> Option<Terms> {
+    shared.leader_state().terms.in_view(view).get(&session).copied()
+}
+
+/// The present terms of a session.
+pub(super) fn of(shared: &Shared, session: SessionId) -> Result<Terms, TableError> {
+    let view = shared.raft.view();
+    if let Some(terms) = known(shared, &view, session) {
+        return Ok(terms);
+    }
+    let row = view.get::<Sessions>(&session)?;
+    let is_live = row.as_ref().is_some_and(|row| !row.ended);
+    let grant = row.and_then(|row| row.grant).unwrap_or_default();
+    // Only a volume inside may have a trash.
+    let trash = history_of(&view, grant.volume)? >= pb::History::Removals
+        || view.last_before::<Removals>(&u64::MAX)?.is_some();
+    let terms =
+        Terms { limited: is_limited(&view, &grant)?, trash, restoring: is_restoring(shared) };
+    shared.leader_state().terms.in_view(&view).extend(is_live.then_some((session, terms)));
+    Ok(terms)
+}
