@@ -20,6 +20,10 @@ impl State<'_> {
             Kind::DefaultKeepMs(ms) => row.keep_ms = row.keep_ms.or(Some(ms)),
             Kind::BackupNs(ns) => row.backup_ns = row.backup_ns.max(ns.min(self.counters.time_ns)),
             Kind::MoveBytesPerSecond(limit) => row.move_bytes_per_second = Some(limit),
+            Kind::DefaultMoveLimit(_) if self.has(Feature::DefaultMoveLimit) => {
+                row.move_bytes_per_second = None;
+            }
+            Kind::DefaultMoveLimit(_) => return Err(Errno::EINVAL.into()),
             Kind::FreedEarlyNs(ns) => row.freed_early_ns = row.freed_early_ns.max(ns),
             Kind::Restoring(restoring) => row.restoring = restoring,
         }

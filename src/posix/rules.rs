@@ -75,6 +75,8 @@ pub enum Feature {
     Digests,
     /// The row of a cookie names the inode and its kind.
     CookieTargets,
+    /// A command gives the limit of moves its default again.
+    DefaultMoveLimit,
 }
 
 impl Feature {
@@ -87,9 +89,8 @@ impl Feature {
             | Upkeep | Moves | Birth | Whiteouts | Clones | Acls | History | Quotas | Rewrites => {
                 RULES_0_3
             }
-            PrivateTrash | Room | RisingCtime | LateConversion | Digests | CookieTargets => {
-                RULES_0_4
-            }
+            PrivateTrash | Room | RisingCtime | LateConversion | Digests | CookieTargets
+            | DefaultMoveLimit => RULES_0_4,
         }
     }
 

@@ -43,7 +43,7 @@ enum BackupCommand {
 pub(super) enum MoveCommand {
     /// Set how fast bytes move for rebalancing, compaction and conversion in the whole cluster; repair has no limit
     Limit {
-        /// Bytes per second, such as 100M; 0 pauses. A new cluster has 8M for each chunkserver, at least 32M
+        /// Bytes per second, such as 100M; 0 pauses; `default` is 8M for each chunkserver, at least 32M
         speed: String,
     },
 }
@@ -52,12 +52,18 @@ pub(super) async fn limit(
     common: &Common,
     MoveCommand::Limit { speed }: MoveCommand,
 ) -> Result<(), Fail> {
-    let bad = || Fail::usage(format!("`{speed}` is no speed: name bytes per second, such as 100M"));
-    let limit = units::bytes(&speed).ok_or_else(bad)?;
-    common.connect()?.set_upkeep(Kind::MoveBytesPerSecond(limit)).await?;
+    let bad = || {
+        Fail::usage(format!(
+            "`{speed}` is no speed: name bytes per second, such as 100M, or `default`"
+        ))
+    };
+    let limit = (speed != "default").then(|| units::bytes(&speed).ok_or_else(bad)).transpose()?;
+    let kind = limit.map_or(Kind::DefaultMoveLimit(true), Kind::MoveBytesPerSecond);
+    common.connect()?.set_upkeep(kind).await?;
     let text = match limit {
-        0 => "moves are paused".to_owned(),
-        _ => format!("bytes move at up to {} a second", out::size(limit)),
+        None => "the limit of moves follows the number of chunkservers".to_owned(),
+        Some(0) => "moves are paused".to_owned(),
+        Some(limit) => format!("bytes move at up to {} a second", out::size(limit)),
     };
     common.print(&json!({ "move_bytes_per_second": limit }), &text);
     Ok(())

@@ -82,6 +82,9 @@ fn describe(call: &Call) -> Option<String> {
             pb::upkeep_cmd::Kind::MoveBytesPerSecond(limit) => {
                 format!("limited moves to {limit} bytes a second")
             }
+            pb::upkeep_cmd::Kind::DefaultMoveLimit(_) => {
+                "gave moves their default limit".to_owned()
+            }
             _ => return None,
         },
         Call::FinishRestore(it) => it.confirmed.then(|| "finished the restore".to_owned())?,

@@ -97,7 +97,8 @@ async fn end(shared: &Shared, backup: u64) {
 
 /// Sets the delay of freeing or the speed of moves, or records a backup.
 pub(super) async fn set(shared: &Shared, command: pb::UpkeepCmd) -> Result<u64, Failure> {
-    vet_rules(shared, Feature::Upkeep)?;
+    let is_default = matches!(command.kind, Some(Kind::DefaultMoveLimit(_)));
+    vet_rules(shared, if is_default { Feature::DefaultMoveLimit } else { Feature::Upkeep })?;
     if matches!(command.kind, None | Some(Kind::FreedEarlyNs(_) | Kind::Restoring(_))) {
         return Err(Failure::invalid("the request names no setting"));
     }

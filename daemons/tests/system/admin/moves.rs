@@ -38,7 +38,10 @@ fn a_file_without_a_name_is_linked_and_converted_while_it_is_open() {
     until("status names the pause", 20, || {
         text(&cluster.tool("status").stdout).contains("converted; moves are paused").then_some(())
     });
-    cluster.admin("move limit 100M");
+    for (speed, mib) in [("default", 32), ("100M", 100)] {
+        cluster.admin(&format!("move limit {speed}"));
+        assert_eq!(cluster.status()["upkeep"]["move_bytes_per_second"], mib << 20);
+    }
     until("the file is coded", 60, || {
         let info = json("mooseng", &["--json", "file", "info", path.to_str().unwrap()]);
         (info["waiting_bytes"] == 0 && cluster.status()["upkeep"]["moving_bytes"] == 0)
