@@ -75,18 +75,7 @@ fn describe(call: &Call) -> Option<String> {
             let servers: Vec<_> = it.servers.iter().map(|server| format!("s{server}")).collect();
             format!("{verb} the maintenance of {}", servers.join(", "))
         }
-        Call::SetUpkeep(it) => match it.kind? {
-            pb::upkeep_cmd::Kind::KeepMs(ms) => {
-                format!("set the delay of freeing to {}", monitor::checks::span(ms))
-            }
-            pb::upkeep_cmd::Kind::MoveBytesPerSecond(limit) => {
-                format!("limited moves to {limit} bytes a second")
-            }
-            pb::upkeep_cmd::Kind::DefaultMoveLimit(_) => {
-                "gave moves their default limit".to_owned()
-            }
-            _ => return None,
-        },
+        Call::SetUpkeep(it) => upkeep::describe(it)?,
         Call::FinishRestore(it) => it.confirmed.then(|| "finished the restore".to_owned())?,
         Call::Snapshot(it) => snapshots::describe(it)?,
         Call::Quota(it) => quotas::describe(it)?,

@@ -95,6 +95,20 @@ async fn end(shared: &Shared, backup: u64) {
     seam::blocking(move || drop(ended)).await;
 }
 
+/// What an administrator has changed by this command, for the events.
+pub(super) fn describe(command: &pb::UpkeepCmd) -> Option<String> {
+    Some(match command.kind? {
+        Kind::KeepMs(ms) => {
+            format!("set the delay of freeing to {}", super::monitor::checks::span(ms))
+        }
+        Kind::MoveBytesPerSecond(limit) => format!("limited moves to {limit} bytes a second"),
+        Kind::DefaultMoveLimit(_) => "gave moves their default limit".to_owned(),
+        Kind::DefaultKeepMs(_) | Kind::BackupNs(_) | Kind::FreedEarlyNs(_) | Kind::Restoring(_) => {
+            return None;
+        }
+    })
+}
+
 /// Sets the delay of freeing or the speed of moves, or records a backup.
 pub(super) async fn set(shared: &Shared, command: pb::UpkeepCmd) -> Result<u64, Failure> {
     let is_default = matches!(command.kind, Some(Kind::DefaultMoveLimit(_)));
