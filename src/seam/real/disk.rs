@@ -55,7 +55,13 @@ impl RealDisk {
     fn open_file(&self, path: &str, flags: OFlags) -> io::Result<OwnedFd> {
         check_path(path)?;
         let flags = flags | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-        let fd = rustix::fs::openat(&self.root, path, flags, FILE_MODE)?;
+        let open = |flags| rustix::fs::openat(&self.root, path, flags, FILE_MODE);
+        // A chunkserver's start reads every replica, and their new access times would hold up all syncs of the file system.
+        let fd = match open(flags | OFlags::NOATIME) {
+            // Only a file's owner may keep its access time.
+            Err(Errno::PERM) => open(flags),
+            opened => opened,
+        }?;
         let stat = rustix::fs::fstat(&fd)?;
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return Err(Errno::ISDIR.into());
@@ -242,6 +248,21 @@ impl DiskLock for RealLock {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[allow(clippy::disallowed_methods)]
+    fn a_read_leaves_the_access_time() {
+        let name = format!("mooseng-atime-{:x}", crate::seam::rng::random_u64());
+        let path = std::env::temp_dir().join(name);
+        let disk = RealDisk::create(&path).unwrap();
+        std::fs::write(path.join("file"), "x").unwrap();
+        let old = std::fs::FileTimes::new().set_accessed(std::time::UNIX_EPOCH);
+        std::fs::File::open(path.join("file")).unwrap().set_times(old).unwrap();
+        disk.open("file", OpenMode::Read).unwrap().read_exact_at(0, &mut [0]).unwrap();
+        let accessed = std::fs::metadata(path.join("file")).unwrap().accessed().unwrap();
+        std::fs::remove_dir_all(path).unwrap();
+        assert_eq!(accessed, std::time::UNIX_EPOCH);
+    }
 
     /// With TMPDIR on btrfs this tests that new files get the flag; on other file systems, that the call does no
     /// harm.
