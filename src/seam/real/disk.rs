@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[allow(clippy::disallowed_methods)]
+    #[allow(clippy::disallowed_methods, clippy::disallowed_types)]
     fn a_read_leaves_the_access_time() {
         let name = format!("mooseng-atime-{:x}", crate::seam::rng::random_u64());
         let path = std::env::temp_dir().join(name);
