@@ -107,6 +107,11 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations: { summary: "All chunkservers have the same label rack=. `mooseng health` names the remedy." }
+      - alert: MooseNGLabelMisread
+        expr: max without (instance) (mooseng_cluster_problems{check="label_misread"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "A label counts otherwise than it was meant, or differs from another one only in case. `mooseng health` names the remedy." }
       - alert: MooseNGChunksUnderReplicated
         expr: max without (instance) (mooseng_cluster_problems{check="chunks_under_replicated"}) > 0
         for: 15m

@@ -52,7 +52,8 @@ fn run(cli: Cli) -> Result<(), Fail> {
     let config = Config::load(cli.config.as_deref())?;
     let limits = nodes::limits(&config)?;
     logging::start(&config.log)?;
-    let (admission, joined) = credentials::joining("mooseng-chunkserver", &cli.join, &config)?;
+    let (admission, joined) =
+        credentials::joining("mooseng-chunkserver", (&cli.join, &cli.masters), &config)?;
     let masters = [config.masters_or(&cli.masters)?, joined].concat();
     let dirs = if cli.data.is_empty() { config.node.data_dirs.clone() } else { cli.data };
     let has_credential = dirs.iter().any(|dir| dir.join(mooseng::trust::credential::FILE).exists());

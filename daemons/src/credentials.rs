@@ -22,10 +22,10 @@ pub fn admission(program: &'static str, survivor: &str) -> Admission {
 }
 
 /// Reads the words of `--join`: a token, addresses of masters, or both. Returns the daemon's admission and all
-/// addresses.
+/// addresses. `masters` are those of `--masters`.
 pub fn joining(
     program: &'static str,
-    words: &[String],
+    (words, masters): (&[String], &[String]),
     config: &Config,
 ) -> Result<(Admission, Vec<String>), Fail> {
     let (tokens, addresses): (Vec<&String>, Vec<&String>) =
@@ -37,9 +37,13 @@ pub fn joining(
     };
     let word = tokens.first().copied().or(config.cluster.token.as_ref());
     let token = word.map(|word| JoinToken::from_word(word).ok_or_else(mistyped)).transpose()?;
+    let is_unattended = words.is_empty() && (token.is_some() || masters.is_empty());
     let mut masters = address::masters(&addresses)?;
     masters.extend(token.iter().flat_map(|token| token.masters.clone()));
-    Ok((Admission { token, ..admission(program, &config.cluster.survivor) }, masters))
+    Ok((
+        Admission { token, is_unattended, ..admission(program, &config.cluster.survivor) },
+        masters,
+    ))
 }
 
 /// The place of a credential file, which need not exist. Symbolic links are followed.

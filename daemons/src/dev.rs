@@ -341,7 +341,7 @@ async fn start_nodes(
             grpc: config::address::grpc_of(&plan.master(index))?,
             config: MasterConfig {
                 listen: plan.master(index),
-                region: String::new(),
+                labels: Vec::new(),
                 observer: false,
                 advertise: None,
                 admission: Some(Admission::default()),

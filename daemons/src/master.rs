@@ -77,7 +77,8 @@ fn run(cli: Cli) -> Result<(), Fail> {
         return Err(Fail::usage("no data directory: use --data DIR, or set data_dir in [node]"));
     };
     let metrics = nodes::metrics_address(config.node.metrics.as_deref(), address::METRICS_PORT)?;
-    let (admission, mut join) = credentials::joining("mooseng-master", &cli.join, &config)?;
+    let (admission, mut join) =
+        credentials::joining("mooseng-master", (&cli.join, &cli.masters), &config)?;
     let named = config.masters_or(&cli.masters)?;
     // These addresses alone make no new master of an empty directory. A token has only the masters' first addresses,
     // which this machine may not reach.
@@ -90,8 +91,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         grpc,
         config: MasterConfig {
             listen,
-            region: mooseng::pb::region_of(&[cli.labels, config.node.labels.clone()].concat())
-                .to_owned(),
+            labels: [cli.labels, config.node.labels.clone()].concat(),
             observer: cli.observer,
             advertise,
             cluster: config.cluster_id()?,

@@ -76,7 +76,7 @@ impl Cluster {
         let failures = self.failures.clone();
         let config = MasterConfig {
             listen: self.master_address.clone(),
-            region: String::new(),
+            labels: Vec::new(),
             observer: false,
             advertise: None,
             cluster: Some(CLUSTER),

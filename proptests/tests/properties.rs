@@ -4,6 +4,7 @@
 
 mod client_model;
 mod house;
+mod labels;
 mod local_directory;
 mod namespace;
 mod promises;

@@ -21,6 +21,9 @@ pub struct Admission {
     pub credential: Option<Place>,
     /// The token of `--join`.
     pub token: Option<pb::JoinToken>,
+    /// The daemon joins by its settings alone, as at every boot. Its directory may then be an empty mount point, so it takes the
+    /// place of no daemon that the cluster knows (rule A2).
+    pub is_unattended: bool,
     /// The open export that a mount wants; empty for any.
     pub export: String,
     /// The short key of a master that has gone on alone, and that an administrator wants the process to follow; the
@@ -37,6 +40,7 @@ impl Default for Admission {
         Admission {
             credential: None,
             token: None,
+            is_unattended: false,
             export: String::new(),
             survivor: String::new(),
             shelf: None,

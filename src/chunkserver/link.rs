@@ -29,6 +29,7 @@ pub(super) struct Link {
     /// The server's addresses at the last look; the masters give the first to programs that know only one.
     addresses: Vec<String>,
     labels: Vec<String>,
+    is_unattended: bool,
     registered: bool,
     /// Time between two heartbeats: this server's setting, or the leader's if that is shorter.
     interval: Duration,
@@ -57,6 +58,7 @@ impl Link {
             own,
             addresses: Vec::new(),
             labels: config.labels.clone(),
+            is_unattended: config.admission.as_ref().is_some_and(|it| it.is_unattended),
             registered: false,
             interval: config.limits.server_heartbeat,
             report: None,
@@ -133,6 +135,7 @@ impl Link {
             address: self.addresses[0].clone(),
             others: self.addresses[1..].to_vec(),
             labels: self.labels.clone(),
+            is_unattended: self.is_unattended,
             incarnation: self.shared.incarnation.0,
             disks: self.shared.disks(),
             highest_term: self.shared.terms.highest().get(),

@@ -219,7 +219,7 @@ impl Chunkserver {
             opened = seam::blocking(move || open(disks, &limits)) => opened?,
             never = announcing => match never {},
         };
-        pool.set_region(crate::pb::region_of(&config.labels));
+        pool.set_region(pb::region_of(&crate::placement::labels::settle(&config.labels, &[], &[])));
         let shared = Arc::new(Shared {
             limits: config.limits.clone(),
             incarnation,

@@ -69,8 +69,8 @@ pub struct MasterConfig {
     pub cluster: Option<Uuid>,
     /// Masters to ask for admission when the data directory is empty. Later: addresses to which masters may have moved.
     pub join: Vec<String>,
-    /// The master's region, or empty. A mount is in the region of the master that answers fastest.
-    pub region: String,
+    /// As typed. Only the first region counts: a mount is in the region of the master that answers fastest.
+    pub labels: Vec<String>,
     /// Whether a master that joins never votes. The data directory remembers that.
     pub observer: bool,
     /// How the master gets its credential. Without this it talks in clear and answers every caller.
@@ -171,6 +171,7 @@ struct LeaderState {
     due: chunks::due::Due,
     leaving: chunks::leaving::Leaving,
     unsent_seals: chunks::seals::UnsentSeals,
+    succession: node::succession::Succession,
     newest_key: access::authority::NewestKey,
     signed: access::gate::Signed,
     beats: chunkservers::beats::Beats,
@@ -267,7 +268,7 @@ impl Shared {
             pool,
             limits,
             cluster,
-            region: config.region.clone(),
+            region: pb::region_of(&config.labels).to_owned(),
             steady: survey::Steady::default(),
             places: Mutex::default(),
             superblock,
@@ -333,14 +334,15 @@ impl Master {
         Box::pin(Master::open(config, disk))
     }
 
-    async fn open(config: MasterConfig, disk: Arc<dyn Disk>) -> Result<Master, StartError> {
+    async fn open(mut config: MasterConfig, disk: Arc<dyn Disk>) -> Result<Master, StartError> {
         let lock = superblock::lock(&disk)?;
         let mut member = superblock::load(&disk, &config)?;
         if member.set_aside {
             rejoin::start_empty(&disk, &mut member, &config.limits)?;
         }
         let (pool, keeping) = enter(&config, &disk, &member).await?;
-        pool.set_region(&config.region);
+        config.labels = superblock::settle_labels(&disk, &mut member, &config.labels)?;
+        pool.set_region(pb::region_of(&config.labels));
         let trust = pool.trust();
         moves::refuse_copy(&config, &disk, &member, &pool).await?;
         // The port is bound first, because the other masters are told the bound address. Calls that arrive before Raft

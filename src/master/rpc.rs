@@ -8,7 +8,7 @@ use crate::master::chunkservers::{self, digests, reports};
 use crate::master::leadership::Answer;
 use crate::master::mounts::batch::submit;
 use crate::master::mounts::{open_chunk, queries, recall, sessions, settle, watch};
-use crate::master::node::moves;
+use crate::master::node::{moves, succession};
 use crate::pb;
 use crate::trust::Trust;
 use crate::wire::{Call, Handler, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
@@ -150,6 +150,7 @@ async fn of_mount(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -> Answ
         }
         calls::OpenChunk::METHOD => {
             let request = incoming.decode::<calls::OpenChunk>()?;
+            succession::hold(shared)?;
             open_chunk::open_chunk(shared, &pass(request.session).await?, request).await
         }
         calls::ReportChunk::METHOD => {

@@ -42,7 +42,7 @@ impl Drop for Dir {
 pub(super) fn config(listen: &str, join: Vec<String>, limits: Limits) -> MasterConfig {
     MasterConfig {
         listen: listen.to_owned(),
-        region: String::new(),
+        labels: Vec::new(),
         observer: false,
         advertise: None,
         cluster: None,

@@ -5,6 +5,7 @@ mod balance;
 mod choose;
 mod copies;
 mod domains;
+pub mod labels;
 mod layouts;
 mod regions;
 mod repair;

@@ -70,6 +70,17 @@ pub struct Joined {
     pub epoch: u64,
 }
 
+/// Why a new master is not in the group.
+#[derive(Debug, thiserror::Error)]
+pub enum NotJoined {
+    /// It would replace a member, and no administrator has asked for that.
+    #[error("{0}")]
+    AddressTaken(String),
+    /// Another attempt may succeed.
+    #[error("no master accepted this one: {0}")]
+    Failed(String),
+}
+
 /// Asks the masters, one after another, to add this new one. Call this before [`super::RaftNode::start`]. After a
 /// failure call it again with the same incarnation, which gets the same id. The caller must store the incarnation that the
 /// request has in the end.
@@ -78,7 +89,7 @@ pub async fn join(
     masters: &[String],
     request: &mut pb::JoinRequest,
     limits: &Limits,
-) -> Result<Joined, String> {
+) -> Result<Joined, NotJoined> {
     // An older leader would give an observer a vote.
     let rules = if request.observer { Feature::Regions.since() } else { 0 };
     let mut last_error = "no master is known".to_owned();
@@ -89,6 +100,9 @@ pub async fn join(
             let call =
                 pool.call_knowing::<calls::Join>(&target, rules, request, Vec::new(), deadline);
             match call.await {
+                Ok((reply, _)) if reply.errno == Errno::EPERM.get() => {
+                    return Err(NotJoined::AddressTaken(reply.error));
+                }
                 Ok((reply, _)) => match Uuid::from_bytes(&reply.cluster) {
                     Some(cluster) if reply.errno == 0 && reply.node != 0 => {
                         return Ok(Joined {
@@ -117,7 +131,7 @@ pub async fn join(
             tokio::time::sleep(limits.retry_pause_max).await;
         }
     }
-    Err(format!("no master accepted this one: {last_error}"))
+    Err(NotJoined::Failed(last_error))
 }
 
 /// Registers a master in the log and adds it to the group as a learner. The same incarnation gets the same id again, or

@@ -39,7 +39,7 @@ mod work;
 pub use self::core::FatalHook;
 pub use epoch::is_of_other_restore;
 pub use machine::{Applied, Observe, Taken};
-pub use members::{Joined, Member, join};
+pub use members::{Joined, Member, NotJoined, join};
 pub use propose::Done;
 pub use space::RESERVE;
 

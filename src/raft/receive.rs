@@ -401,6 +401,16 @@ impl Core {
         }
         let incarnation = Uuid::from_bytes(&request.incarnation)
             .ok_or_else(|| bad("an incarnation has 16 bytes".to_owned()))?;
+        let is_replaced = |member: &members::Member| {
+            member.listed == request.address && member.incarnation != incarnation
+        };
+        if let Some(members::Member { node, .. }) = self.members().into_iter().find(is_replaced)
+            && guard!(MOUNT_POINT_BECOMES_MASTER, request.is_unattended && self.is_leader())
+        {
+            let error = format!("{} is the address of master {node}", request.address);
+            let reply = pb::JoinReply { errno: Errno::EPERM.get(), error, ..Default::default() };
+            return Ok(Outgoing::new::<calls::Join>(&reply));
+        }
         let added = members::add(self, request.address, incarnation, peer.key(), request.observer);
         let Some(added) = added.await.map_err(refusal)? else {
             let (errno, error) = (Errno::EEXIST.get(), "its number belongs to another key".into());

@@ -85,6 +85,12 @@ impl Locator {
         self.on_mount(path, real)?.ok_or_else(|| Fail::at(path, why))
     }
 
+    /// Whether a file of this machine is known to lie on a mount of the cluster of these masters.
+    pub(crate) async fn is_inside(&self, file: &Path, masters: &Masters) -> bool {
+        let Ok(real) = std::fs::canonicalize(file) else { return false };
+        matches!(self.on_mount(file, real), Ok(Some(target)) if target.is_in(masters).await)
+    }
+
     pub(crate) fn at_root(&self, typed: &Path) -> Result<Target, Fail> {
         let path = path_bytes(typed.strip_prefix("/").unwrap_or(typed));
         Ok(Target {

@@ -107,6 +107,12 @@ async fn back_up(common: &Common, path: &Path, last: Option<u32>) -> Result<(), 
             .map_err(|error| Fail::at(path, error))?;
     }
     let mut text = format!("{}: {}, {}", file.display(), describe(&head), out::size(bytes));
+    if common.locator().is_inside(&file, &masters).await {
+        eprintln!(
+            "mooseng: warning: {} lies in the cluster itself, and would be lost with its masters: copy it elsewhere",
+            file.display()
+        );
+    }
     if keep_ms == 0 {
         text += "\nnote: the bytes of files that are removed or overwritten from now on are freed at once; see `mooseng backup keep`";
     }

@@ -237,7 +237,7 @@ impl Cluster {
         let aborts = context.aborts();
         let mut config = MasterConfig {
             listen: self.roaming.listen(context, MASTER_PORT),
-            region: pb::region_of(&options.labels(&context.name)).to_owned(),
+            labels: options.labels(&context.name),
             observer: options.is_observer(&context.name),
             advertise: self.roaming.advertise(context),
             admission: context.admission(),

@@ -20,6 +20,8 @@ pub enum Identified {
 pub struct Newcomers {
     /// Not set in runs whose processes talk in clear for ever.
     pub identified: Arc<OnceLock<Identified>>,
+    /// The daemons that start from now on have no `--join`.
+    pub are_unattended: Arc<std::sync::atomic::AtomicBool>,
     /// The last code that a process of each machine has printed.
     pub codes: Arc<Mutex<BTreeMap<String, String>>>,
     /// The setting `survivor` of all processes that start from now on.
@@ -39,6 +41,7 @@ impl Newcomers {
         let announce =
             Arc::new(move |code: &str| _ = codes.lock().insert(machine.clone(), code.to_owned()));
         let survivor = self.survivor.lock().clone();
-        Some(Admission { announce, shelf, survivor, ..Admission::default() })
+        let is_unattended = self.are_unattended.load(std::sync::atomic::Ordering::Relaxed);
+        Some(Admission { announce, shelf, survivor, is_unattended, ..Admission::default() })
     }
 }

@@ -99,7 +99,7 @@ impl Cluster {
         let disk: Arc<dyn Disk> = self.disk(&format!("m{i}"));
         let config = MasterConfig {
             listen: self.addresses.get(i).cloned().unwrap_or_else(|| "127.0.0.1:0".into()),
-            region: String::new(),
+            labels: Vec::new(),
             observer: false,
             advertise: None,
             cluster: None,

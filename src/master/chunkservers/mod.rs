@@ -18,9 +18,9 @@ use crate::master::chunks::{bad_replicas, seals};
 use crate::master::leadership::{self, must_lead, refusal};
 use crate::master::node::probe;
 use crate::namespace;
-use crate::namespace::tables::{Chunks, ServerUuids, Servers};
+use crate::namespace::tables::{Chunks, Masters, ServerUuids, Servers};
 use crate::pb;
-use crate::placement::{Candidate, ServerView};
+use crate::placement::{Candidate, ServerView, labels};
 use crate::posix::Feature;
 use crate::seam;
 use crate::tables::{Read, TableError};
@@ -72,6 +72,15 @@ pub(crate) async fn register(
     }
     let rows = rows(shared).map_err(shared.stops())?;
     let known = rows.iter().find(|r| r.uuid == request.uuid || r.id == request.server).cloned();
+    let own = known.as_ref().map_or(&[][..], |row| &row.labels);
+    request.labels = labels::settle(&request.labels, own, &all_labels(shared, &rows)?);
+    check_registration(&request)?;
+    if let Some([one, other]) =
+        labels::two_regions(&request.labels).filter(|_| request.labels != own)
+    {
+        let why = format!("the labels name two regions, {one:?} and {other:?}: keep one");
+        return registered(shared, ServerId(0), Some(why));
+    }
     let refused = refuse(shared, &rows, known.as_ref(), &request).await?;
     if refused.is_some() {
         return registered(shared, ServerId(0), refused);
@@ -115,6 +124,16 @@ pub(crate) async fn register(
     registered(shared, server, None)
 }
 
+/// The labels of these servers, and the regions of the masters as labels.
+fn all_labels(shared: &Shared, rows: &[pb::ServerRow]) -> Result<Vec<String>, Refusal> {
+    let mut all = Vec::from_iter(rows.iter().flat_map(|row| row.labels.clone()));
+    for member in shared.raft.members() {
+        let row = shared.raft.view().get::<Masters>(&member.node).map_err(shared.stops())?;
+        all.extend(row.map(|row| format!("region={}", row.region)));
+    }
+    Ok(all)
+}
+
 /// Why a server may not register; `None` if it may. `known` is the row with its uuid or number.
 async fn refuse(
     shared: &Shared,
@@ -132,7 +151,7 @@ async fn refuse(
     let may_have_moved = known
         .is_some_and(|row| row.address != request.address || row.state() != pb::ServerState::Dead);
     let taken = async {
-        for row in rows.iter().filter(|row| holds_address(row, request)) {
+        for row in rows.iter().filter(|row| holds_address(row, request, known.is_none())) {
             // Two servers may have swapped their addresses. One of them registers first.
             if !may_have_moved
                 || matches!(clones::at_its_address(shared, row).await, probe::Answer::Process(_))
@@ -251,9 +270,16 @@ fn refuse_removed(
     Ok(Some(was_removed(server)))
 }
 
-/// Whether `row` is another server that is not dead, and has the address of the one that registers.
-fn holds_address(row: &pb::ServerRow, request: &pb::RegisterRequest) -> bool {
-    let in_use = matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining);
+/// Whether `row` is another server that has the address of the one that registers. A dead one keeps it only against a server
+/// that `is_new` and has started by itself.
+fn holds_address(row: &pb::ServerRow, request: &pb::RegisterRequest, is_new: bool) -> bool {
+    let in_use = match row.state() {
+        pb::ServerState::Active | pb::ServerState::Draining => true,
+        pb::ServerState::Dead => {
+            crate::guard!(MOUNT_POINT_BECOMES_SERVER, is_new && request.is_unattended)
+        }
+        _ => false,
+    };
     in_use && row.uuid != request.uuid && row.address == request.address
 }
 
@@ -263,8 +289,8 @@ fn address_taken(row: &pb::ServerRow) -> String {
     crate::mark!("another chunkserver at a known one's address refused");
     format!(
         "{} is the address of chunkserver {}, and these data directories are not its own: mount \
-         its disks, or choose another address with --listen, or wait until that chunkserver is \
-         declared dead",
+         its disks, or choose another address with --listen; if they are lost, wait until that \
+         chunkserver is declared dead, and remove it or start this one once with --join TOKEN",
         row.address, row.id
     )
 }

@@ -75,7 +75,7 @@ async fn step(shared: &Shared, watching: &mut Watching) -> Result<(), TableError
     let heard: Vec<NodeId> = voters.iter().map(|(node, _)| *node).chain([raft.node()]).collect();
     let fit = voters.iter().filter(|(node, answer)| {
         let hears = |other: &NodeId| other == node || answer.steady.contains(&other.get());
-        whole.contains(&answer.region) && heard.iter().all(hears)
+        whole.contains(&answer.region) && !answer.disk_full && heard.iter().all(hears)
     });
     let mut fit: Vec<_> = fit.map(|(node, answer)| (rank(&answer.region), *node)).collect();
     fit.retain(|(place, _)| *place < rank(&shared.region));

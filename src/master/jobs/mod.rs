@@ -23,7 +23,7 @@ use crate::master::access::authority;
 use crate::master::chunkservers::{self, digests, reports};
 use crate::master::leadership::{confirm_lead, noticed_stall, refusal, restart_clocks};
 use crate::master::mounts::{sessions, settle};
-use crate::master::node::alone;
+use crate::master::node::{alone, succession};
 use crate::namespace;
 use crate::namespace::tables::Masters;
 use crate::pb;
@@ -68,11 +68,12 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     tokio::join!(biased; rounds(shared.clone()), watch_for_stalls(shared.clone()), leader_region::run(&shared), audit::run(&shared));
 }
 
-/// Checks for stalls in a task of its own. Otherwise a long round of background work would look like one.
+/// Checks for stalls and a full disk beside the rounds. Otherwise a long round of background work would look like a stall.
 async fn watch_for_stalls(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(ROUND).await;
         noticed_stall(&shared);
+        succession::watch(&shared);
     }
 }
 

@@ -8,6 +8,7 @@ use crate::master::chunks::seals;
 use crate::master::chunkservers;
 use crate::master::leadership::{is_restoring, upkeep};
 use crate::master::mounts::space::{Demand, FULL_CHUNKS};
+use crate::master::node::succession;
 use crate::namespace::room::{Lack, Losses, Place, Search, Verdict};
 use crate::namespace::tables::{
     Chunks, Cluster, Deletable, Deleting, Garbage, Inodes, Orphans, Punching, Purging, Snapshots,
@@ -129,7 +130,8 @@ pub(super) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
 fn needs(shared: &Shared) -> Result<Vec<Need>, TableError> {
     let mut servers = chunkservers::views(shared)?;
     servers.retain(|_, view| view.state == pb::ServerState::Active);
-    let excess = if shared.raft.space_is_low() { shared.raft.excess_row_bytes() } else { 0 };
+    let must_stay = shared.raft.space_is_low() && !succession::is_expected(shared);
+    let excess = if must_stay { shared.raft.excess_row_bytes() } else { 0 };
     // A few rows would be used up at once. A history that has no more has not filled the disk.
     let least = excess.max(shared.limits.table_slack_bytes / 8);
     let lacks = vec![Lack { place: Place::Tables, least, wanted: least + least / 8 }];

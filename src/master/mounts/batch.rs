@@ -6,6 +6,7 @@ use crate::ids::{ChunkId, SessionId};
 use crate::master::Shared;
 use crate::master::chunks::seals;
 use crate::master::leadership::{Answer, is_restoring, refusal};
+use crate::master::node::succession;
 use crate::pb;
 use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::sync::Arc;
@@ -22,6 +23,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
             ),
         ));
     }
+    succession::hold(shared)?;
     space::refuse_growth(shared, &mut batch);
     refuse_unknown(shared, &mut batch);
     refuse_changes(shared, &mut batch);

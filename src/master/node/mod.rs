@@ -6,5 +6,6 @@ pub(super) mod moves;
 pub(super) mod probe;
 pub(super) mod rejoin;
 pub(super) mod restore;
+pub(super) mod succession;
 pub(super) mod superblock;
 pub(super) mod survey;

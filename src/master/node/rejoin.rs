@@ -74,6 +74,7 @@ pub(crate) async fn rejoin(
         peers: member.peers.clone(),
         set_aside: true,
         observer: member.observer,
+        old_labels: member.old_labels.clone(),
         ..Default::default()
     };
     let pool =
@@ -83,6 +84,7 @@ pub(crate) async fn rejoin(
         incarnation: superblock::incarnation(disk, &successor)?.bytes(),
         address: successor.address.clone(),
         observer: successor.observer,
+        is_unattended: false,
     };
     let give_up = seam::now() + patience;
     loop {

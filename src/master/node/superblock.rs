@@ -7,6 +7,7 @@ use crate::limits::Limits;
 use crate::master::MasterConfig;
 use crate::pb;
 use crate::pb::{Credential, NodeRole};
+use crate::placement::labels;
 use crate::raft;
 use crate::seam::{self, Disk, DiskLock, Mutex};
 use crate::trust::credential::{self, Place};
@@ -148,6 +149,17 @@ pub enum IdentityError {
         asked: Vec<String>,
         /// The last answer.
         last: String,
+    },
+    /// A new master has the address of a member, and was not started with `--join`.
+    #[error(
+        "{why}, and {dir} is not its data directory: mount its disk; if that is lost, start once \
+         with --join TOKEN"
+    )]
+    AddressTaken {
+        /// The directory.
+        dir: String,
+        /// Names the address and the member.
+        why: String,
     },
     /// The empty log can not be made.
     #[error("{dir}: {what}")]
@@ -393,6 +405,25 @@ pub(crate) fn load(
     Ok(member)
 }
 
+/// What the master's labels mean. Those that an earlier version has misread keep their meaning.
+pub(crate) fn settle_labels(
+    disk: &Arc<dyn Disk>,
+    member: &mut pb::MasterSuperblock,
+    typed: &[String],
+) -> Result<Vec<String>, IdentityError> {
+    let misread = Vec::from_iter(typed.iter().filter(|it| labels::is_misread(it)).cloned());
+    let is_old = member.rules < crate::posix::RULES_0_4 && !member.address.is_empty();
+    if is_old && member.old_labels != misread {
+        member.old_labels.clone_from(&misread);
+        store(disk, member)?;
+    }
+    for label in misread.iter().filter(|label| member.old_labels.contains(label)) {
+        let meant = labels::meant(label);
+        tracing::warn!("the label {label:?} keeps the meaning that it had: write it as {meant:?}");
+    }
+    Ok(labels::settle(typed, &member.old_labels, &[]))
+}
+
 fn unreadable(dir: &str, error: codec::CodecError) -> IdentityError {
     let (dir, what) = (dir.to_owned(), error.to_string());
     if error.is_damage() {
@@ -449,6 +480,7 @@ pub(crate) async fn join(
         incarnation: incarnation(disk, member)?.bytes(),
         address: address.to_owned(),
         observer: config.observer,
+        is_unattended: config.admission.as_ref().is_some_and(|it| it.is_unattended),
     };
     let mut last = String::from("none of them answered");
     while seam::now() < give_up {
@@ -460,7 +492,10 @@ pub(crate) async fn join(
                 member.address = address.to_owned();
                 return store(disk, member);
             }
-            Err(error) => last = error,
+            Err(raft::NotJoined::AddressTaken(why)) => {
+                return Err(IdentityError::AddressTaken { dir: disk.describe(), why });
+            }
+            Err(error) => last = error.to_string(),
         }
         tokio::time::sleep(config.limits.retry_pause_max).await;
     }

@@ -3,7 +3,9 @@
 use crate::common::cluster::{Cluster, Options};
 use crate::common::damage::Damage;
 use crate::common::image::Image;
-use crate::common::{free_ports, json, need_fuse, noise, one_line, refused, tree, turn, until};
+use crate::common::{
+    free_ports, json, need_fuse, noise, one_line, refused, text, tree, turn, until,
+};
 use mooseng::codec::{decode_record, encode_record, kind};
 use mooseng::pb;
 use prost::Message;
@@ -38,8 +40,12 @@ fn the_right_backup_after_the_wrong_one_has_every_file() {
     let mut cluster = Cluster::start("restore", Options::new(1, 2));
     let [wrong, right] = ["wrong", "right"].map(|file| cluster.temp.path().join(file));
     cluster.admin("backup keep 1h");
-    cluster.admin(&format!("backup {}", name(&wrong)));
     let mount = cluster.mount("mount");
+    for (file, is_inside) in [(&wrong, false), (&mount.path("inside"), true)] {
+        let said = cluster.tool(&format!("backup {}", name(file)));
+        assert!(said.status.success(), "{said:?}");
+        assert_eq!(text(&said.stderr).contains("in the cluster itself"), is_inside);
+    }
     tree::make(&mount.dir, 40);
     let before = tree::hash(&mount.dir);
     mount.unmount();

@@ -2,7 +2,7 @@
 
 use super::{Pages, scrape};
 use crate::common::cluster::{Cluster, Options, count};
-use crate::common::{alone, need_fuse, noise, pause, text, turn, until};
+use crate::common::{alone, need_fuse, noise, pause, refused, text, turn, until};
 use crate::programs::is_installed;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -119,6 +119,37 @@ fn absent_masters_and_servers_are_named() {
     until("the events tell of the time without a leader", 30, || {
         (count(&cluster.admin("events"), |event| event["check"] == "no_leader") > 0).then_some(())
     });
+}
+
+#[test]
+fn labels_mean_what_was_meant() {
+    let _turn = turn();
+    let mut cluster = Cluster::start("meant", options(1, 3));
+    let pages = Pages::start(&cluster);
+    for (index, labels) in
+        ["region=eu rack=a", "Region=eu,RACK=b", "region=EU"].into_iter().enumerate()
+    {
+        restart_with(&mut cluster, index, &[("MOOSENG_NODE__LABELS", labels)]);
+        until("the server is in the region", 30, || {
+            (cluster.admin("region list")["eu"]["alive"] == index + 1).then_some(())
+        });
+    }
+    let racks =
+        count(&cluster.status()["servers"], |it| it["labels"] == json!(["region=eu", "rack=b"]));
+    assert_eq!(racks, 1);
+    cluster.chunkservers[0] = None;
+    let mut command = cluster.command("mooseng-chunkserver");
+    command.arg("--data").arg(cluster.chunkserver_dir(0)).args(["--labels", "region=eu,Region=us"]);
+    let line = refused(
+        "mooseng-chunkserver",
+        command.args(["--listen", &cluster.chunkserver_address(0)]),
+        1,
+    );
+    assert!(line.contains("two regions"), "{line}");
+    cluster.masters[0] = None;
+    cluster.options.env.push(("MOOSENG_NODE__LABELS".to_owned(), "Region=Eu".to_owned()));
+    cluster.start_master(0);
+    is_named(&cluster, &pages, "label_misread");
 }
 
 #[test]

@@ -9,3 +9,4 @@ mod moving_disks;
 mod no_masters;
 mod rot;
 mod shared_log;
+mod unmounted;

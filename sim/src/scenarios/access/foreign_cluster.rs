@@ -77,7 +77,7 @@ async fn strangers(machine: Machine) {
     stats::count("strangers turned away");
     let master = MasterConfig {
         listen: format!("{ip}:2"),
-        region: String::new(),
+        labels: Vec::new(),
         observer: false,
         advertise: None,
         cluster: Some(OTHER),

@@ -218,7 +218,7 @@ impl Group {
         };
         let config = MasterConfig {
             listen: address(number),
-            region: String::new(),
+            labels: Vec::new(),
             observer: false,
             advertise: None,
             cluster: Some(CLUSTER),

@@ -11,6 +11,7 @@ mod rotten_and_absent_shard;
 mod single_fault;
 mod slow_server_start;
 mod too_many_disks_lost;
+mod unmounted_disks;
 
 use super::Subject;
 
@@ -26,6 +27,7 @@ pub(super) static SUBJECT: Subject = Subject {
         too_many_disks_lost::SCENARIO,
         master_disk_damage::SCENARIO,
         local_cache::SCENARIO,
+        unmounted_disks::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

@@ -1,5 +1,6 @@
 //! The disks of masters or chunkservers fill up, and get space again.
 
+mod leader_full;
 mod master_full;
 mod mutants;
 mod servers_full;
@@ -12,6 +13,7 @@ pub(super) static SUBJECT: Subject = Subject {
         servers_full::SCENARIO,
         master_full::SCENARIO,
         master_full::TIGHT,
+        leader_full::SCENARIO,
         servers_full_then_freed::SCENARIO,
     ],
     planted: mutants::ALL,

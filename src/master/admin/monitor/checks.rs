@@ -3,6 +3,7 @@
 
 use crate::limits::Limits;
 use crate::pb::{self, ServerState, ServerStatus, Severity, StatusReply, region_of};
+use crate::placement::labels;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,6 +60,7 @@ checks! {
     history_gives_way, Warning, "Disks are so full that the trash and automatic snapshots are being deleted.";
     quota_nearly_used, Warning, "A volume has used nine tenths of its quota.";
     one_rack, Warning, "All chunkservers have the same label rack=.";
+    label_misread, Warning, "A label counts otherwise than it was meant, or differs from another one only in case.";
     chunks_under_replicated, Warning, "Readable chunks lack replicas.";
     chunks_below_policy, Warning, "Chunks crowd a failure domain, or lie in the wrong region.";
     copies_late, Warning, "The copies in a region are behind by more than two minutes.";
@@ -192,7 +194,7 @@ fn master_behind(status: &StatusReply, _: &Limits) -> Vec<Found> {
 fn master_disk_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let full = status.masters.iter().filter(|master| master.disk_full);
     let found = |master: &pb::MasterStatus| {
-        let (node, when) = (master.node, if master.leader { "" } else { "whenever it leads, " });
+        let (node, when) = (master.node, if master.leader { "" } else { "if it must lead, " });
         let remedy = format!("{when}new files and writes fail with ENOSPC until space is freed");
         [format!("m{node}"), format!("the disk of master m{node} is nearly full"), remedy]
     };
@@ -382,6 +384,32 @@ fn one_rack(status: &StatusReply, _: &Limits) -> Vec<Found> {
         text,
         "correct the labels, or add servers elsewhere; if one rack is intended, leave the label out",
     )
+}
+
+fn label_misread(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let masters =
+        status.masters.iter().map(|it| (format!("m{}", it.node), format!("region={}", it.region)));
+    let servers = status.servers.iter().filter(|server| server.state() != ServerState::Removed);
+    let servers = servers
+        .flat_map(|it| it.labels.iter().map(|label| (format!("s{}", it.server), label.clone())));
+    let mut spellings = BTreeMap::new();
+    let found = |(daemon, label): (String, String)| {
+        let first = spellings.entry(label.to_lowercase()).or_insert_with(|| label.clone());
+        let (fault, right) = if labels::is_misread(&label) {
+            ("is not read as it was meant", labels::meant(&label))
+        } else if *first != label {
+            ("differs from another one only in case, and counts apart", vec![first.clone()])
+        } else {
+            return None;
+        };
+        let remedy = format!("restart {daemon} with {right:?}; bytes may then move");
+        Some([
+            format!("{daemon} {label}"),
+            format!("the label {label:?} of {daemon} {fault}"),
+            remedy,
+        ])
+    };
+    servers.chain(masters).filter_map(found).collect()
 }
 
 fn disk_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
