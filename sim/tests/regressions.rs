@@ -57,7 +57,7 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_conversion_outlasts_a_donor", "mover_thrift", 2, Bug("DONOR_ENDS_CONVERSION")),
     ("a_lost_piece_of_a_snapshot_keeps_no_leader_waiting", "everything", 1, Mark("raft: snapshot piece sent again")),
     ("a_quota_spares_closed_bytes_beside_later_ones", "everything", 76, Mark("write waits for promised bytes")),
-    ("the_model_knows_that_times_were_set", "everything", 33, Mark("snapshot lacks only the times of a file")),
+    ("the_model_knows_that_times_were_set", "changed_modes", 1, Mark("snapshot lacks only the times of a file")),
     ("the_last_server_of_a_region_drains_without_its_copies", "everything", 3893, Mark("last chunkserver of a region drained")),
     ("a_late_answer_to_a_chmod_hides_no_growth", "coincidences", 9, Bug("CHMOD_SHOWS_OLD_SIZE")),
     ("a_writer_has_read_its_own_bytes_before_queries_count", "exact_caches", 1, Mark("sites of a chunk asked for again")),

@@ -227,6 +227,13 @@ impl Tenant {
 
     /// Compares the home with a snapshot, and goes back to that. Returns whether the home is known afterwards.
     async fn undo_to_snapshot(&mut self, home: &str) -> Step<bool> {
+        if self.stage.changes_modes {
+            for path in self.files(home).into_keys() {
+                let path = self.mount.within(&format!("{home}{path}"));
+                self.mount.process().chmod(&path, 0o777).await?;
+            }
+            self.mount.client.sync_all().await.map_err(|lost| lost.errno)?;
+        }
         let (before, truth) = (self.files(home), self.stage.truth.clone());
         let now = truth.model().now.clone();
         let shown = now.history.snapshots.iter().filter(|(_, it)| {

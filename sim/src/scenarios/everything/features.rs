@@ -65,7 +65,7 @@ impl Feature {
 
 /// The features that are on in a run.
 #[derive(Clone, Debug)]
-pub struct Features(BTreeSet<Feature>);
+pub struct Features(pub(super) BTreeSet<Feature>);
 
 impl Features {
     /// Each feature has random numbers of its own, so a new one does not change which others a seed has.

@@ -65,11 +65,23 @@ pub const SCENARIO: Scenario = Scenario {
         "names that have expired in the trash",
         "O6 chunks checked",
     ],
-    run: |seed| Box::pin(run(seed)),
+    run: |seed| Box::pin(run(seed, false)),
 };
 
-pub(super) static SUBJECT: Subject =
-    Subject { scenarios: &[SCENARIO, coincidences::SCENARIO], planted: mutants::ALL, shares: &[] };
+const CHANGED_MODES: Scenario = Scenario {
+    name: "changed_modes",
+    about: "the same with snapshots, and tenants change modes before each diff",
+    seeds: 1,
+    must_count: &[stats::FSYNCS],
+    run: |seed| Box::pin(run(seed, true)),
+    ..SCENARIO
+};
+
+pub(super) static SUBJECT: Subject = Subject {
+    scenarios: &[SCENARIO, CHANGED_MODES, coincidences::SCENARIO],
+    planted: mutants::ALL,
+    shares: &[],
+};
 
 /// The paths of the volumes, outer ones first.
 const VOLUMES: [&str; 4] = ["", "/a", "/a/in", "/b"];
@@ -96,6 +108,7 @@ pub struct Stage {
     truth: Truth,
     /// Whether the clocks are set ahead again and again.
     hurries: bool,
+    changes_modes: bool,
     /// By their machines, the homes that tenants live in, and their files that have dirty bytes.
     homes: Mutex<BTreeMap<String, String>>,
     logs: Mutex<BTreeMap<String, Log>>,
@@ -137,11 +150,12 @@ fn options(seed: u64, features: &Features) -> Options {
     Options { chaos_ms: if is_long { 100_000 } else { rng.range(12_000, 25_000) }, ..options }
 }
 
-async fn run(seed: u64) {
-    let features = Features::draw(seed);
+async fn run(seed: u64, changes_modes: bool) {
+    let mut features = Features::draw(seed);
+    features.0.extend(changes_modes.then_some(Feature::Snapshots));
     let day = CalmDay::of(options(seed, &features)).prepare();
     trace::line("world", &format!("{features:?}"));
-    let (stage, log) = begin(&day, features).await;
+    let (stage, log) = begin(&day, features, changes_modes).await;
     let (world, cluster) = (&stage.world, &stage.cluster);
     (1..=world.options.clients).for_each(|number| tenant::add(&stage, number));
     let backup = stage.features.has(Feature::Backups).then(|| seam::spawn(stage.clone().back_up()));
@@ -183,7 +197,7 @@ async fn run(seed: u64) {
 }
 
 /// Starts the oracles and the cluster, and sets the features up.
-async fn begin(day: &Day, features: Features) -> (Arc<Stage>, log::Log) {
+async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage>, log::Log) {
     let (world, cluster) = (day.world.clone(), day.cluster.clone());
     let (truth, log) = (Truth::new(world.limits().trash_time), log::Log::watch(&world, &cluster));
     world.frames.watch(truth.clone());
@@ -215,6 +229,7 @@ async fn begin(day: &Day, features: Features) -> (Arc<Stage>, log::Log) {
         features,
         truth,
         hurries,
+        changes_modes,
         homes,
         logs,
         lockers,
