@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// Most bytes by which a daemon's memory may grow.
+/// Most bytes by which a daemon's memory may grow: twice its memory for long requests.
 const GROWTH_MAX: u64 = 16 << 20;
 /// Memory of the handshakes that a daemon has under way at most.
 const HANDSHAKES_BYTES: u64 = 64 << 20;
@@ -315,7 +315,10 @@ fn attack(target: &Target<'_>, done: &AtomicU64, in_clear: bool) {
             attacks.push(("huge certificates", port, huge_certificates));
         }
     }
-    let most = if in_clear { GROWTH_MAX } else { GROWTH_MAX + HANDSHAKES_BYTES };
+    // A chunkserver has room for one more of the longest requests for its disk.
+    let longest = (FrameLimits::REQUESTS.body + FrameLimits::REQUESTS.payload) as u64;
+    let for_disk = if *target == "chunkserver" { 2 * longest } else { 0 };
+    let most = GROWTH_MAX + if in_clear { for_disk } else { HANDSHAKES_BYTES };
     for (name, port, attack) in attacks {
         let peak = Peak::of(pid);
         let worked = done.load(Relaxed);
