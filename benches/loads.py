@@ -39,13 +39,25 @@ def create(root, first, end):
 
 
 def stat(root, count, master):
-    def pages():
-        return int(open(f"/proc/{master}/io").read().split("read_bytes:")[1].split()[0]) / 4096
+    """A path takes two lookups while the mount does not know its directory."""
+    def reads():
+        device = os.stat(".").st_dev
+        return int(open(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read().split()[0])
 
-    before = pages()
-    times = [timed(os.stat, path(root, number)) for number in random.sample(range(int(count)), 2000)]
-    print(f"cold stat of random names among {count}: {len(times) / sum(times):.0f} a second,",
-          f"{(pages() - before) / len(times):.2f} pages from the disk for each")
+    def read_bytes():
+        return open(f"/proc/{master}/io").read().split("read_bytes:")[1].split()[0]
+
+    # The first search of a new leader's mover reads the references of chunks.
+    seen = None
+    while seen != (seen := read_bytes()):
+        time.sleep(8)
+    numbers, known = random.sample(range(int(count)), 4000), set()
+    for name, some in ("first", numbers[:2000]), ("next", numbers[2000:]):
+        new = {number // PER_DIR for number in some} - known
+        before, times = reads(), [timed(os.stat, path(root, number)) for number in some]
+        known, used = known | new, reads() - before
+        print(f"the {name} 2000 cold paths among {count}: {len(times) / sum(times):.0f} a second, {used / len(some):.2f}",
+              f"reads of the disk for each, {used / (len(some) + len(new)):.2f} for each new name in them")
 
 
 def names(directory):
