@@ -21,6 +21,17 @@ machine() { ip netns add "$1" && on "$1" ip link set lo up; }
 # on NAME COMMAND: runs a command in that namespace. Its mounts are visible to all.
 on() { nsenter "--net=/run/netns/$1" "${@:2}"; }
 
+# switch: makes a bridge on which this machine has the address $host, which is 10.0.0.1.
+switch() { ip link add switch type bridge && ip address add $host/24 dev switch && ip link set switch up; }
+
+# port NUMBER MBITS: connects a new machine sNUMBER to that bridge, with this speed in both directions.
+port() {
+    machine s$1 && ip link add port$1 type veth peer name eth0 netns s$1 && ip link set port$1 master switch up
+    on s$1 sh -c "ip address add 10.0.0.$(($1 + 1))/24 dev eth0 && ip link set eth0 up"
+    tc qdisc add dev port$1 root tbf rate $2mbit burst 128k latency 50ms
+    on s$1 tc qdisc add dev eth0 root tbf rate $2mbit burst 128k latency 50ms
+}
+
 # soon LINE: repeats a line of shell until it succeeds, for a minute at most.
 soon() {
     local until=$((SECONDS + 60))

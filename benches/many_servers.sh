@@ -11,13 +11,8 @@ export MOOSENG_LIMITS__LOCAL_SOCKETS=0
 cd /run
 head -c $bytes /dev/urandom > noise1
 head -c $((bytes / servers)) /dev/urandom > noise$servers
-ip link add switch type bridge && ip address add $host/24 dev switch && ip link set switch up
-for n in $(seq "$servers"); do
-    machine s$n && ip link add port$n type veth peer name eth0 netns s$n && ip link set port$n master switch up
-    on s$n sh -c "ip address add 10.0.0.$((n + 1))/24 dev eth0 && ip link set eth0 up"
-    tc qdisc add dev port$n root tbf rate ${mbits}mbit burst 128k latency 50ms
-    on s$n tc qdisc add dev eth0 root tbf rate ${mbits}mbit burst 128k latency 50ms
-done
+switch
+for n in $(seq "$servers"); do port $n $mbits; done
 
 # serve NUMBER COMMAND: starts a chunkserver on its machine, as a job of this shell.
 serve() { nsenter --net=/run/netns/s$1 "${@:2}" & }
