@@ -33,6 +33,7 @@ impl Model {
             Op::Setattr(op) if op.size.is_none() && op.class.is_none() => {
                 // The model has no modes and times, but `diff` may report the inode from now on.
                 self.now.tree.change(op.inode);
+                op.mode.inspect(|mode| self.chmod_acl(op.inode, *mode));
                 (op.inode, "sets its mode, owner or times".to_owned())
             }
             Op::Setattr(op) => (op.inode, self.truncate(op.inode, op.size?)),
@@ -187,6 +188,17 @@ impl Model {
         let source = tree.node(op.source).content.clone();
         self.now.tree.change(op.inode).content.copy(&source, from.clone(), op.off);
         format!("clones {from:?} of {} in snapshot {} to {to:?}", op.source, op.snapshot)
+    }
+
+    /// The entries of an ACL for the owner, the mask and all others follow the mode.
+    fn chmod_acl(&mut self, ino: u64, mode: u32) {
+        let Some(acl) = self.now.tree.node(ino).xattrs.get(ACLS[0]) else { return };
+        let mut acl = acl.to_vec();
+        for entry in acl[4..].chunks_mut(8) {
+            let shift = [(1, 6), (16, 3), (32, 0)].into_iter().find(|(tag, _)| *tag == entry[0]);
+            entry[2] = shift.map_or(entry[2], |(_, shift)| (mode >> shift & 7) as u8);
+        }
+        self.set_xattr(ino, ACLS[0].to_owned(), Some(acl.into()));
     }
 
     fn set_xattr(&mut self, ino: u64, name: String, value: Option<Bytes>) -> String {
