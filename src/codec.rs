@@ -40,6 +40,8 @@ pub mod kind {
     pub const CREDENTIAL: u16 = 10;
     /// A piece of a backup.
     pub const BACKUP_PIECE: u16 = 11;
+    /// The progress of a disk's scrub, and its errors.
+    pub const DISK_RECORD: u16 = 12;
     /// First number that tests may use.
     pub const TEST: u16 = 0xff00;
 }

@@ -59,6 +59,10 @@ pub const NOTICE_WAIT_MAX: Duration = Duration::from_millis(2500);
 pub const RULES: u32 = 15;
 /// How fast bytes move for balance, compaction and conversion for each chunkserver, unless an administrator says.
 pub const MOVE_BYTES_PER_SECOND: u64 = 8 << 20;
+/// Most disks of a chunkserver.
+pub const DISKS_MAX: usize = 256;
+/// A disk with fewer free inodes gets no new replicas.
+pub const INODES_FREE_MIN: u64 = 4;
 
 /// The version of this program.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -92,6 +96,8 @@ pub struct Limits {
     /// Time between two checks of the cluster's health by a master. With 0 there are no events, samples and metrics of
     /// the cluster.
     pub check_period: Duration,
+    /// For so long after a jump of its clock the leader thins out no snapshots.
+    pub clock_doubt: Duration,
     /// Most bytes of proposals packed into one log entry.
     pub entry_bytes_max: usize,
     /// Most proposals that wait to be packed into a log entry. The leader refuses more as busy, and clients retry them.
@@ -188,6 +194,9 @@ pub struct Limits {
     pub scrub_bytes_per_second: u64,
     /// Shortest time from the beginning of one scrub of a disk to the next.
     pub scrub_period: Duration,
+    /// Time between two probes of each disk of a chunkserver. A probe writes and syncs one block, with the scrub's progress.
+    /// With 0 a disk's fault shows only when a client meets it, and each start begins a new scrub.
+    pub probe_period: Duration,
     /// Replicas in one page of a chunkserver's report.
     pub report_page: usize,
     /// Bytes of each source that a rebuild processes at a time.
@@ -311,6 +320,7 @@ impl Limits {
             append_deadline: Duration::from_secs(2),
             clock_off_max: Duration::from_secs(5),
             check_period: Duration::from_secs(2),
+            clock_doubt: Duration::from_secs(3600),
             entry_bytes_max: 1 << 20,
             proposals_waiting_max: 16 << 10,
             log_cache_bytes: 16 << 20,
@@ -355,6 +365,7 @@ impl Limits {
             recorded_lag_bytes: 4 << 20,
             scrub_bytes_per_second: 8 << 20,
             scrub_period: Duration::from_secs(6 * 3600),
+            probe_period: Duration::from_secs(4),
             report_page: 4096,
             rebuild_piece_bytes: 1 << 20,
             rebuilds_at_once: 4,

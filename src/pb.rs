@@ -33,6 +33,11 @@ impl Roster {
 }
 
 impl UpkeepRow {
+    /// The steady time of the newest backup, nanoseconds; 0 if there is none.
+    pub fn backup_steady_ns(&self) -> u64 {
+        self.backup_ns.saturating_add_signed(self.backup_skew_ns.saturating_neg())
+    }
+
     /// How fast bytes may move among so many chunkservers, bytes per second. While the cluster is being restored, none may.
     pub fn move_limit(&self, servers: usize) -> u64 {
         let default = crate::limits::MOVE_BYTES_PER_SECOND * servers.max(4) as u64;
@@ -82,6 +87,11 @@ pub fn region_of(labels: &[String]) -> &str {
     pairs.find(|(name, _)| name.trim() == "region").map_or("", |(_, region)| region.trim())
 }
 
+/// The name of a label such as `rack=r1`; empty for a single word.
+pub fn label_name(label: &str) -> &str {
+    label.split_once('=').map_or("", |(name, _)| name.trim())
+}
+
 /// The beginning of a text, at most `bytes_max` bytes long.
 pub fn clip(text: &str, bytes_max: usize) -> String {
     text[..text.floor_char_boundary(bytes_max)].to_owned()
@@ -96,6 +106,44 @@ impl DiskStatus {
     /// The disk's id in hexadecimal digits.
     pub fn id(&self) -> String {
         self.disk.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    /// Whether its file system has too few inodes left for a replica and its directory.
+    pub fn is_out_of_inodes(&self) -> bool {
+        self.free_inodes.is_some_and(|free| free < crate::limits::INODES_FREE_MIN)
+    }
+
+    /// Whether the disk gets new replicas while it has room.
+    pub fn takes_replicas(&self) -> bool {
+        !self.failed && !self.draining && !self.is_out_of_inodes()
+    }
+
+    /// Its share of so many bytes of its file system.
+    pub fn share_of(&self, bytes: u64) -> u64 {
+        bytes / (u64::from(self.sharers) + 1)
+    }
+
+    /// About how many bytes its replicas take.
+    pub fn replica_bytes(&self) -> u64 {
+        let used = self.total_bytes.saturating_sub(self.free_bytes);
+        if self.replicas == 0 { 0 } else { self.stored_bytes.min(used) }
+    }
+}
+
+/// The kind of disk that a word names; `None` unless that is 1 to 32 letters, digits, `-` and `_`.
+pub fn disk_kind(word: &str) -> Option<String> {
+    let word = word.trim().to_ascii_lowercase();
+    let is_fine = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    ((1..=32).contains(&word.len()) && word.bytes().all(is_fine)).then_some(word)
+}
+
+/// The fault of a disk that hangs.
+pub const HANGS: &str = "it does not answer";
+
+impl CountersRow {
+    /// The time of the last command without the jumps of the clock (rule B3), nanoseconds.
+    pub fn steady_ns(&self) -> u64 {
+        self.time_ns.saturating_add_signed(self.skew_ns.saturating_neg())
     }
 }
 

@@ -76,7 +76,32 @@ groups:
         expr: max without (instance) (mooseng_cluster_problems{check="disk_failed"}) > 0
         for: 15s
         labels: { severity: warning }
-        annotations: { summary: "A disk of a chunkserver has failed or does not answer. `mooseng health` names the remedy." }
+        annotations: { summary: "A disk of a chunkserver has failed, is missing or does not answer. `mooseng health` names the remedy." }
+      - alert: MooseNGDiskOutOfInodes
+        expr: max without (instance) (mooseng_cluster_problems{check="disk_out_of_inodes"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "The file system of a disk has no inodes left for new replicas. `mooseng health` names the remedy." }
+      - alert: MooseNGServerFull
+        expr: max without (instance) (mooseng_cluster_problems{check="server_full"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "No disk of a chunkserver has room for new replicas. `mooseng health` names the remedy." }
+      - alert: MooseNGKindFull
+        expr: max without (instance) (mooseng_cluster_problems{check="kind_full"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "Too few chunkservers have room on the kind of disk that a class wants. `mooseng health` names the remedy." }
+      - alert: MooseNGDrainStuck
+        expr: max without (instance) (mooseng_cluster_problems{check="drain_stuck"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "A drain finds no room for its replicas. `mooseng health` names the remedy." }
+      - alert: MooseNGLabelLost
+        expr: max without (instance) (mooseng_cluster_problems{check="label_lost"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "A chunkserver has restarted without a label that others still have. `mooseng health` names the remedy." }
       - alert: MooseNGServerSlow
         expr: max without (instance) (mooseng_cluster_problems{check="server_slow"}) > 0
         for: 15s

@@ -17,6 +17,9 @@ pub(crate) struct Cli {
     /// Data directories, one for each disk; each must exist, and be empty or this server's own
     #[arg(long, value_delimiter = ',', value_name = "DIR")]
     data: Vec<PathBuf>,
+    /// The kind of all disks, such as ssd, or with DIR= of one [default: ssd or hdd, as Linux reports it]
+    #[arg(long, value_delimiter = ',', value_name = "[DIR=]KIND")]
+    disk_kinds: Vec<String>,
     /// Address for clients, masters and other chunkservers [default: port 9422 of all addresses]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
@@ -32,7 +35,7 @@ pub(crate) struct Cli {
     /// Where this server stands, such as rack=r1; the shards of a chunk share as few labels as possible
     #[arg(long, value_delimiter = ',', value_name = "LABEL")]
     labels: Vec<String>,
-    /// Id of a registered disk that is lost, or has moved to another chunkserver; the chunkserver names it when it refuses to start
+    /// Id of a registered disk that is lost, or has moved to another chunkserver; a refusal or `mooseng status` names it
     #[arg(long, value_name = "DISK")]
     forget_disk: Vec<String>,
     /// Id of another chunkserver's disk among --data, which joins this one with its replicas; refusals name the id
@@ -56,8 +59,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         credentials::joining("mooseng-chunkserver", (&cli.join, &cli.masters), &config)?;
     let masters = [config.masters_or(&cli.masters)?, joined].concat();
     let dirs = if cli.data.is_empty() { config.node.data_dirs.clone() } else { cli.data };
-    let has_credential = dirs.iter().any(|dir| dir.join(mooseng::trust::credential::FILE).exists());
-    if masters.is_empty() && !has_credential {
+    if masters.is_empty() && !has_credential(&dirs) {
         return Err(Fail::usage(
             "no masters: use --join TOKEN or --masters ADDR,..., or set masters in [cluster]",
         ));
@@ -81,6 +83,11 @@ fn run(cli: Cli) -> Result<(), Fail> {
         admission: Some(admission),
         forget_disks: disk_ids("--forget-disk", &cli.forget_disk)?,
         adopt_disks: disk_ids("--adopt-disk", &cli.adopt_disk)?,
+        kinds: kinds(
+            if cli.disk_kinds.is_empty() { &config.node.disk_kinds } else { &cli.disk_kinds },
+            &dirs,
+        )?,
+        ..ChunkserverConfig::default()
     };
     let metrics = match config.node.chunkserver_metrics.as_deref() {
         None => nodes::metrics_address(config.node.metrics.as_deref(), address::METRICS_PORT)?,
@@ -103,6 +110,34 @@ fn run(cli: Cli) -> Result<(), Fail> {
     outcome
 }
 
+/// Whether one of these directories has a credential, or may have one but does not answer.
+fn has_credential(dirs: &[PathBuf]) -> bool {
+    let ((found, answer), dirs) = (std::sync::mpsc::channel(), dirs.to_vec());
+    std::thread::spawn(move || {
+        found.send(dirs.iter().any(|dir| dir.join(mooseng::trust::credential::FILE).exists()))
+    });
+    answer.recv_timeout(std::time::Duration::from_secs(2)).unwrap_or(true)
+}
+
+/// Reads the kinds of the disks in these directories.
+fn kinds(typed: &[String], dirs: &[PathBuf]) -> Result<Vec<(PathBuf, String)>, Fail> {
+    let one = |text: &String| {
+        let (dir, word) = text.rsplit_once('=').unwrap_or(("", text));
+        let bad = |what: &str| Fail::usage(format!("disk kind `{text}`: {what}"));
+        let kind = mooseng::pb::disk_kind(word)
+            .filter(|kind| kind != "any")
+            .ok_or_else(|| bad("give a word such as ssd, or DIR=ssd"))?;
+        let dir = PathBuf::from(dir.trim());
+        if !dir.as_os_str().is_empty() && !dirs.contains(&dir) {
+            return Err(bad(
+                "that is none of the data directories; add it to them, or name it as they do",
+            ));
+        }
+        Ok((dir, kind))
+    };
+    typed.iter().map(one).collect()
+}
+
 fn disk_ids(flag: &str, texts: &[String]) -> Result<Vec<Uuid>, Fail> {
     let bad = |text| Fail::usage(format!("{flag}: `{text}` is not 32 hexadecimal digits"));
     texts.iter().map(|text| Uuid::parse(text).ok_or_else(|| bad(text))).collect()
@@ -122,7 +157,7 @@ async fn serve(
     let listener = metrics::listen(metrics, "`chunkserver_metrics` in [node], or set it").await?;
     signals::notify_ready();
     nodes::warn_if_open(server.trust());
-    tracing::info!(address = %server.local_addr(), disks = dirs.len(), "chunkserver started");
+    tracing::info!(address = %server.local_addr(), disks = server.disks().len(), "chunkserver started");
     let signal = tokio::select! {
         biased;
         signal = stop.wait() => signal,

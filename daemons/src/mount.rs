@@ -353,8 +353,7 @@ async fn serve_until_unmounted(mut mounted: Mounted, client: &Client, stop: &mut
 
 /// Identifies this mount in the masters' list of sessions.
 fn host_name() -> String {
-    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    format!("{name}:{}", std::process::id())
+    format!("{}:{}", mooseng::seam::host_name(), std::process::id())
 }
 
 /// Starts this program again in the background, and waits until the new process has mounted or ended. Returns the exit

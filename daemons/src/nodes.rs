@@ -2,7 +2,7 @@
 
 use crate::config::{Config, address};
 use crate::fail::Fail;
-use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
+use mooseng::chunkserver::{Chunkserver, ChunkserverConfig, Opener};
 use mooseng::erasure::Layout;
 use mooseng::ids::Uuid;
 use mooseng::limits::Limits;
@@ -122,22 +122,48 @@ impl RunningMaster {
 
 /// Opens a data directory, and creates it if it is missing.
 pub fn create(dir: &Path) -> Result<Arc<dyn Disk>, Fail> {
-    Ok(RealDisk::create(dir).map_err(|e| unusable(dir, &e))?)
+    Ok(RealDisk::create(dir).and_then(|it| it.for_its_owner()).map_err(|e| unusable(dir, &e))?)
 }
 
 /// Opens a data directory that exists.
 pub fn open(dir: &std::path::Path) -> Result<Arc<dyn Disk>, Fail> {
-    Ok(RealDisk::open(dir).map_err(|e| unusable(dir, &e))?)
+    Ok(RealDisk::open(dir).and_then(|it| it.for_its_owner()).map_err(|e| unusable(dir, &e))?)
 }
 
-/// Starts a chunkserver on the current runtime. A missing directory is an error and is not created: an unmounted disk
+/// Starts a chunkserver on the current runtime. A missing directory is not created: an unmounted disk
 /// must not look like an empty one.
 pub async fn start_chunkserver(
     config: ChunkserverConfig,
     dirs: &[PathBuf],
 ) -> Result<Chunkserver, Fail> {
-    let disks = dirs.iter().map(|dir| open(dir)).collect::<Result<Vec<_>, _>>()?;
-    Chunkserver::start(config, disks).await.map_err(Fail::new)
+    let opener = Some(Opener(Arc::new(|dir| open(dir).map_err(|fail| fail.to_string()))));
+    let (dirs, machine) = (dirs.to_vec(), mooseng::seam::real::boot_id());
+    Chunkserver::start(
+        ChunkserverConfig { dirs, opener, unfit: Some(unfit), machine, ..config },
+        Vec::new(),
+    )
+    .await
+    .map_err(Fail::new)
+}
+
+/// Why this directory cannot be a new disk, with the remedy.
+fn unfit(dir: &Path) -> Option<String> {
+    let real = std::fs::canonicalize(dir).ok()?;
+    let is_data = |outer: &&Path| ["superblock", "LOCK"].iter().all(|it| outer.join(it).is_file());
+    let device = rustix::fs::stat(&real).ok()?.st_dev;
+    let number = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+    let is_ours = |line: &str| {
+        line.split(' ').nth(2) == Some(&number)
+            && line.contains(&format!(" - {} ", mooseng_fuse::KIND))
+    };
+    let place = match real.ancestors().skip(1).find(is_data) {
+        Some(outer) => format!("inside the data directory {}", outer.display()),
+        None if std::fs::read_to_string("/proc/self/mountinfo").ok()?.lines().any(is_ours) => {
+            "on a MooseNG mount".to_owned()
+        }
+        None => return None,
+    };
+    Some(format!("{} lies {place}: name a directory on a disk of its own", dir.display()))
 }
 
 /// Logs one line if strangers can use the cluster.

@@ -41,7 +41,7 @@ mod real {
             self.index += 1;
             let proposals = vec![pb::Proposal { kind: Some(kind) }];
             let (time_ns, rules) = (self.index, RULES);
-            let command = pb::Command { time_ns, proposals, rules, frugal: false };
+            let command = pb::Command { time_ns, proposals, rules, ..Default::default() };
             self.ns
                 .apply(Term(1), LogIndex(self.index), &command)
                 .expect("tables in memory")

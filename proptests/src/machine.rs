@@ -127,7 +127,7 @@ impl Machine {
         let proposals =
             proposals.into_iter().map(|kind| pb::Proposal { kind: Some(kind) }).collect();
         let command =
-            pb::Command { time_ns: self.time, proposals, rules: self.rules, frugal: false };
+            pb::Command { time_ns: self.time, proposals, rules: self.rules, ..Default::default() };
         let outcomes = self.ns.apply(Term(1), LogIndex(index), &command).expect("tables");
         self.log.push((index, command, outcomes.clone(), self.ns.db().hash()));
         outcomes

@@ -14,7 +14,7 @@ const EISDIR: i32 = 21;
 const EFBIG: i32 = 27;
 /// Largest file. Damaged bytes may make the tested code request a much larger one, for which there is no memory.
 const FILE_BYTES_MAX: u64 = 64 << 20;
-const SPACE: Space = Space { total: 1 << 40, free: 1 << 39 };
+const SPACE: Space = Space { total: 1 << 40, free: 1 << 39, free_inodes: None };
 
 type Content = Arc<Mutex<Vec<u8>>>;
 

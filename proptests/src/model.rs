@@ -47,6 +47,8 @@ pub struct Node {
 pub struct ModelFs {
     /// The time that operations use, nanoseconds since 1970. Callers set it before each operation.
     pub now: i64,
+    /// From rules 15 on, a change forgets a ctime after this one, because the clock was set back.
+    pub horizon: i64,
     /// Number of the rules that operations are applied by. From rules 3 on, an inode without names and open handles
     /// lingers until [`ModelFs::purge`], every change of content removes file capabilities, ctime never falls, and mtime
     /// rises with every change of content even if `now` does not.
@@ -75,6 +77,7 @@ impl ModelFs {
         let nodes = BTreeMap::from([(ROOT, root)]);
         ModelFs {
             now,
+            horizon: i64::MAX,
             rules: 0,
             frugal: false,
             nodes,
@@ -232,8 +235,15 @@ impl ModelFs {
         }))
     }
 
+    fn forget_future(&mut self, ino: Ino) {
+        let node =
+            self.nodes.get_mut(&ino).filter(|node| self.rules >= 15 && node.ctime > self.horizon);
+        node.into_iter().for_each(|node| node.ctime = 0);
+    }
+
     /// Changes an inode and its ctime. Returns its attributes.
     fn change(&mut self, ino: Ino, change: impl FnOnce(&mut Node)) -> Outcome {
+        self.forget_future(ino);
         let (now, rules) = (self.now, self.rules);
         let node = self.node_mut(ino)?;
         node.ctime = if rules == 0 { now } else { node.ctime.max(now) };
@@ -243,6 +253,7 @@ impl ModelFs {
 
     /// Sets the times of a directory whose entries have changed, or of a file whose bytes have.
     pub fn touch(&mut self, ino: Ino) {
+        self.forget_future(ino);
         let (now, rules) = (self.now, self.rules);
         let Some(node) = self.nodes.get_mut(&ino) else { return };
         if rules == 0 {

@@ -96,6 +96,7 @@ fn limits_in_the_log_override_those_of_the_master() {
                 limits: Some(limits),
             })),
         }],
+        ..Default::default()
     };
     let hash = |config: Limits| {
         let mut ns = Namespace::new(Db::memory(), Arc::new(config));

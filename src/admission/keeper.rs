@@ -19,6 +19,9 @@ const ADMINISTRATOR_DEADLINE: Duration = Duration::from_secs(3600);
 const WARNED_AFTER: Duration = Duration::from_secs(5);
 const WARNED_EVERY: Duration = Duration::from_secs(60);
 
+/// See [`Process::changed`].
+pub type ChangedDisks = Arc<seam::Mutex<Option<(Vec<Place>, Vec<Uuid>)>>>;
+
 /// The process that a [`Keeper`] works for.
 pub struct Process {
     /// How it introduces itself.
@@ -31,6 +34,8 @@ pub struct Process {
     pub places: Vec<Place>,
     /// The disks of a chunkserver.
     pub disks: Vec<Uuid>,
+    /// Gets the new `places` and `disks` when the disks of a running chunkserver change.
+    pub changed: ChangedDisks,
     /// Bounds and times.
     pub limits: Arc<Limits>,
 }
@@ -44,6 +49,7 @@ impl Process {
             claim: Arc::new(Bytes::new),
             places: Vec::new(),
             disks: Vec::new(),
+            changed: Arc::default(),
             limits,
         }
     }
@@ -201,6 +207,11 @@ impl Keeper {
     }
 
     async fn attempt(&mut self) -> Result<(), NotAdmitted> {
+        if let Some((places, disks)) = self.process.changed.lock().take() {
+            self.process.places =
+                places.into_iter().chain(self.admission.credential.clone()).collect();
+            (self.process.disks, self.stored) = (disks, None);
+        }
         self.store().await;
         let outcome = match self.trust().stage() {
             Stage::Off => Ok(()),

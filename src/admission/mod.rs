@@ -7,7 +7,7 @@ mod enrol;
 mod keeper;
 mod shelf;
 
-pub use keeper::{Keeper, Keeping, Process, refresh};
+pub use keeper::{ChangedDisks, Keeper, Keeping, Process, refresh};
 pub use shelf::{Shelf, master_credential};
 
 use crate::pb;

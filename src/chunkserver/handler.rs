@@ -1,6 +1,6 @@
 //! Answers the calls of clients, masters and other chunkservers.
 
-use super::{Shared, add, rebuild};
+use super::{Shared, add, changes, rebuild};
 use crate::ids::Term;
 use crate::namespace::HOLES_MAX;
 use crate::pb;
@@ -60,6 +60,7 @@ impl Handler for Answers {
                 calls::Delete::METHOD => delete(&shared, &request).await,
                 calls::Punch::METHOD => punch(&shared, &request).await,
                 calls::CopyRuns::METHOD => Box::pin(copy(&shared, &request)).await,
+                calls::ChangeDisk::METHOD => change_disk(&shared, &request).await,
                 calls::Stat::METHOD => stat(&shared, &request).await,
                 calls::Rebuild::METHOD => {
                     let question = request.decode::<calls::Rebuild>()?;
@@ -155,7 +156,8 @@ async fn append(shared: &Shared, peer: &Peer, request: Incoming) -> Result<Outgo
     let bytes = payload.len();
     let (offset, create) = (question.offset, question.create);
     let append = Append::checked(id, offset, payload, question.crcs, create)?;
-    let length = shared.append(append, question.sync, &memory).await?;
+    let length =
+        shared.append((append, question.wish.unwrap_or_default()), question.sync, &memory).await?;
     add(&shared.counters.appends, 1);
     add(&shared.counters.appended_bytes, bytes);
     let reply = pb::AppendReply { length, incarnation: shared.incarnation.0 };
@@ -184,11 +186,11 @@ async fn read(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoi
     let (offset, len) = (question.offset, question.len);
     let writer = shared.found(id)?;
     let store = writer.store();
-    let mut blocks = read_blocks(shared, writer, id, offset, len).await?;
+    let mut blocks = read_blocks(shared, &writer, id, offset, len).await?;
     if blocks.length < offset.saturating_add(len) && store.status(id).is_some_and(|s| s.corrupt) {
         // The end of a damaged replica may be readable by now. If it is not, the reply holds only the blocks before it.
         let _ = writer.review(id).await;
-        blocks = read_blocks(shared, writer, id, offset, len).await?;
+        blocks = read_blocks(shared, &writer, id, offset, len).await?;
     }
     let Blocks { offset, length, crcs, data } = blocks;
     add(&shared.counters.reads, 1);
@@ -240,19 +242,37 @@ async fn delete(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal
     obey(shared, question.term)?;
     let id = replica(question.replica.as_ref())?;
     // From here on no late append or rebuild can create the replica again.
-    shared.writers.iter().for_each(|writer| writer.store().disown(id));
+    let drives = {
+        let drives = shared.drives.lock();
+        drives.stores().for_each(|store| store.disown(id));
+        drives.clone()
+    };
     shared.paused.give_up(id).await;
     // A failed create or an earlier delete may have removed the replica's file without syncing the directory, and a
     // power loss would bring the file back. So every disk syncs the directories of such removals. A disk that is
     // out of use cannot do that: the delete fails, and the leader repeats it.
-    let is_absent = shared.writer_of(id).is_none();
-    for writer in &shared.writers {
+    let is_absent = drives.of(id).is_none();
+    for drive in &drives.open {
         // Up to 0.3.0 a repeated rebuild could leave the replica on two disks.
-        if is_absent || writer.store().status(id).is_some() {
-            writer.delete(id).await?;
+        if is_absent || drive.store().status(id).is_some() {
+            drive.writer.delete(id).await?;
+            drive.state.lock().giving.is_deleted(id);
         }
     }
+    if let Some(missing) =
+        drives.missing.first().filter(|_| guard!(MISSING_DISK_KEEPS_DELETED, is_absent))
+    {
+        return Err(StoreError::DiskFailed(missing.path.clone()).into());
+    }
     Ok(Outgoing::new::<calls::Delete>(&pb::DeleteReply {}))
+}
+
+async fn change_disk(shared: &Arc<Shared>, request: &Incoming) -> Result<Outgoing, Refusal> {
+    let question = request.decode::<calls::ChangeDisk>()?;
+    // A change must not stop half-way when the leader gives up waiting.
+    let done = seam::spawn(changes::carry_out(shared.clone(), question)).await;
+    let refusal = done.map_err(|_| StoreError::Closed)?.err().unwrap_or_default();
+    Ok(Outgoing::new::<calls::ChangeDisk>(&pb::ChangeDiskReply { refusal }))
 }
 
 async fn punch(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> {
@@ -310,6 +330,9 @@ async fn stat(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> 
             let store = writer.store().clone();
             found.holes = seam::blocking(move || store.holes(id)).await.unwrap_or_default();
         }
+        if question.kinds {
+            found.kind = shared.drives().of(id).map(|drive| drive.kind()).unwrap_or_default();
+        }
         states.push(found);
     }
     Ok(Outgoing::new::<calls::Stat>(&pb::StatReply { states }))
@@ -328,6 +351,8 @@ pub(super) fn state(status: Status) -> pb::ReplicaState {
         durable: status.durable,
         sealed: status.sealed,
         corrupt: status.corrupt,
+        is_readable: status.is_readable,
+        kind: String::new(),
         holes: Vec::new(),
     }
 }

@@ -3,7 +3,7 @@
 
 use super::masters::Masters;
 use super::report::Report;
-use super::{ChunkserverConfig, Known, Shared};
+use super::{Known, Shared};
 use crate::errno::Errno;
 use crate::ids::{ServerId, Term, Uuid};
 use crate::pb;
@@ -12,6 +12,7 @@ use crate::store::{DiskError, ReplicaId};
 use crate::wire::{Server, address, calls};
 use crate::{fault, mark};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Most damaged replicas in one heartbeat. The others follow with the next.
@@ -28,8 +29,8 @@ pub(super) struct Link {
     own: address::Own,
     /// The server's addresses at the last look; the masters give the first to programs that know only one.
     addresses: Vec<String>,
-    labels: Vec<String>,
-    is_unattended: bool,
+    /// The version of the server's disks at the last registration, and its key once these have changed.
+    known_by: (u64, bytes::Bytes),
     registered: bool,
     /// Time between two heartbeats: this server's setting, or the leader's if that is shorter.
     interval: Duration,
@@ -44,27 +45,22 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub fn new(
-        shared: Arc<Shared>,
-        config: &ChunkserverConfig,
-        server: Arc<Server>,
-        masters: Masters,
-    ) -> Link {
+    pub fn new(shared: Arc<Shared>, server: Arc<Server>, masters: Masters) -> Link {
+        let config = &shared.config;
         let own = address::Own::new(&config.advertise, server.local_addr());
         Link {
-            shared,
             server,
             masters,
             own,
             addresses: Vec::new(),
-            labels: config.labels.clone(),
-            is_unattended: config.admission.as_ref().is_some_and(|it| it.is_unattended),
             registered: false,
             interval: config.limits.server_heartbeat,
             report: None,
             has_digests: false,
             reports: 0,
             reported: seam::now(),
+            known_by: Default::default(),
+            shared,
         }
     }
 
@@ -81,6 +77,7 @@ impl Link {
             }
             let begun = seam::now();
             self.follow_addresses().await;
+            self.follow_disks();
             if !self.registered {
                 self.register().await;
             } else if let Some(term) = self.heartbeat().await {
@@ -116,6 +113,15 @@ impl Link {
         true
     }
 
+    /// Has the server register again when its disks have changed, and with the new key that the removal of a disk brings.
+    fn follow_disks(&mut self) {
+        let version = self.shared.drives().version;
+        if version > 0 {
+            let now = (version, self.shared.pool.trust().credential().key());
+            self.registered &= std::mem::replace(&mut self.known_by, now.clone()) == now;
+        }
+    }
+
     /// Deadline of a registration, and of one page of a report.
     fn deadline(&self) -> Duration {
         self.shared.limits.server_heartbeat * 2
@@ -128,16 +134,17 @@ impl Link {
     }
 
     async fn register(&mut self) {
-        let known = self.shared.known();
+        let (known, config) = (self.shared.known(), &self.shared.config);
         let request = pb::RegisterRequest {
             uuid: self.shared.uuid.0.to_vec().into(),
             server: known.server.map_or(0, |server| server.0),
             address: self.addresses[0].clone(),
             others: self.addresses[1..].to_vec(),
-            labels: self.labels.clone(),
-            is_unattended: self.is_unattended,
+            labels: config.labels.clone(),
+            machine: config.machine.clone(),
+            is_unattended: config.admission.as_ref().is_some_and(|it| it.is_unattended),
             incarnation: self.shared.incarnation.0,
-            disks: self.shared.disks(),
+            disks: self.shared.drives().statuses(),
             highest_term: self.shared.terms.highest().get(),
         };
         let Some(reply) = self.masters.ask::<calls::Register>(&request, self.deadline()).await
@@ -172,7 +179,7 @@ impl Link {
         }
         if known.server.is_none() || known.cluster.is_none() {
             // Cluster and number must be on the disks before the server uses them.
-            let stores: Vec<_> = self.shared.writers.iter().map(|w| w.store().clone()).collect();
+            let stores: Vec<_> = self.shared.drives().stores().cloned().collect();
             let bind = move || stores.iter().try_for_each(|store| store.bind(cluster, server));
             let bound: Result<(), DiskError> = seam::blocking(bind).await;
             bound.map_err(|error| error.to_string())?;
@@ -205,28 +212,34 @@ impl Link {
         self.report = Some(Report::new(self.reports, term));
     }
 
-    /// Sends a heartbeat; returns the term of the leader that answered.
-    async fn heartbeat(&mut self) -> Option<u64> {
+    /// The next heartbeat, and the damaged replicas that it names.
+    fn next_heartbeat(&mut self) -> (pb::HeartbeatRequest, Vec<ReplicaId>) {
+        let drives = self.shared.drives();
         // `count` and not `any`, because `watch` must be called for every disk.
-        let again = self.shared.writers.iter().filter(|writer| writer.store().watch()).count();
-        if again > 0 {
+        if drives.stores().filter(|store| store.watch()).count() > 0 {
             self.begin_report(0);
         }
-        let mut bad: Vec<ReplicaId> = Vec::new();
-        for writer in &self.shared.writers {
-            let mut found = writer.store().take_bad();
+        let (mut bad, mut are_readable) = (Vec::<ReplicaId>::new(), Vec::new());
+        for store in drives.stores() {
+            let mut found = store.take_bad();
             let room = BAD_MAX.saturating_sub(bad.len()).min(found.len());
-            writer.store().restore_bad(found.split_off(room));
+            store.restore_bad(found.split_off(room));
+            are_readable
+                .extend(found.iter().map(|id| store.status(*id).is_some_and(|it| it.is_readable)));
             bad.extend(found);
         }
-        let known = self.shared.known();
+        are_readable.truncate(are_readable.iter().rposition(|is| *is).map_or(0, |last| last + 1));
+        let (surplus, surplus_bytes) = self.shared.surplus();
         let request = pb::HeartbeatRequest {
-            server: known.server.map_or(0, |server| server.0),
+            server: self.shared.known().server.map_or(0, |server| server.0),
             incarnation: self.shared.incarnation.0,
-            disks: self.shared.disks(),
+            disks: drives.statuses(),
             pending_writes: self.shared.pending(),
             bad: bad.iter().map(|id| id.to_pb()).collect(),
+            are_readable,
             leaving: self.shared.leaving().iter().map(|id| id.to_pb()).collect(),
+            surplus: surplus.iter().map(|id| id.to_pb()).collect(),
+            surplus_bytes,
             starting: false,
             copies: true,
             highest_term: self.shared.terms.highest().get(),
@@ -234,8 +247,15 @@ impl Link {
             ticket_epoch: self.shared.tickets.epoch(),
             addresses: self.addresses.clone(),
             version: crate::limits::VERSION.to_owned(),
+            host: seam::host_name(),
             clock_ms: seam::wall_ns() / 1_000_000,
         };
+        (request, bad)
+    }
+
+    /// Sends a heartbeat; returns the term of the leader that answered.
+    async fn heartbeat(&mut self) -> Option<u64> {
+        let (request, bad) = self.next_heartbeat();
         let reply = self.masters.ask::<calls::Heartbeat>(&request, self.heartbeat_deadline()).await;
         match &reply {
             Some(reply) if reply.errno == 0 => {
@@ -243,6 +263,7 @@ impl Link {
                 self.shared.tickets.learn(&reply.ticket_keys, &self.shared.limits);
                 self.shared.drain(&reply.draining_disks);
                 self.has_digests = reply.has_digests;
+                self.shared.has_tiers.store(reply.has_tiers, Ordering::Relaxed);
                 self.masters.heard(reply.roster_version);
                 // The leader asks until it has a complete report. One that is under way for this leader goes on.
                 let under_way = self.report.as_ref().is_some_and(|r| r.asked_in == reply.term);
@@ -273,8 +294,7 @@ impl Link {
 
     /// Keeps these damaged replicas for the next heartbeat, because this one did not reach the leader.
     fn restore(&self, bad: &[ReplicaId]) {
-        for writer in &self.shared.writers {
-            let store = writer.store();
+        for store in self.shared.drives().stores() {
             store.restore_bad(bad.iter().copied().filter(|id| store.status(*id).is_some()));
         }
     }

@@ -5,39 +5,42 @@
 //! ([`scrub`]). It decides nothing about chunks: the masters' committed state says which replicas exist, how long they
 //! are and which are deleted.
 
-mod draining;
+mod changes;
+mod drives;
 mod handler;
 mod link;
 mod masters;
 mod outage;
 mod paused;
+mod probing;
 mod rebuild;
 mod report;
 mod scrub;
+mod spreading;
+mod starting;
 mod term;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
 mod tickets;
 
 pub use link::REFUSED_PAUSE;
+pub use starting::Opener;
 
-use crate::admission::{Admission, Keeper, Keeping, NotAdmitted, Process};
+use crate::admission::{Admission, ChangedDisks, Keeper, Keeping, NotAdmitted, Process};
 use crate::ids::{Incarnation, ServerId, Uuid};
 use crate::latency::{Histogram, Latency};
 use crate::limits::{Limits, REQUEST_BODY_BYTES_MAX, REQUEST_PAYLOAD_BYTES_MAX};
 use crate::pb;
 use crate::seam::{self, BoxFuture, Disk, Mutex, rng, work::JoinHandle};
-use crate::store::{
-    ADOPT_FLAG, Append, Assembled, Claimed, DiskError, ReplicaId, Store, StoreError, Writer, adopt,
-    assemble,
-};
+use crate::store::{ADOPT_FLAG, Append, Assembled, DiskError, DiskList, Store, StoreError, Writer};
 use crate::trust::Stage;
 use crate::trust::credential::Place;
 use crate::wire::{Identity, Memory, Pool, Role, Server, address};
+use drives::{Drives, New};
 use masters::Masters;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use term::Terms;
@@ -60,7 +63,17 @@ pub struct ChunkserverConfig {
     pub limits: Arc<Limits>,
     /// The cluster that the server must belong to; `None` accepts that of the masters at the first registration.
     pub cluster: Option<Uuid>,
-    /// Registered disks that are lost for good. Any other registered disk that is missing aborts the start.
+    /// The data directories, unless [`Chunkserver::start`] gets open disks.
+    pub dirs: Vec<PathBuf>,
+    /// Opens these, and those that an administrator adds later.
+    pub opener: Option<Opener>,
+    /// Says with the remedy why a directory that an administrator adds is no place for replicas. It may block.
+    pub unfit: Option<fn(&Path) -> Option<String>>,
+    /// The kinds of the disks in these directories. An empty path stands for all others.
+    pub kinds: Vec<(PathBuf, String)>,
+    /// The same for all chunkservers of one machine; empty if that is not known.
+    pub machine: String,
+    /// Registered disks that are lost for good.
     pub forget_disks: Vec<Uuid>,
     /// Disks of other servers of the cluster that join this one with their replicas. Unknown ids are ignored.
     pub adopt_disks: Vec<Uuid>,
@@ -77,10 +90,22 @@ impl Default for ChunkserverConfig {
             labels: Vec::new(),
             limits: Arc::new(Limits::production()),
             cluster: None,
+            dirs: Vec::new(),
+            opener: None,
+            unfit: None,
+            kinds: Vec::new(),
+            machine: String::new(),
             forget_disks: Vec::new(),
             adopt_disks: Vec::new(),
             admission: None,
         }
+    }
+}
+
+impl ChunkserverConfig {
+    /// The kind that the settings give this directory, or with "" all others.
+    fn kind_of(&self, dir: &str) -> Option<&str> {
+        self.kinds.iter().rfind(|(named, _)| named == Path::new(dir)).map(|(_, kind)| kind.as_str())
     }
 }
 
@@ -108,7 +133,6 @@ pub struct Chunkserver {
     server: Arc<Server>,
     stop: watch::Sender<bool>,
     refused: watch::Receiver<Option<String>>,
-    tasks: Vec<JoinHandle<()>>,
     keeping: Option<Keeping>,
 }
 
@@ -117,9 +141,16 @@ struct Shared {
     limits: Arc<Limits>,
     incarnation: Incarnation,
     uuid: Uuid,
-    writers: Vec<Arc<Writer>>,
-    /// Disks of the replicas whose first append or rebuild is beginning.
-    placing: Mutex<BTreeMap<ReplicaId, usize>>,
+    config: ChunkserverConfig,
+    drives: Arc<Mutex<Arc<Drives>>>,
+    /// Locked during a change of the disks.
+    list: tokio::sync::Mutex<DiskList>,
+    credential_places: ChangedDisks,
+    placing: Mutex<drives::Placing>,
+    has_tiers: AtomicBool,
+    /// The background tasks, which end when this says so.
+    stopped: watch::Receiver<bool>,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
     pool: Arc<Pool>,
     terms: Terms,
     tickets: tickets::Tickets,
@@ -131,9 +162,6 @@ struct Shared {
     /// The address at which the server listens.
     listens: OnceLock<SocketAddr>,
     paused: paused::Paused,
-    /// One for each disk.
-    scrubs: Vec<Mutex<scrub::Progress>>,
-    draining: Mutex<draining::Draining>,
     counters: Counters,
 }
 
@@ -201,35 +229,46 @@ impl Chunkserver {
         mut config: ChunkserverConfig,
         disks: Vec<Arc<dyn Disk>>,
     ) -> Result<Chunkserver, StartError> {
-        if disks.is_empty() {
+        if disks.is_empty() && config.dirs.is_empty() {
             return Err(StartError::NoDisk);
         }
-        let Assembled { uuid, server, cluster: found, disks } = claim(&config, disks).await?;
-        let known = Known { cluster: config.cluster.or(found), server };
+        let found = starting::claim(&config, disks).await?;
+        let known = Known { cluster: config.cluster.or(found.cluster), server: found.server };
         let incarnation = Incarnation(rng::random_u64() | 1);
         let identity = known.identity(incarnation);
-        let (refuse, refused) = watch::channel(None);
-        let (pool, keeping) = enter(&mut config, identity, uuid, &disks, refuse.clone()).await?;
+        let ((refuse, refused), changed) = (watch::channel(None), ChangedDisks::default());
+        let (pool, keeping) =
+            enter(&mut config, identity, (&found, &changed), refuse.clone()).await?;
+        let Assembled { uuid, server, disks, mut missing, list, .. } = found;
         let mut masters = Masters::new(&config, pool.clone(), refuse);
         let opening: Vec<_> = disks.iter().map(|d| (d.describe(), d.pulse().clone())).collect();
-        let limits = config.limits.clone();
         let announcing = masters.announce_start(server, incarnation, &config.limits, &opening);
-        let writers = tokio::select! {
+        let (open, late) = tokio::select! {
             biased;
-            opened = seam::blocking(move || open(disks, &limits)) => opened?,
+            opened = starting::open(&config, &list, disks) => opened?,
             never = announcing => match never {},
         };
         pool.set_region(pb::region_of(&crate::placement::labels::settle(&config.labels, &[], &[])));
+        let sought = Vec::from_iter(missing.iter().map(|disk| disk.path.clone()));
+        missing.extend(late.iter().map(|(disk, _)| disk.clone()));
+        for disk in &missing {
+            tracing::error!("{}: the server starts without this disk: {}", disk.path, disk.why);
+        }
+        let (stop, stopped) = watch::channel(false);
+        let drives = Arc::new(Mutex::new(Arc::new(Drives { open, missing, version: 0 })));
         let shared = Arc::new(Shared {
             limits: config.limits.clone(),
             incarnation,
             uuid,
-            terms: Terms::load(writers[0].store()),
+            terms: Terms::load(drives.clone()),
             tickets: tickets::Tickets::default(),
-            scrubs: writers.iter().map(|_| Mutex::default()).collect(),
-            writers,
+            drives,
+            list: list.into(),
+            credential_places: changed,
             placing: Mutex::default(),
-            draining: Mutex::default(),
+            has_tiers: false.into(),
+            stopped,
+            tasks: Mutex::default(),
             pool,
             known: Mutex::new(known),
             rebuilds: Semaphore::new(config.limits.rebuilds_at_once),
@@ -237,22 +276,15 @@ impl Chunkserver {
             listens: OnceLock::new(),
             paused: paused::Paused::default(),
             counters: Counters::default(),
+            config,
         });
-        let handler = Arc::new(handler::Answers(shared.clone()));
-        let for_disks = shared.writers.len() * (REQUEST_BODY_BYTES_MAX + REQUEST_PAYLOAD_BYTES_MAX);
-        let receive_bytes_max = config.limits.receive_bytes_max + for_disks;
-        let limits = Arc::new(Limits { receive_bytes_max, ..(*config.limits).clone() });
-        let listen = address::to_bind(&config.listen, shared.pool.trust());
-        let server = Arc::new(Server::start(&listen, identity, limits, handler).await?);
-        _ = shared.listens.set(server.local_addr());
-        let (stop, stopped) = watch::channel(false);
-        let link = link::Link::new(shared.clone(), &config, server.clone(), masters);
-        let mut tasks = vec![seam::spawn(until(stopped.clone(), link.run()))];
-        for disk in 0..shared.writers.len() {
-            let scrub = scrub::run(shared.clone(), disk);
-            tasks.push(seam::spawn(until(stopped.clone(), scrub)));
-        }
-        Ok(Chunkserver { shared, server, stop, refused, tasks, keeping })
+        let server = listen(&shared, identity).await?;
+        shared.spawn(link::Link::new(shared.clone(), server.clone(), masters).run());
+        shared.drives().open.iter().for_each(|drive| shared.tend(drive));
+        sought.into_iter().for_each(|path| shared.spawn(changes::look_for(shared.clone(), path)));
+        late.into_iter()
+            .for_each(|(_, it)| shared.spawn(changes::await_opening(shared.clone(), it)));
+        Ok(Chunkserver { shared, server, stop, refused, keeping })
     }
 
     /// Waits until the masters refuse this server for a reason that waiting does not cure. Returns one line that names
@@ -264,8 +296,7 @@ impl Chunkserver {
             // The server was stopped, so no refusal will come.
             Err(_) => std::future::pending().await,
         };
-        let ids: Vec<String> =
-            self.shared.writers.iter().map(|it| it.store().uuid().to_string()).collect();
+        let ids = Vec::from_iter(self.shared.drives().stores().map(|it| it.uuid().to_string()));
         why.unwrap_or_default().replace(ADOPT_FLAG, &format!("--adopt-disk {}", ids.join(",")))
     }
 
@@ -300,7 +331,7 @@ impl Chunkserver {
             read_bytes: value(&counters.read_bytes),
             resident_reads: value(&counters.resident_reads),
             rebuilds: value(&counters.rebuilds),
-            syncs: self.shared.writers.iter().map(|writer| writer.store().syncs()).sum(),
+            syncs: self.shared.drives().stores().map(|store| store.syncs()).sum(),
             pending: self.shared.pending(),
             scrubbed_bytes: value(&counters.scrubbed_bytes),
             latencies: counters.latencies.each_ref().map(Latency::histogram),
@@ -309,14 +340,15 @@ impl Chunkserver {
 
     /// The state of each disk.
     pub fn disks(&self) -> Vec<pb::DiskStatus> {
-        self.shared.disks()
+        self.shared.drives().statuses()
     }
 
     /// Answers the requests under way, makes everything durable, and releases the disks.
     pub async fn stop(self) {
         let _ = self.stop.send(true);
         drop(self.keeping);
-        for task in self.tasks {
+        let tasks = std::mem::take(&mut *self.shared.tasks.lock());
+        for task in tasks {
             let _ = task.await;
         }
         // The tasks that held the server have ended, so this is its last reference.
@@ -325,11 +357,14 @@ impl Chunkserver {
         }
         self.shared.pool.close();
         self.shared.terms.settle().await;
-        for writer in &self.shared.writers {
-            writer.close().await;
+        for drive in self.shared.drives().open.clone() {
+            drive.writer.close().await;
+            if !self.shared.limits.probe_period.is_zero() && !drive.store().hangs() {
+                // The next start goes on with the scrub.
+                seam::blocking(move || drive.probe(None, 1)).await;
+            }
         }
-        let stores: Vec<Weak<Store>> =
-            self.shared.writers.iter().map(|writer| Arc::downgrade(writer.store())).collect();
+        let stores: Vec<Weak<Store>> = self.shared.drives().stores().map(Arc::downgrade).collect();
         let patience = self.shared.limits.drain_max * 2 + Duration::from_secs(1);
         drop(self.shared);
         let released = async {
@@ -344,39 +379,35 @@ impl Chunkserver {
     }
 }
 
-/// Adopts and forgets disks as configured, and claims all.
-async fn claim(
-    config: &ChunkserverConfig,
-    disks: Vec<Arc<dyn Disk>>,
-) -> Result<Assembled, DiskError> {
-    let (cluster, moved) = (config.cluster, config.adopt_disks.clone());
-    // An adopted disk has a new id, so its old one is missing if it returns to its own server.
-    let forget = [&config.forget_disks[..], &moved].concat();
-    let has_token = config.admission.as_ref().is_some_and(|it| it.token.is_some());
-    let knows_masters = has_token || !config.masters.is_empty();
-    seam::blocking(move || {
-        adopt(&disks, cluster, &moved, knows_masters)?;
-        assemble(disks, cluster, &forget)
-    })
-    .await
+async fn listen(shared: &Arc<Shared>, identity: Identity) -> std::io::Result<Arc<Server>> {
+    let handler = Arc::new(handler::Answers(shared.clone()));
+    let for_disks =
+        shared.drives().ids().len() * (REQUEST_BODY_BYTES_MAX + REQUEST_PAYLOAD_BYTES_MAX);
+    let receive_bytes_max = shared.limits.receive_bytes_max + for_disks;
+    let limits = Arc::new(Limits { receive_bytes_max, ..(*shared.limits).clone() });
+    let listen = address::to_bind(&shared.config.listen, shared.pool.trust());
+    let server = Server::start(&listen, identity, limits, handler).await?;
+    _ = shared.listens.set(server.local_addr());
+    Ok(Arc::new(server))
 }
 
 /// Loads the server's credential, and keeps it up to date. Returns the pool for the server's calls.
 async fn enter(
     config: &mut ChunkserverConfig,
     identity: Identity,
-    uuid: Uuid,
-    disks: &[Claimed],
+    (found, changed): (&Assembled, &ChangedDisks),
     refuse: watch::Sender<Option<String>>,
 ) -> Result<(Arc<Pool>, Option<Keeping>), StartError> {
     let limits = config.limits.clone();
     let Some(admission) = config.admission.clone() else {
         return Ok((Pool::new(identity, limits), None));
     };
+    let (uuid, missing) = (found.uuid, found.missing.iter().map(|disk| disk.id));
     let process = Process {
         claim: Arc::new(move || uuid.bytes()),
-        places: disks.iter().map(|disk| Place::on(disk.disk())).collect(),
-        disks: disks.iter().map(Claimed::uuid).collect(),
+        places: found.disks.iter().map(|disk| Place::on(disk.disk())).collect(),
+        disks: found.disks.iter().map(|disk| disk.uuid()).chain(missing).collect(),
+        changed: changed.clone(),
         ..Process::new(identity, config.masters.clone(), limits)
     };
     let mut keeper = seam::blocking(|| Keeper::load(admission, process))
@@ -411,12 +442,6 @@ async fn until(mut stopped: watch::Receiver<bool>, work: impl Future<Output = ()
     }
 }
 
-/// Recovers all disks at the same time.
-fn open(disks: Vec<Claimed>, limits: &Arc<Limits>) -> Result<Vec<Arc<Writer>>, DiskError> {
-    let open = |disk| Store::open(disk, limits.clone()).map(|s| Writer::new(Arc::new(s)));
-    seam::concurrently(disks.len(), disks, open).into_iter().collect()
-}
-
 impl Known {
     fn identity(self, incarnation: Incarnation) -> Identity {
         Identity {
@@ -437,105 +462,30 @@ impl Shared {
         *self.known.lock() = known;
     }
 
-    /// The disk that has this replica.
-    fn writer_of(&self, id: ReplicaId) -> Option<&Arc<Writer>> {
-        self.disk_of(id).map(|disk| &self.writers[disk])
-    }
-
-    fn disk_of(&self, id: ReplicaId) -> Option<usize> {
-        self.writers.iter().position(|writer| writer.store().status(id).is_some())
-    }
-
-    fn found(&self, id: ReplicaId) -> Result<&Arc<Writer>, StoreError> {
-        self.writer_of(id).ok_or(StoreError::NoSuchReplica(id))
+    /// Starts a task that ends with the server.
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.lock().push(seam::spawn(until(self.stopped.clone(), work)));
     }
 
     /// Appends to the disk that has the replica, or creates the replica on a disk with room. `memory` is the request's
     /// share of the server's memory, which is freed when the bytes are in the queue of the disk.
-    async fn append(&self, append: Append, sync: bool, memory: &Memory) -> Result<u64, StoreError> {
+    async fn append(
+        &self,
+        (append, wish): (Append, pb::DiskWish),
+        sync: bool,
+        memory: &Memory,
+    ) -> Result<u64, StoreError> {
         let id = append.id();
         if let Some(writer) = self.writer_of(id) {
-            return append_to(writer, append, sync, memory).await;
+            return append_to(&writer, append, sync, memory).await;
         }
-        let (writer, _placed) = self.place(id, append.creates().then(|| id.len_max()))?;
-        append_to(writer, append, sync, memory).await
-    }
-
-    /// The disk that has the replica or is getting it, so that a repeated request puts none on a second disk. Otherwise a disk
-    /// with room for `new_bytes`, which counts as getting the replica while the [`Placed`] lives.
-    fn place(
-        &self,
-        id: ReplicaId,
-        new_bytes: Option<u64>,
-    ) -> Result<(&Arc<Writer>, Option<Placed<'_>>), StoreError> {
-        let mut placing = self.placing.lock();
-        // A build ends only after its replica is listed, so the builds are searched first.
-        let builds = self.writers.iter().position(|writer| writer.store().is_building(id));
-        let coming = placing.get(&id).copied().or(builds);
-        let coming = coming.filter(|_| crate::guard!(REPEAT_TAKES_SECOND_DISK, true));
-        if let Some(disk) = coming.or_else(|| self.disk_of(id)) {
-            return Ok((&self.writers[disk], None));
-        }
-        let disk = self.disk_with_room(new_bytes.ok_or(StoreError::NoSuchReplica(id))?)?;
-        placing.insert(id, disk);
-        Ok((&self.writers[disk], Some(Placed { shared: self, id })))
-    }
-
-    /// A disk for a new replica, chosen at random, weighted by free space. The choice is among the disks that answer
-    /// promptly and have `wanted` bytes free. If there are none, it is among all disks with that much room, and if
-    /// there are none of these either, among all with any room.
-    fn disk_with_room(&self, wanted: u64) -> Result<usize, StoreError> {
-        let free =
-            |disk| if self.is_draining(disk) { 0 } else { self.writers[disk].store().load().free };
-        let free: Vec<u64> = (0..self.writers.len()).map(free).collect();
-        let roomy: Vec<u64> = free.iter().map(|f| if *f >= wanted { *f } else { 0 }).collect();
-        let answers = |disk: usize| !self.writers[disk].store().lags();
-        let prompt = roomy.iter().enumerate().map(|(i, free)| if answers(i) { *free } else { 0 });
-        let choices = [prompt.collect(), roomy, free];
-        let any = |weights: &Vec<u64>| weights.iter().any(|free| *free > 0);
-        let weights = choices.into_iter().find(any).unwrap_or_default();
-        // In units of 1 MiB, so that the sum cannot overflow.
-        let weights: Vec<u64> = weights.iter().map(|free| free.div_ceil(1 << 20)).collect();
-        let sum: u64 = weights.iter().sum();
-        if sum == 0 {
-            let alive = self.writers.iter().find(|writer| !writer.store().failed());
-            let name = self.writers[0].store().describe();
-            return Err(match alive {
-                Some(writer) => StoreError::NoSpace(writer.store().describe()),
-                None => StoreError::DiskFailed(name),
-            });
-        }
-        let mut at = if self.writers.len() > 1 { rng::random_range(0, sum) } else { 0 };
-        for (disk, weight) in weights.iter().enumerate() {
-            match at.checked_sub(*weight) {
-                Some(rest) => at = rest,
-                None => return Ok(disk),
-            }
-        }
-        Ok(weights.len() - 1)
-    }
-
-    fn disks(&self) -> Vec<pb::DiskStatus> {
-        let status = |(disk, writer): (usize, &Arc<Writer>)| {
-            let (load, scrub) = (writer.store().load(), *self.scrubs[disk].lock());
-            pb::DiskStatus {
-                disk: load.disk.0.to_vec().into(),
-                total_bytes: load.total,
-                free_bytes: load.free,
-                failed: load.failed,
-                replicas: load.replicas,
-                path: writer.store().describe(),
-                draining: self.is_draining(disk),
-                scrubbed: scrub.checked.unwrap_or(0),
-                scrubbing: scrub.checked.is_some(),
-                scrub_age_ms: scrub.ended.map(|at| seam::now().since(at).as_millis() as u64),
-            }
-        };
-        self.writers.iter().enumerate().map(status).collect()
+        let new = append.creates().then(|| New { bytes: id.len_max(), wish, from: None });
+        let (writer, _placed) = self.place(id, new)?;
+        append_to(&writer, append, sync, memory).await
     }
 
     fn pending(&self) -> u64 {
-        self.writers.iter().map(|writer| writer.pending() as u64).sum()
+        self.drives().open.iter().map(|drive| drive.writer.pending() as u64).sum()
     }
 }
 
@@ -550,16 +500,4 @@ async fn append_to(
     let admitted = writer.admit(append)?;
     memory.pass_on();
     writer.append(admitted, sync).await
-}
-
-/// Keeps the disk of a new replica in `placing` until that disk knows it, or the request is dropped.
-struct Placed<'a> {
-    shared: &'a Shared,
-    id: ReplicaId,
-}
-
-impl Drop for Placed<'_> {
-    fn drop(&mut self) {
-        self.shared.placing.lock().remove(&self.id);
-    }
 }

@@ -1,7 +1,7 @@
 //! Rebuilds that rest between two slices. They are kept in memory only: after a restart a rebuild begins anew.
 
 use crate::seam::{self, Mutex};
-use crate::store::{Build, ReplicaId};
+use crate::store::{Build, ReplicaId, Store};
 use std::collections::VecDeque;
 
 /// Most rebuilds that rest. Beyond that the oldest is given up.
@@ -28,6 +28,14 @@ impl Paused {
         };
         if let Some(oldest) = oldest {
             self.give_up(oldest).await;
+        }
+    }
+
+    /// Gives up the rebuilds that rest on this disk.
+    pub async fn give_up_on(&self, store: &Store) {
+        let ids = Vec::from_iter(self.0.lock().iter().map(|(id, _)| *id));
+        for id in ids.into_iter().filter(|id| store.is_building(*id)) {
+            self.give_up(id).await;
         }
     }
 

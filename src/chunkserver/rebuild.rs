@@ -5,6 +5,7 @@
 //! Between regions the leader asks for one *slice* at a time, and the rebuild rests in between. Within a
 //! region it rests only if a slow link has used up most of the command's time.
 
+use super::drives::{Drive, New};
 use super::handler::replica;
 use super::{Shared, add};
 use crate::checksum::{Block, judge};
@@ -60,6 +61,7 @@ struct Rebuild<'a> {
     rests_at: Mono,
     sources: Vec<Source>,
     codec: Codec,
+    wish: pb::DiskWish,
 }
 
 /// Carries out a Rebuild command. The reply names the sources that are corrupt. Its length is 0 if too few others are
@@ -87,6 +89,7 @@ pub(super) async fn rebuild(
     match built {
         Ok(Some(length)) => {
             add(&shared.counters.rebuilds, 1);
+            work.replaced().inspect(|(id, drive)| drive.state.lock().giving.has_moved(*id, length));
             Ok(pb::RebuildReply { length, corrupt, built: 0 })
         }
         Ok(None) => Ok(pb::RebuildReply { length: 0, corrupt, built: work.built }),
@@ -140,6 +143,7 @@ fn check<'a>(
         rests_at: deadline - seam::now().until(deadline) / 4,
         sources: sources.into_values().collect(),
         codec: Codec::new(layout),
+        wish: request.wish.clone().unwrap_or_default(),
     })
 }
 
@@ -168,6 +172,12 @@ impl Rebuild<'_> {
         writer.verify(id).await.is_ok_and(|bad| bad.is_empty())
     }
 
+    /// The replica of the target's shard on this server, with its disk. It moves to another disk.
+    fn replaced(&self) -> Option<(ReplicaId, Arc<Drive>)> {
+        let mut twins = self.sources.iter().filter(|source| source.id.shard == self.target.shard);
+        twins.find_map(|twin| Some((twin.id, self.shared.drives().of(twin.id)?.clone())))
+    }
+
     /// The rebuild that rests, or a new one.
     async fn begin(&self) -> Result<Build, Refusal> {
         if let Some(build) = self.shared.paused.take(self.target) {
@@ -175,7 +185,9 @@ impl Rebuild<'_> {
             return Ok(build);
         }
         let (target, length) = (self.target, self.length);
-        let (writer, _placed) = self.shared.place(target, Some(length))?;
+        let from = self.replaced().map(|(_, drive)| drive);
+        let new = New { bytes: length, wish: self.wish.clone(), from: from.as_ref() };
+        let (writer, _placed) = self.shared.place(target, Some(new))?;
         let store = writer.store().clone();
         Ok(seam::blocking(move || store.build(target, length)).await?)
     }

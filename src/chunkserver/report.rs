@@ -52,7 +52,7 @@ impl Report {
             return;
         }
         let mut sums = BTreeMap::from_iter(ranges.into_iter().zip(sums));
-        for found in shared.writers.iter().flat_map(|it| self.replicas(it.store(), None)) {
+        for found in shared.drives().stores().flat_map(|store| self.replicas(store, None)) {
             // Every length is a multiple of the block size, so the leader's digest differs for these replicas.
             let is_doubtful = crate::guard!(DIGEST_HIDES_DAMAGE, found.corrupt || !found.sealed);
             let (id, length) = (found.id, found.length + u64::from(is_doubtful));
@@ -94,10 +94,11 @@ impl Report {
 
     /// The next page, and the report without it unless it is the last.
     pub fn page(&self, shared: &Shared, server: u64) -> (pb::ReportRequest, Option<Report>) {
-        let disks = shared.writers.iter().enumerate().skip(self.sent.map_or(0, |(disk, _)| disk));
-        let mut left = disks.flat_map(|(disk, writer)| {
+        let drives = shared.drives();
+        let disks = drives.stores().enumerate().skip(self.sent.map_or(0, |(disk, _)| disk));
+        let mut left = disks.flat_map(|(disk, store)| {
             let after = self.sent.filter(|sent| sent.0 == disk).map(|(_, after)| after);
-            self.replicas(writer.store(), after).map(move |found| (disk, found))
+            self.replicas(store, after).map(move |found| (disk, found))
         });
         let listed = Vec::from_iter(left.by_ref().take(shared.limits.report_page));
         let sent = listed.last().map(|(disk, found)| (*disk, found.id));
@@ -109,7 +110,7 @@ impl Report {
             replicas: listed.into_iter().map(|(_, found)| handler::state(found)).collect(),
             last: rest.is_none(),
             first: self.sent.is_none(),
-            has_adopted: shared.writers.iter().any(|writer| writer.store().is_adopted()),
+            has_adopted: drives.stores().any(|store| store.is_adopted()),
             term: self.term,
             ranges: if rest.is_none() { self.ranges.clone() } else { Vec::new() },
         };

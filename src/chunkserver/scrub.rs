@@ -1,7 +1,8 @@
 //! Scrubs the disks: checks every replica periodically and slowly, so that rot is found while other replicas are good.
 
 use super::Shared;
-use crate::seam::{self, Mono};
+use super::drives::Drive;
+use crate::seam;
 use crate::store::{ReplicaId, Store, StoreError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,39 +10,57 @@ use std::time::Duration;
 /// Number of replicas that are listed at a time.
 const PAGE: usize = 256;
 
-/// How far the scrub of one disk is.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Progress {
-    /// Replicas that the pass under way has checked; `None` between passes.
-    pub checked: Option<u64>,
-    /// When the last pass ended.
-    pub ended: Option<Mono>,
+/// Scrubs one disk again and again: at most `scrub_bytes_per_second`, and with at least `scrub_period` from the beginning of one
+/// pass to the next. It goes on where the disk's record says that the last process has stopped.
+pub(super) async fn run(shared: Arc<Shared>, drive: Arc<Drive>) {
+    let (period, record) = (shared.limits.scrub_period, drive.state.lock().record);
+    let resumes = crate::guard!(SCRUB_STARTS_OVER, record.scrubbed_last.is_some());
+    let since = Duration::from_nanos(seam::wall_ns().saturating_sub(record.scrub_began_ns));
+    let mut rest = if resumes || record.scrub_ended_ns == 0 {
+        Duration::ZERO
+    } else {
+        period.saturating_sub(since)
+    };
+    let mut after = record.scrubbed_last.as_ref().and_then(ReplicaId::from_pb).filter(|_| resumes);
+    loop {
+        let turn = async {
+            if !rest.is_zero() {
+                tokio::time::sleep(rest).await;
+            }
+            let begun = seam::now();
+            pass(&shared, &drive, after.take()).await;
+            (begun + period).since(seam::now()).max(Duration::from_secs(1))
+        };
+        rest = tokio::select! {
+            biased;
+            () = drive.scrub_now.notified() => Duration::ZERO,
+            rest = turn => rest,
+        };
+    }
 }
 
-/// Scrubs one disk again and again while the chunkserver runs: at most `scrub_bytes_per_second`, and with at least
-/// `scrub_period` from the beginning of one pass to the next.
-pub(super) async fn run(shared: Arc<Shared>, disk: usize) {
-    let (store, progress) = (shared.writers[disk].store().clone(), &shared.scrubs[disk]);
-    loop {
-        let (begun, mut checked) = (seam::now(), 0);
-        let mut after: Option<ReplicaId> = None;
-        loop {
-            let page = store.list(after, crate::shrunk!(PAGE));
-            let Some(last) = page.last() else { break };
-            after = Some(last.id);
-            // Open replicas are read too: a client may keep a chunk open for weeks.
-            for status in page.iter().filter(|status| !status.corrupt) {
-                progress.lock().checked = Some(checked);
-                checked += 1;
-                if !store.failed() {
-                    replica(&shared, &store, status.id).await;
-                }
-            }
+/// Checks the replicas after this one; `None` begins a new pass.
+async fn pass(shared: &Shared, drive: &Drive, mut after: Option<ReplicaId>) {
+    let store = drive.store();
+    if after.is_none() {
+        let record = &mut drive.state.lock().record;
+        (record.scrubbed_last, record.scrubbed, record.scrub_began_ns) = (None, 0, seam::wall_ns());
+    }
+    while let page @ [.., last] = &store.list(after, crate::shrunk!(PAGE))[..] {
+        after = Some(last.id);
+        // Open replicas are read too: a client may keep a chunk open for weeks.
+        for status in page.iter().filter(|status| !status.corrupt && !store.failed()) {
+            drive.state.lock().is_scrubbing = true;
+            replica(shared, store, status.id).await;
+            let record = &mut drive.state.lock().record;
+            (record.scrubbed_last, record.scrubbed) =
+                (Some(status.id.to_pb()), record.scrubbed + 1);
         }
-        *progress.lock() =
-            Progress { checked: None, ended: Some(seam::now()).filter(|_| !store.failed()) };
-        let rest = (begun + shared.limits.scrub_period).since(seam::now());
-        tokio::time::sleep(rest.max(Duration::from_secs(1))).await;
+    }
+    let state = &mut drive.state.lock();
+    (state.is_scrubbing, state.record.scrubbed_last, state.record.scrubbed) = (false, None, 0);
+    if store.fault().is_empty() {
+        state.record.scrub_ended_ns = seam::wall_ns();
     }
 }
 

@@ -1,6 +1,7 @@
 //! The highest Raft term that a master has named to this server. The server refuses commands of lower terms (rule A2),
 //! so that a deposed leader cannot delete or cut replicas that its successor has just created.
 
+use super::drives::Drives;
 use crate::codec::{self, kind};
 use crate::ids::Term;
 use crate::pb;
@@ -12,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 const FILE: &str = "term";
 
-/// A new term counts at once and is written to the first disk soon after. After a crash in between, the leader's next
+/// A new term counts at once and is written to the first working disk soon after. After a crash in between, the leader's next
 /// call names the term again.
 pub(super) struct Terms {
     highest: Arc<AtomicU64>,
@@ -20,24 +21,23 @@ pub(super) struct Terms {
     writing: Arc<AtomicBool>,
     /// The last such task.
     writer: Mutex<Option<JoinHandle<()>>>,
-    store: Arc<Store>,
+    drives: Arc<Mutex<Arc<Drives>>>,
 }
 
 impl Terms {
-    pub fn load(store: &Arc<Store>) -> Terms {
-        let read = codec::read_file::<pb::HighestTerm>(&**store.disk(), FILE, kind::HIGHEST_TERM);
-        let highest = match read {
-            Ok(found) => found.unwrap_or_default().term,
-            Err(error) => {
-                tracing::warn!("{error}; starting from term 0 until a master names a higher one");
-                0
-            }
+    pub fn load(drives: Arc<Mutex<Arc<Drives>>>) -> Terms {
+        let read = |store: &Arc<Store>| {
+            let read =
+                codec::read_file::<pb::HighestTerm>(&**store.disk(), FILE, kind::HIGHEST_TERM);
+            let warn = |error: &_| tracing::warn!("{error}; a master will name the term again");
+            Some(read.inspect_err(warn).ok()??.term)
         };
+        let highest = drives.lock().stores().filter_map(read).max().unwrap_or(0);
         Terms {
             highest: Arc::new(AtomicU64::new(highest)),
             writing: Arc::new(AtomicBool::new(false)),
             writer: Mutex::default(),
-            store: store.clone(),
+            drives,
         }
     }
 
@@ -56,11 +56,11 @@ impl Terms {
 
     /// Starts to write the highest term, unless a task is writing already; that task also writes terms that come later.
     fn remember(&self) {
-        if self.store.failed() || self.writing.swap(true, Ordering::AcqRel) {
+        let store = self.drives.lock().stores().find(|store| !store.failed()).cloned();
+        let Some(store) = store.filter(|_| !self.writing.swap(true, Ordering::AcqRel)) else {
             return;
-        }
-        let (store, highest, writing) =
-            (self.store.clone(), self.highest.clone(), self.writing.clone());
+        };
+        let (highest, writing) = (self.highest.clone(), self.writing.clone());
         let writer = seam::spawn(async move {
             let mut written = 0;
             loop {

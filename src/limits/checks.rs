@@ -92,6 +92,7 @@ ranges! {
         // A writer needs time to commit its bytes before the leader seals their chunk.
         copy_seal: 1_000..=YEAR,
         trash_time: 0..=YEAR,
+        probe_period: 100..=3_600_000,
         compact_after: 600..=YEAR,
         code_after: 1_000..=YEAR,
     }

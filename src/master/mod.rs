@@ -189,6 +189,7 @@ struct LeaderState {
     audited: Option<jobs::audit::Findings>,
     repair: jobs::repair::RepairState,
     balance: jobs::balance::Balance,
+    tiering: jobs::tiers::Tiering,
     backlog: Backlog,
     streams: mounts::open_chunk::Streams,
     pace: jobs::pace::Pace,

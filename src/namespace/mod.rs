@@ -42,7 +42,10 @@ mod xattrs;
 
 pub use check::{VIOLATIONS_MAX, Violation, check, violations};
 pub use chunks::totals::chunk_totals;
-pub use history::{MARKS, SNAPSHOTS_MAX, history_of, query_past, snapshots_of};
+pub use history::{
+    MARKS, SNAPSHOTS_MAX, due_ahead, history_of, marked_ns, query_past, snapshot_sizes,
+    snapshots_of,
+};
 pub use holes::{dead_ranges, hole_unit, next_holes};
 pub use leases::holder;
 pub use locks::{has_wanted_lock, sessions_in_the_way};

@@ -31,10 +31,10 @@ impl State<'_> {
         cmd.sample.map_or(Ok(()), |sample| self.add_sample(pb::SampleRow { time_ns, ..sample }))
     }
 
-    /// The key is the minute. If the clock has gone back, the sample replaces the newest one.
+    /// The key is the minute of steady time, so that a jump of the clock thins out no samples.
     fn add_sample(&mut self, mut sample: pb::SampleRow) -> Outcome<()> {
         let last = self.counters.sampled_minute;
-        let minute = last.max(sample.time_ns / MINUTE_NS);
+        let minute = last.max(self.counters.steady_ns() / MINUTE_NS);
         let before = self.db.get::<Samples>(&last)?.and_then(|row| row.load);
         sample.load.get_or_insert_default().add(&before.unwrap_or_default());
         self.db.put::<Samples>(&minute, &sample)?;
@@ -63,8 +63,7 @@ impl State<'_> {
         for server in &cmd.servers {
             rows.push(self.db.get::<Servers>(&ServerId(*server))?.ok_or(Errno::ENOENT)?);
         }
-        let until =
-            self.now.max(0).cast_unsigned().saturating_add(cmd.for_ms.saturating_mul(1_000_000));
+        let until = self.counters.steady_ns().saturating_add(cmd.for_ms.saturating_mul(1_000_000));
         for mut row in rows {
             row.maintained_until_ns = if cmd.for_ms == 0 { 0 } else { until };
             self.db.put::<Servers>(&ServerId(row.id), &row)?;

@@ -17,6 +17,8 @@ use crate::tables::Read;
 
 /// Number of the master that founded the cluster.
 const FOUNDER: u64 = 1;
+/// Most lost labels that the row of a server keeps.
+const LOST_LABELS_MAX: usize = 8;
 /// The name of class 0.
 pub const DEFAULT_CLASS: &str = "default";
 
@@ -43,7 +45,11 @@ impl State<'_> {
             },
         )?;
         self.counters.next_inode = self.counters.next_inode.max(ROOT.get() + 1);
-        self.put_class_row(0, DEFAULT_CLASS, cmd.default_layout, (None, None))?;
+        self.put_class_row(
+            0,
+            DEFAULT_CLASS,
+            &pb::PutClassCmd { layout: cmd.default_layout, ..Default::default() },
+        )?;
         self.make_root()?;
         self.counters.counted = self.has(Feature::Quotas);
         if self.has(Feature::History) {
@@ -139,6 +145,17 @@ impl State<'_> {
         }
         row.address.clone_from(&cmd.address);
         row.others.clone_from(&cmd.others);
+        if self.has(Feature::Disks) {
+            let is_lost = |old: &String| {
+                let name = pb::label_name(old);
+                !name.is_empty()
+                    && cmd.labels.iter().all(|new| !pb::label_name(new).eq_ignore_ascii_case(name))
+            };
+            row.lost_labels.append(&mut row.labels);
+            row.lost_labels.retain(is_lost);
+            row.lost_labels.truncate(LOST_LABELS_MAX);
+            row.machine.clone_from(&cmd.machine);
+        }
         row.labels.clone_from(&cmd.labels);
         row.disks.clone_from(&cmd.disks);
         row.draining_disks.retain(|disk| cmd.disks.contains(disk));
@@ -228,23 +245,22 @@ impl State<'_> {
         if cmd.name.is_empty() || cmd.name.len() > crate::limits::NAME_BYTES_MAX {
             return Err(Errno::EINVAL.into());
         }
-        let (policy, after) = (cmd.policy.clone(), cmd.after);
-        if let Some(after) = after.filter(|after| after.ms > 0) {
+        if let Some(after) = cmd.after.filter(|after| after.ms > 0) {
             vet_layout(after.layout.as_ref())?;
         }
         if cmd.name == DEFAULT_CLASS {
-            self.put_class_row(0, DEFAULT_CLASS, cmd.layout, (policy, after))?;
+            self.put_class_row(0, DEFAULT_CLASS, cmd)?;
             return Ok(0);
         }
         if let Some(known) = self.db.get::<ClassNames>(&cmd.name.clone().into_bytes())? {
             let class = self.db.get::<Classes>(&known.id)?.ok_or(Errno::ENOENT)?;
             refuse_if(class.layout != cmd.layout, Errno::EEXIST)?;
-            self.put_class_row(class.id, &cmd.name, cmd.layout, (policy, after))?;
+            self.put_class_row(class.id, &cmd.name, cmd)?;
             return Ok(known.id);
         }
         let id = self.counters.next_class;
         self.counters.next_class += 1;
-        self.put_class_row(id, &cmd.name, cmd.layout, (policy, after))?;
+        self.put_class_row(id, &cmd.name, cmd)?;
         Ok(id.into())
     }
 
@@ -255,23 +271,20 @@ impl State<'_> {
         let class = self.db.get::<Classes>(&id)?.filter(|_| id != 0).ok_or(Errno::EINVAL)?;
         self.db.put::<Classes>(
             &id,
-            &StorageClass { name: String::new(), policy: None, after: None, ..class },
+            &StorageClass { name: String::new(), policy: None, after: None, tiers: None, ..class },
         )?;
         self.db.delete::<ClassNames>(&key)?;
         Ok(id)
     }
 
-    fn put_class_row(
-        &mut self,
-        id: u32,
-        name: &str,
-        layout: Option<pb::Layout>,
-        (policy, after): (Option<pb::Policy>, Option<pb::Aging>),
-    ) -> Outcome<()> {
+    fn put_class_row(&mut self, id: u32, name: &str, cmd: &pb::PutClassCmd) -> Outcome<()> {
         let before = self.db.get::<Classes>(&id.into())?.unwrap_or_default();
-        let after = after.or(before.after).filter(|after| after.ms > 0);
-        let policy = policy.or(before.policy).filter(|policy| *policy != pb::Policy::default());
-        let row = StorageClass { id, name: name.to_owned(), layout, policy, after };
+        let after = cmd.after.or(before.after).filter(|after| after.ms > 0);
+        let policy = cmd.policy.clone().or(before.policy).filter(|it| *it != pb::Policy::default());
+        let tiers = cmd.tiers.clone().filter(|_| self.has(Feature::Disks)).or(before.tiers);
+        let tiers = tiers.filter(|it| !(it.kind.is_empty() && it.later_kind.is_empty()));
+        let row =
+            StorageClass { id, name: name.to_owned(), layout: cmd.layout, policy, after, tiers };
         self.db.put::<Classes>(&id.into(), &row)?;
         let key = name.to_owned().into_bytes();
         Ok(self.db.put::<ClassNames>(&key, &IdRow { id: id.into() })?)

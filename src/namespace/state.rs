@@ -128,6 +128,29 @@ pub(super) fn vet_name(name: &[u8]) -> Result<(), Errno> {
     Ok(())
 }
 
+/// Takes the time of a command. Its steady part never runs backwards (rule B3).
+fn advance_time(
+    db: &mut Db,
+    counters: &mut pb::CountersRow,
+    command: &pb::Command,
+) -> Result<(), TableError> {
+    let steady_ns = counters.steady_ns();
+    counters.time_ns = counters.time_ns.max(command.time_ns);
+    if Feature::Clocks.is_in(counters.rules) {
+        if command.is_set_back {
+            counters.time_ns = command.time_ns;
+            super::history::set_trash_back(db, counters)?;
+        }
+        let named = command.time_ns.saturating_add_signed(command.skew_ns.saturating_neg());
+        let skew_ns = counters.time_ns.wrapping_sub(steady_ns.max(named)).cast_signed();
+        if skew_ns.abs_diff(counters.skew_ns) > crate::posix::SET_BACK_NS.unsigned_abs() {
+            counters.jumped_ns = steady_ns.max(named);
+        }
+        counters.skew_ns = skew_ns;
+    }
+    Ok(())
+}
+
 /// The bounds that `apply` obeys, which a new cluster stores in its tables.
 pub fn apply_limits(limits: &Limits) -> ApplyLimits {
     ApplyLimits {
@@ -207,7 +230,7 @@ impl<'a> State<'a> {
         let session_ttl_ms = u64::try_from(limits.session_ttl.as_millis()).unwrap_or(u64::MAX);
         let limits = cluster.and_then(|c| c.limits).unwrap_or_else(|| apply_limits(limits));
         crate::maybe!(command.time_ns < counters.time_ns, "command time clamped");
-        counters.time_ns = counters.time_ns.max(command.time_ns);
+        advance_time(db, &mut counters, command)?;
         let now = i64::try_from(counters.time_ns).unwrap_or(i64::MAX);
         let purge_budget = limits.purge_extents;
         Ok(State {

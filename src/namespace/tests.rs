@@ -114,7 +114,7 @@ impl Rig {
         self.time += 10;
         let proposals = vec![pb::Proposal { kind: Some(kind) }];
         let command =
-            pb::Command { time_ns: self.time, proposals, rules: self.rules, frugal: false };
+            pb::Command { time_ns: self.time, proposals, rules: self.rules, ..Default::default() };
         let mut outcomes = self.ns.apply(Term(1), LogIndex(self.index), &command).unwrap();
         assert_eq!(outcomes.len(), 1);
         outcomes.remove(0)

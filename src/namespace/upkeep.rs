@@ -13,17 +13,27 @@ impl State<'_> {
     pub fn upkeep(&mut self, cmd: &pb::UpkeepCmd) -> Outcome<()> {
         let mut row = self.db.get::<Upkeep>(&0)?.unwrap_or_default();
         if row.keep_ms() == 0 {
-            row.keep_since_ns = self.counters.time_ns;
+            row.keep_since_ns = self.counters.steady_ns();
         }
         match cmd.kind.ok_or(Errno::EINVAL)? {
             Kind::KeepMs(ms) => row.keep_ms = Some(ms),
             Kind::DefaultKeepMs(ms) => row.keep_ms = row.keep_ms.or(Some(ms)),
-            Kind::BackupNs(ns) => row.backup_ns = row.backup_ns.max(ns.min(self.counters.time_ns)),
+            Kind::BackupNs(ns) => {
+                let (ns, skew_ns) = (ns.min(self.counters.time_ns), self.counters.skew_ns);
+                if ns.saturating_add_signed(skew_ns.saturating_neg()) > row.backup_steady_ns() {
+                    (row.backup_ns, row.backup_skew_ns) = (ns, skew_ns);
+                }
+            }
+            Kind::RepairBytesPerSecond(limit) if self.has(Feature::Disks) => {
+                row.repair_bytes_per_second = limit
+            }
             Kind::MoveBytesPerSecond(limit) => row.move_bytes_per_second = Some(limit),
             Kind::DefaultMoveLimit(_) if self.has(Feature::DefaultMoveLimit) => {
                 row.move_bytes_per_second = None;
             }
-            Kind::DefaultMoveLimit(_) => return Err(Errno::EINVAL.into()),
+            Kind::DefaultMoveLimit(_) | Kind::RepairBytesPerSecond(_) => {
+                return Err(Errno::EINVAL.into());
+            }
             Kind::FreedEarlyNs(ns) => row.freed_early_ns = row.freed_early_ns.max(ns),
             Kind::Restoring(restoring) => row.restoring = restoring,
         }
@@ -32,7 +42,7 @@ impl State<'_> {
 
     /// The time from which the delay counts for bytes that this command gives up (rule U1).
     pub(super) fn given_up(&self) -> pb::SinceRow {
-        pb::SinceRow { ns: if self.has(Feature::Upkeep) { self.counters.time_ns } else { 0 } }
+        pb::SinceRow { ns: if self.has(Feature::Upkeep) { self.counters.steady_ns() } else { 0 } }
     }
 
     /// Puts replicas that masters of an earlier epoch have built in the places of their shards (rule U3). Returns how

@@ -5,6 +5,11 @@ use super::repair::{Bad, Repair};
 use crate::ids::ServerId;
 use crate::pb;
 
+/// Moves begin when a server or a disk is this much fuller than another, in millionths.
+pub const BEGIN_PPM: u64 = 50_000;
+/// They end at this difference.
+pub const END_PPM: u64 = 20_000;
+
 /// How full a server is, or several together; bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fill {
@@ -46,7 +51,7 @@ impl Regions<'_> {
         let others = self.shards(chunk, bad).others(moved.shard);
         let shared = |server| self.domains.shared(server, &others);
         let crowds = shared(target) > shared(ServerId(moved.server));
-        let fits = self.servers.get(&target)?.candidate(target).can_take(length)
+        let fits = self.servers.get(&target)?.offer(target, self.wish.kind, false).can_take(length)
             && !servers_of(chunk.stored()).contains(&target)
             && !crate::guard!(BALANCE_CROWDS_RACK, crowds);
         self.moving(chunk, bad, moved, fits.then_some(target)?)

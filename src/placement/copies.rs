@@ -138,8 +138,10 @@ impl Regions<'_> {
         // The server of a bad copy can take the new one.
         let beside = servers_of(chunk.stored().filter(|one| Some(*one) != old));
         let length = Layout::try_from(&chunk.layout?).ok()?.shard_len(chunk.committed_len);
-        let candidates = self.candidates(|server| self.region(server) == region);
-        let target = choose_one(&candidates, &beside, length, seed).ok()?;
+        let target = self.wish.kinds().find_map(|kind| {
+            let candidates = self.candidates((kind, false), |server| self.region(server) == region);
+            choose_one(&candidates, &beside, length, seed).ok()
+        })?;
         let sources = self.nearest(chunk, self.shards(chunk, bad).sources()?, target);
         Some(Repair::Copy { shard, old: old.map(|old| Generation(old.r#gen)), target, sources })
     }

@@ -1,4 +1,5 @@
-//! Failure domains (rule A10). Each label of a server names one, such as `rack=a` or `room=2`. A chunk is *crowded* if
+//! Failure domains (rule A10). Each label of a server names one, such as `rack=a` or `room=2`, and so does its
+//! machine. A chunk is *crowded* if
 //! moving one of its shards to another server would lower the number of labels that its shards share pair by pair.
 //!
 //! That number falls with every move, so moves come to an end, and the shards then lie as evenly as the servers allow.
@@ -28,6 +29,34 @@ impl Site {
         let domains = self.domains.iter().filter(|domain| other.domains.contains(domain));
         domains.count() + usize::from(self.region.is_some() && self.region == other.region)
     }
+}
+
+/// The labels of each of these servers, and further ones for those that share their machine with some others: the same host in
+/// their address, or the same kernel.
+pub fn domain_labels(rows: &[pb::ServerRow]) -> Vec<Vec<String>> {
+    fn machine(row: &pb::ServerRow) -> [(&str, &str); 2] {
+        [
+            ("host", row.address.rsplit_once(':').map_or("", |(host, _)| host)),
+            ("kernel", &row.machine),
+        ]
+    }
+    let mut sharers = BTreeMap::<_, usize>::new();
+    rows.iter().flat_map(machine).for_each(|name| *sharers.entry(name).or_default() += 1);
+    let labels = |row| {
+        let is_shared = |it: &(&str, &str)| {
+            crate::guard!(
+                MACHINE_IS_NO_DOMAIN,
+                !it.1.is_empty() && (2..rows.len()).contains(&sharers[it])
+            )
+        };
+        let shared = machine(row).into_iter().filter(is_shared);
+        row.labels
+            .iter()
+            .cloned()
+            .chain(shared.map(|(name, value)| format!("({name})={value}")))
+            .collect()
+    };
+    rows.iter().map(labels).collect()
 }
 
 /// The failure domains of all servers.

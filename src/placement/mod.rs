@@ -9,10 +9,11 @@ pub mod labels;
 mod layouts;
 mod regions;
 mod repair;
+pub mod tiers;
 
-pub use balance::Fill;
+pub use balance::{BEGIN_PPM, END_PPM, Fill};
 pub use choose::{Candidate, NoRoom, RESERVE_BYTES, choose, choose_one, has_room, writable};
-pub use domains::Domains;
+pub use domains::{Domains, domain_labels};
 pub use layouts::{Conversion, conversion};
 pub use regions::Regions;
-pub use repair::{Health, Repair, ServerView, distinct, health, plan};
+pub use repair::{Health, Repair, Room, ServerView, distinct, health, plan};

@@ -3,7 +3,8 @@
 
 use super::choose::{Candidate, NoRoom, choose, choose_one};
 use super::domains::Domains;
-use super::repair::{Bad, Repair, ServerView, Shards, distinct, plan};
+use super::repair::{Bad, Repair, ServerView, Shards, distinct, plan_on};
+use super::tiers::Wish;
 use crate::erasure::Layout;
 use crate::guard;
 use crate::ids::{Generation, ServerId};
@@ -11,6 +12,7 @@ use crate::pb::{self, Policy, region_of};
 use std::collections::BTreeMap;
 
 /// The policy of a class, applied to the servers of the cluster.
+#[derive(Clone, Copy)]
 pub struct Regions<'a> {
     /// The policy.
     pub policy: &'a Policy,
@@ -18,6 +20,8 @@ pub struct Regions<'a> {
     pub servers: &'a BTreeMap<ServerId, ServerView>,
     /// Their failure domains.
     pub domains: &'a Domains,
+    /// The kind of disk for the chunk.
+    pub wish: Wish<'a>,
 }
 
 pub(super) fn servers_of<'a>(replicas: impl IntoIterator<Item = &'a pb::Replica>) -> Vec<ServerId> {
@@ -75,9 +79,13 @@ impl Regions<'_> {
                 || self.domains.crowded(chunk, counts).is_some())
     }
 
-    /// All servers, of which only those that pass `test` can be chosen.
-    pub(super) fn candidates(&self, test: impl Fn(ServerId) -> bool) -> Vec<Candidate> {
-        let all = self.servers.iter().map(|(server, view)| view.candidate(*server));
+    /// All servers as [`ServerView::offer`] gives them, of which only those that pass `test` can be chosen.
+    pub(super) fn candidates(
+        &self,
+        (kind, can_wait): (&str, bool),
+        test: impl Fn(ServerId) -> bool,
+    ) -> Vec<Candidate> {
+        let all = self.servers.iter().map(|(server, view)| view.offer(*server, kind, can_wait));
         all.map(|one| Candidate { alive: one.alive && test(one.server), ..one }).collect()
     }
 
@@ -87,12 +95,13 @@ impl Regions<'_> {
         &self,
         (placed, avoid): (&[ServerId], &[ServerId]),
         near: &str,
-        (parity, length): (u32, u64),
+        (parity, length, can_wait): (u32, u64, bool),
         seed: u64,
     ) -> Option<ServerId> {
         let home = if self.policy.home.is_empty() { near } else { &self.policy.home };
-        [false, true].into_iter().find_map(|anywhere| {
-            let candidates = self.candidates(|server| {
+        let kinds = |anywhere| self.wish.kinds().map(move |kind| (anywhere, kind));
+        [false, true].into_iter().flat_map(kinds).find_map(|(anywhere, kind)| {
+            let candidates = self.candidates((kind, can_wait), |server| {
                 let region = self.region(server);
                 let is_allowed =
                     self.allows(region, self.count_in(region, placed) + 1, parity as usize);
@@ -111,20 +120,20 @@ impl Regions<'_> {
         avoid: &[ServerId],
         seed: u64,
     ) -> Result<Vec<ServerId>, NoRoom> {
-        let anywhere = choose(
-            &self.candidates(|_| true),
-            layout.data as usize,
-            layout.parity as usize,
-            avoid,
-            seed,
-        )?;
-        if near.is_empty() && *self.policy == Policy::default() {
+        let (data, parity) = (layout.data as usize, layout.parity as usize);
+        let on =
+            |kind| choose(&self.candidates((kind, false), |_| true), data, parity, avoid, seed);
+        let on_kind = on(self.wish.kind);
+        let is_whole = on_kind.as_ref().is_ok_and(|chosen| chosen.len() == data + parity);
+        let other = self.wish.kinds().nth(1).filter(|_| !is_whole);
+        let anywhere = other.map_or(on_kind, on)?;
+        if near.is_empty() && *self.policy == Policy::default() && other.is_none() {
             return Ok(anywhere);
         }
         let mut placed = Vec::new();
         for shard in 0..anywhere.len() as u64 {
             let fitting =
-                self.next((&placed, avoid), near, (layout.parity, 0), seed ^ (shard << 24));
+                self.next((&placed, avoid), near, (layout.parity, 0, false), seed ^ (shard << 24));
             placed.extend(
                 fitting
                     .or_else(|| anywhere.iter().copied().find(|server| !placed.contains(server))),
@@ -150,7 +159,8 @@ impl Regions<'_> {
     }
 
     fn plan_set(&self, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Repair {
-        let step = plan(chunk, self.servers, bad, seed);
+        let mut steps = self.wish.kinds().map(|kind| plan_on(kind, chunk, self.servers, bad, seed));
+        let step = steps.find(|step| *step != Repair::Blocked).unwrap_or(Repair::Blocked);
         if self.servers.values().all(|view| region_of(&view.labels).is_empty()) {
             return step;
         }
@@ -185,14 +195,15 @@ impl Regions<'_> {
         }
         let length = Layout::try_from(&chunk.layout?).ok()?.shard_len(chunk.committed_len);
         let can_take = |server| {
-            self.servers.get(&server).is_some_and(|it| it.candidate(server).can_take(length))
+            let offer = self.servers.get(&server).map(|it| it.offer(server, self.wish.kind, false));
+            offer.is_some_and(|it| it.can_take(length))
         };
         let moved = self.domains.crowded(chunk, can_take)?;
         let others = self.shards(chunk, bad).others(moved.shard);
         let (from, taken) = (ServerId(moved.server), servers_of(chunk.stored()));
         // A shard that shares its server may leave its region, if no server there can take it.
         let target = [false, true].into_iter().find_map(|anywhere| {
-            let candidates = self.candidates(|server| {
+            let candidates = self.candidates((self.wish.kind, false), |server| {
                 (anywhere || self.region(server) == self.region(from)) && !taken.contains(&server)
             });
             choose_one(&candidates, &others, length, seed).ok()
@@ -200,29 +211,60 @@ impl Regions<'_> {
         self.moving(chunk, bad, moved, target)
     }
 
-    /// The step that takes a replica or copy off a disk that is being drained. It goes to another disk of its server if
-    /// one has room, which keeps the chunk's failure domains, and otherwise to another server.
-    pub fn vacate(&self, chunk: &pb::Chunk, bad: &Bad, moved: &pb::Replica, seed: u64) -> Repair {
+    /// The step that takes a replica or copy off its disk. It goes to another disk of its server if one has room, which keeps the
+    /// chunk's failure domains, and otherwise to another server. A move that `can_wait` leaves the users' room alone.
+    pub fn vacate(
+        &self,
+        (chunk, bad): (&pb::Chunk, &Bad),
+        moved: &pb::Replica,
+        can_wait: bool,
+        seed: u64,
+    ) -> Repair {
+        let own = ServerId(moved.server);
         match chunk.state() {
             pb::ChunkState::Open => return Repair::Seal,
-            pb::ChunkState::Sealed => {}
+            // A server that restarts has room again in a moment.
+            pb::ChunkState::Sealed if self.servers.get(&own).is_some_and(|it| it.alive) => {}
             _ => return Repair::Nothing,
         }
-        let layout = Layout::try_from(&chunk.layout.unwrap_or_default());
-        let length = layout.map_or(0, |layout| layout.shard_len(chunk.committed_len));
-        let own = ServerId(moved.server);
-        // A server that restarts has room again in a moment.
-        if self.servers.get(&own).is_none_or(|it| !it.alive) {
-            return Repair::Nothing;
-        }
-        let has_room = self.servers.get(&own).is_some_and(|it| it.candidate(own).can_take(length));
-        let taken = servers_of(chunk.stored());
-        let near =
-            self.candidates(|it| self.region(it) == self.region(own) && !taken.contains(&it));
-        let others = self.shards(chunk, bad).others(moved.shard);
-        let target =
-            if has_room { Some(own) } else { choose_one(&near, &others, length, seed).ok() };
+        let target = self
+            .wish
+            .kinds()
+            .find_map(|kind| self.refuge((chunk, bad), moved, (kind, can_wait), seed));
         target.and_then(|target| self.moving(chunk, bad, moved, target)).unwrap_or(Repair::Blocked)
+    }
+
+    /// The replica's own server if that has room on this kind of disk, or else another one of its region.
+    fn refuge(
+        &self,
+        (chunk, bad): (&pb::Chunk, &Bad),
+        moved: &pb::Replica,
+        offer @ (kind, can_wait): (&str, bool),
+        seed: u64,
+    ) -> Option<ServerId> {
+        let length = Layout::try_from(&chunk.layout?).ok()?.shard_len(chunk.committed_len);
+        let (own, taken) = (ServerId(moved.server), servers_of(chunk.stored()));
+        if self.servers.get(&own)?.offer(own, kind, can_wait).can_take(length) {
+            return Some(own);
+        }
+        let near = self
+            .candidates(offer, |it| self.region(it) == self.region(own) && !taken.contains(&it));
+        choose_one(&near, &self.shards(chunk, bad).others(moved.shard), length, seed).ok()
+    }
+
+    /// The step that brings a replica or copy to another disk of the wished kind; `None` if there is no room.
+    pub fn relocate(
+        &self,
+        (chunk, bad): (&pb::Chunk, &Bad),
+        moved: &pb::Replica,
+        seed: u64,
+    ) -> Option<Repair> {
+        self.moving(
+            chunk,
+            bad,
+            moved,
+            self.refuge((chunk, bad), moved, (self.wish.kind, true), seed)?,
+        )
     }
 
     pub(super) fn moving(
@@ -258,7 +300,7 @@ impl Regions<'_> {
         self.next(
             (&placed, &avoid),
             self.region(ServerId(before.server)),
-            (layout.parity, length),
+            (layout.parity, length, self.shards(chunk, bad).has(shard)),
             seed,
         )
     }

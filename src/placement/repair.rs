@@ -10,8 +10,21 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The replicas of a chunk that were found damaged or too short and are not replaced yet.
 pub(super) type Bad = BTreeSet<ReplicaKey>;
 
+/// The space on a server's working disks of one kind, bytes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Room {
+    /// The kind.
+    pub kind: String,
+    /// See [`ServerView::free_bytes`].
+    pub free_bytes: u64,
+    /// See [`ServerView::room_bytes`].
+    pub room_bytes: u64,
+    /// See [`ServerView::spare_bytes`].
+    pub spare_bytes: u64,
+}
+
 /// A chunkserver as repair sees it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ServerView {
     /// Its committed state.
     pub state: pb::ServerState,
@@ -23,12 +36,33 @@ pub struct ServerView {
     pub free_bytes: u64,
     /// Free bytes on its emptiest disk.
     pub room_bytes: u64,
+    /// The part of these that a move must leave to users.
+    pub spare_bytes: u64,
+    /// The same for each kind of its working disks.
+    pub kinds: std::sync::Arc<[Room]>,
 }
 
 impl ServerView {
     /// Whether replicas on this server count as good. A silent server's do, until a command declares the server dead.
     pub fn counts(&self) -> bool {
         matches!(self.state, pb::ServerState::Active | pb::ServerState::Draining)
+    }
+
+    /// The server with only its disks of this kind, or with all if that is empty. A move `can_wait`, and gets less room.
+    pub fn offer(&self, server: ServerId, kind: &str, can_wait: bool) -> Candidate {
+        let (free_bytes, room_bytes, spare_bytes) =
+            match self.kinds.iter().find(|it| it.kind == kind) {
+                _ if kind.is_empty() => (self.free_bytes, self.room_bytes, self.spare_bytes),
+                // The caller may have lowered the server's weight.
+                Some(it) => (it.free_bytes.min(self.free_bytes), it.room_bytes, it.spare_bytes),
+                None => (0, 0, 0),
+            };
+        let kept = if guard!(DRAIN_TAKES_LAST_ROOM, can_wait) { spare_bytes } else { 0 };
+        Candidate {
+            free_bytes,
+            room_bytes: room_bytes.saturating_sub(kept),
+            ..self.candidate(server)
+        }
     }
 
     /// The server as placement sees it.
@@ -124,6 +158,17 @@ pub fn plan(
     bad: &Bad,
     seed: u64,
 ) -> Repair {
+    plan_on("", chunk, servers, bad, seed)
+}
+
+/// [`plan`] with disks of this kind.
+pub(super) fn plan_on(
+    kind: &str,
+    chunk: &pb::Chunk,
+    servers: &BTreeMap<ServerId, ServerView>,
+    bad: &Bad,
+    seed: u64,
+) -> Repair {
     if chunk.state() == pb::ChunkState::Deleting || health(chunk, servers, bad).missing == 0 {
         return Repair::Nothing;
     }
@@ -139,7 +184,7 @@ pub fn plan(
     // The first missing shard that some server can take. Which servers can take a shard differs from shard to shard.
     let placed = shards.missing().into_iter().find_map(|shard| {
         let taken = shards.beside(shard);
-        let all = servers.iter().map(|(server, view)| view.candidate(*server));
+        let all = servers.iter().map(|(server, view)| view.offer(*server, kind, shards.has(shard)));
         let candidates: Vec<Candidate> = all
             .map(|one| Candidate { alive: one.alive && !taken.contains(&one.server), ..one })
             .collect();
@@ -184,6 +229,11 @@ impl<'a> Shards<'a> {
     pub fn others(self, shard: u32) -> Vec<ServerId> {
         let others = self.good_replicas().filter(|replica| replica.shard != shard);
         others.map(|replica| ServerId(replica.server)).collect()
+    }
+
+    /// Whether the shard has a good replica, which may have to move.
+    pub fn has(self, shard: u32) -> bool {
+        self.good_replicas().any(|replica| replica.shard == shard)
     }
 
     fn good_replicas(self) -> impl Iterator<Item = &'a pb::Replica> {
@@ -240,9 +290,9 @@ mod tests {
                 let view = ServerView {
                     state: pb::ServerState::Active,
                     alive: true,
-                    labels: vec![],
                     free_bytes: 1 << 40,
                     room_bytes: 1 << 40,
+                    ..Default::default()
                 };
                 (ServerId(id), view)
             })

@@ -4,7 +4,7 @@
 //! **Invariant:** nothing here reads a table. The caller has checked that the operation is allowed, except for what
 //! [`new_inode`] checks.
 
-use super::{FIRST_COOKIE, Feature, TIME_AHEAD_NS_MAX};
+use super::{FIRST_COOKIE, Feature, SET_BACK_NS, TIME_AHEAD_NS_MAX};
 use crate::errno::{Errno, refuse_if};
 use crate::guard;
 use crate::limits::{LINKS_MAX, TARGET_BYTES_MAX};
@@ -39,8 +39,17 @@ impl Moment {
         if Feature::Birth.is_in(self.rules) { self.at_ns } else { 0 }
     }
 
+    /// Forgets a ctime from before the clock was set back, so that the inode's later times are right.
+    fn forget_future(self, attr: &mut Attr) {
+        let is_ahead = attr.ctime_ns > self.latest_ns.saturating_add(SET_BACK_NS);
+        if guard!(CHANGED_FILE_STAYS_AHEAD, is_ahead && Feature::Clocks.is_in(self.rules)) {
+            attr.ctime_ns = 0;
+        }
+    }
+
     /// Records a change of an inode, of whatever kind. Returns its new ctime.
     pub(crate) fn touch(self, attr: &mut Attr) -> i64 {
+        self.forget_future(attr);
         let earliest = if !Feature::Times.is_in(self.rules) { i64::MIN } else { attr.ctime_ns };
         attr.ctime_ns = self.at_ns.max(earliest);
         attr.change += 1;
@@ -60,6 +69,7 @@ impl Moment {
             (attr.mtime_ns, attr.ctime_ns) = (self.at_ns, self.at_ns);
             return;
         }
+        self.forget_future(attr);
         let later = time_of_new_content(attr, self.at_ns);
         attr.mtime_ns =
             if guard!(TWO_CHANGES_SAME_MTIME, later > self.at_ns) { later } else { self.at_ns };
@@ -204,6 +214,7 @@ pub(crate) fn commit(attr: &mut Attr, op: &CommitOp, at: Moment) -> bool {
         // The writer's mount has shown `op.mtime_ns` in stat(2) since the write, and the commit must not change that.
         let at_ns = op.mtime_ns.map_or(at.at_ns, |written| written.min(at.latest_ns));
         if op.keep_mtime {
+            at.forget_future(attr);
             attr.ctime_ns = attr.ctime_ns.max(at_ns);
         } else {
             Moment { at_ns, ..at }.renew(attr);

@@ -77,6 +77,10 @@ pub enum Feature {
     CookieTargets,
     /// A command gives the limit of moves its default again.
     DefaultMoveLimit,
+    /// Classes name kinds of disk, the tables know each server's machine and lost labels, and repair can have a limit.
+    Disks,
+    /// The time of commands follows a clock that is set back, and delays count in steady time.
+    Clocks,
 }
 
 impl Feature {
@@ -90,7 +94,7 @@ impl Feature {
                 RULES_0_3
             }
             PrivateTrash | Room | RisingCtime | LateConversion | Digests | CookieTargets
-            | DefaultMoveLimit => RULES_0_4,
+            | DefaultMoveLimit | Disks | Clocks => RULES_0_4,
         }
     }
 

@@ -47,6 +47,7 @@ pub struct Core {
     pub(super) peers: Arc<Peers>,
     /// Wall clocks of the other masters.
     pub(super) clocks: Arc<Clocks>,
+    pub(super) steady: crate::seam::Mutex<super::steady::Steady>,
     /// What the leader has confirmed to this node.
     pub(super) following: Following,
     /// How many regions may elect a leader before this node stands.

@@ -31,6 +31,7 @@ mod rehearsal;
 mod rules;
 mod runtime;
 mod space;
+mod steady;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
 mod types;
@@ -62,6 +63,7 @@ use space::Space;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use types::Master;
@@ -240,6 +242,7 @@ impl RaftNode {
             log,
             pool: peers.pool.clone(),
             clocks: peers.clocks.clone(),
+            steady: Default::default(),
             peers,
             following: Default::default(),
             turn: 0.into(),
@@ -369,6 +372,18 @@ impl RaftNode {
     /// The time that a command proposed now would carry, nanoseconds since 1970.
     pub fn clock_ns(&self) -> u64 {
         self.core.clocks.stamp_ns()
+    }
+
+    /// On the leader: that time without the jumps of the clock.
+    pub fn steady_ns(&self) -> u64 {
+        self.core.time().steady_ns()
+    }
+
+    /// Whether the masters' clock has jumped so lately that it may still be wrong.
+    pub fn doubts_clock(&self) -> bool {
+        let (time, doubt) = (self.core.time(), self.core.limits.clock_doubt);
+        let since = Duration::from_nanos(time.steady_ns().saturating_sub(time.jumped_ns));
+        time.jumped_ns > 0 && since < doubt
     }
 
     /// Number of the rules that commands are applied by.

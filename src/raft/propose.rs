@@ -70,7 +70,8 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
         }
         let rules = core.shared.rules().max(core.shared.raising.load(Ordering::Relaxed));
         let frugal = core.space.is_low();
-        let command = pb::Command { time_ns: core.clocks.stamp_ns(), proposals, rules, frugal };
+        let (super::steady::Time { wall_ns: time_ns, skew_ns, .. }, is_set_back) = core.stamp();
+        let command = pb::Command { time_ns, proposals, rules, frugal, skew_ns, is_set_back };
         let term = core.term();
         match core.raft.client_write_ff(LogCommand::new(command)).await {
             Ok(written) => {

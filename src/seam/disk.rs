@@ -31,6 +31,17 @@ pub struct Space {
     pub total: u64,
     /// Space that an unprivileged process may still use.
     pub free: u64,
+    /// Number of files that can still be made; `None` if only the bytes limit it.
+    pub free_inodes: Option<u64>,
+}
+
+/// What the operating system tells about the device of a directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Device {
+    /// `ssd` or `hdd`; empty if that is not known.
+    pub kind: String,
+    /// The same for all directories of one file system, and another one on each machine; 0 if it is not known.
+    pub filesystem: u64,
 }
 
 /// Whether the disk is full or the quota of its owner is used up.
@@ -79,6 +90,9 @@ pub trait Disk: Send + Sync + 'static {
     /// Takes the exclusive lock file `path` until the handle is dropped. Fails with `WouldBlock` if a live process
     /// holds it.
     fn lock(&self, path: &str) -> io::Result<Box<dyn DiskLock>>;
+    fn device(&self) -> Device {
+        Device::default()
+    }
     /// The location of the disk, for messages.
     fn describe(&self) -> String;
     /// The absolute path by which other processes of this machine find the disk; empty if there is none.

@@ -19,7 +19,9 @@ pub mod real;
 pub(crate) mod testing;
 
 pub use clock::{Mono, now, wall_ns};
-pub use disk::{DIRECT_ALIGN, Disk, DiskFile, DiskLock, OpenMode, Space, is_full, is_out_of_files};
+pub use disk::{
+    DIRECT_ALIGN, Device, Disk, DiskFile, DiskLock, OpenMode, Space, is_full, is_out_of_files,
+};
 pub use memory::{return_memory, reuse_buffers};
 pub use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 pub use pulse::Pulse;
@@ -29,6 +31,14 @@ pub use work::{
 };
 #[cfg(feature = "sim")]
 pub use work::{on_stall, owe, owed};
+
+/// The name of this machine. Simulated machines have none.
+pub fn host_name() -> String {
+    #[cfg(feature = "sim")]
+    return String::new();
+    #[cfg(not(feature = "sim"))]
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
 
 /// The `main` of each program that was built with the feature `sim`, which has no real network and no real disks.
 #[cfg(feature = "sim")]

@@ -13,7 +13,7 @@ const IDS_MAX: usize = 4096;
 /// Only the last [`IDS_MAX`] ids are kept. Of the others only the latest generation is known, and every replica up to
 /// that generation counts as deleted. If the first append to an undeleted one comes so late, it is refused, and the
 /// client opens another chunk.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Deleted {
     order: VecDeque<ReplicaId>,
     ids: BTreeSet<ReplicaId>,

@@ -111,7 +111,7 @@ impl ReplicaId {
     }
 
     /// Path of its file.
-    pub(super) fn path(self) -> String {
+    pub fn path(self) -> String {
         format!("{}/{}{DATA_ENDING}", self.dir(), self.name())
     }
 

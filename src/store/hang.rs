@@ -21,6 +21,8 @@ pub(super) struct Calls {
     count: u64,
     /// Whether a call was overdue at the last [`Store::watch`].
     overdue: bool,
+    /// The number of calls that have ended since [`Store::take_latency`], and their time together.
+    ended: (u32, Duration),
 }
 
 impl Calls {
@@ -39,7 +41,11 @@ pub struct Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        self.store.calls.lock().begun.remove(&self.number);
+        let mut calls = self.store.calls.lock();
+        if let Some(begun) = calls.begun.remove(&self.number) {
+            calls.ended =
+                (calls.ended.0.saturating_add(1), calls.ended.1 + seam::now().since(begun));
+        }
     }
 }
 
@@ -70,6 +76,12 @@ impl Store {
             calls.count += 1;
             calls.count
         })
+    }
+
+    /// The mean time of the calls that have ended since the last time.
+    pub fn take_latency(&self) -> Duration {
+        let (count, time) = std::mem::take(&mut self.calls.lock().ended);
+        time / count.max(1)
     }
 
     /// Whether the disk has kept a call waiting for longer than usual.

@@ -3,6 +3,7 @@
 //! ```text
 //! superblock                 which cluster, server and disk this is
 //! LOCK                       held by the live process
+//! probe                      the progress of the scrub, and the number of errors
 //! chunks/xx/<replica>.dat    4 KiB header | CRC table | data; xx is the low byte of the chunk id
 //! chunks/xx/<replica>.build  a replica being built; renamed when it is whole, verified and durable
 //! ```
@@ -22,7 +23,9 @@ mod deleted;
 mod format;
 mod hang;
 mod inspect;
+mod list;
 mod open;
+mod probe;
 mod punch;
 mod read;
 mod rebuild;
@@ -35,10 +38,13 @@ mod writer;
 
 pub use format::ReplicaId;
 pub use inspect::{inspect, inspect_replica};
+pub use list::{DiskList, MissingDisk};
 pub use open::Store;
 pub use read::Blocks;
 pub use rebuild::Build;
-pub use superblock::{ADOPT_FLAG, Assembled, Claimed, DiskError, adopt, assemble};
+pub use superblock::{
+    ADOPT_FLAG, Assembled, Claimed, DiskError, Unclaimed, adopt, assemble, assemble_claims, claim,
+};
 pub use write::Append;
 pub use writer::{Admitted, Writer};
 
@@ -113,6 +119,8 @@ pub struct Status {
     /// The replica counts as damaged: blocks cannot be read or do not match their CRCs, bytes are missing, or its whole
     /// disk is out of use.
     pub corrupt: bool,
+    /// It counts so only because its disk takes no writes, and is a source of last resort.
+    pub is_readable: bool,
 }
 
 /// The state of one disk.
@@ -124,6 +132,8 @@ pub struct Load {
     pub total: u64,
     /// Bytes that appends may still take; 0 while the disk counts as failed.
     pub free: u64,
+    /// Number of files that can still be made, if their number is limited.
+    pub free_inodes: Option<u64>,
     /// A write or a sync failed, or the disk does not answer.
     pub failed: bool,
     /// Number of replicas on it.

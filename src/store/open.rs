@@ -10,15 +10,15 @@ use super::superblock::{Claimed, DiskError};
 use super::{Load, Status, StoreError};
 use crate::checksum::{Block, judge};
 use crate::ids::Uuid;
-use crate::limits::{DIRS_EXAMINED_AT_ONCE, Limits};
+use crate::limits::{DIRS_EXAMINED_AT_ONCE, INODES_FREE_MIN, Limits};
 use crate::mark;
-use crate::seam::{self, Disk, DiskFile, OpenMode};
+use crate::seam::{self, Disk, DiskFile, OpenMode, Space};
 use crate::seam::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// Most bytes that are read at a time to check blocks.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
@@ -40,8 +40,13 @@ pub struct Store {
     /// Directories from which names were removed, but not yet durably.
     pub(super) unsynced: Mutex<BTreeSet<String>>,
     deleted: Mutex<Deleted>,
-    /// A write or a sync failed. The disk is out of use until the next start.
-    failed: AtomicBool,
+    /// Why a write or a sync failed. The disk is out of use until it is opened again.
+    failure: OnceLock<String>,
+    /// Its files are gone.
+    pub(super) is_lost: AtomicBool,
+    /// Failed calls and damaged replicas since the start.
+    errors: AtomicU64,
+    last_space: Mutex<Space>,
     pub(super) calls: Mutex<Calls>,
     /// The disk does not answer. It counts as failed until it does.
     pub(super) hung: AtomicBool,
@@ -66,7 +71,10 @@ impl Store {
             building: Mutex::default(),
             unsynced: Mutex::default(),
             deleted: Mutex::default(),
-            failed: AtomicBool::new(false),
+            failure: OnceLock::new(),
+            is_lost: AtomicBool::new(false),
+            errors: AtomicU64::new(0),
+            last_space: Mutex::default(),
             calls: Mutex::default(),
             hung: AtomicBool::new(false),
             syncs: AtomicU64::new(0),
@@ -271,7 +279,17 @@ impl Store {
 
     /// Whether the disk was taken out of use by a failed write or sync.
     pub fn failed(&self) -> bool {
-        self.failed.load(Ordering::Acquire)
+        self.failure.get().is_some()
+    }
+
+    /// Why the disk is out of use; empty if it is not.
+    pub fn fault(&self) -> &str {
+        self.failure.get().map_or(if self.hangs() { crate::pb::HANGS } else { "" }, |why| why)
+    }
+
+    /// Failed calls and damaged replicas since the start.
+    pub fn errors(&self) -> u64 {
+        self.errors.load(Ordering::Relaxed)
     }
 
     /// fdatasyncs of replicas since the start.
@@ -281,12 +299,21 @@ impl Store {
 
     /// Space and state of the disk.
     pub fn load(&self) -> Load {
-        let space = self.disk().space().unwrap_or_default();
+        // A file system that hangs may not even tell its space.
+        let space = if self.lags() { *self.last_space.lock() } else { self.measure() };
         let free = space.free.saturating_sub(self.reserve_bytes(space.total));
         let failed = self.failed() || self.hangs();
         let replicas = self.lock_replicas().len() as u64;
-        let free = if failed { 0 } else { free };
-        Load { disk: self.uuid(), total: space.total, free, failed, replicas }
+        let Space { total, free_inodes, .. } = space;
+        let has_inodes = free_inodes.is_none_or(|inodes| inodes >= INODES_FREE_MIN);
+        let free = if failed || !has_inodes { 0 } else { free };
+        Load { disk: self.uuid(), total, free, free_inodes, failed, replicas }
+    }
+
+    fn measure(&self) -> Space {
+        let space = self.disk().space().unwrap_or_default();
+        *self.last_space.lock() = space;
+        space
     }
 
     /// The state of a replica, if it is on this disk.
@@ -304,7 +331,12 @@ impl Store {
 
     /// The status as the masters see it: all replicas of a disk that has failed or hangs count as damaged.
     fn judged(&self, status: Status) -> Status {
-        Status { corrupt: status.corrupt || self.failed() || self.hangs(), ..status }
+        let is_gone = status.corrupt || self.hangs() || self.is_lost.load(Ordering::Acquire);
+        Status {
+            corrupt: is_gone || self.failed(),
+            is_readable: !is_gone && self.failed(),
+            ..status
+        }
     }
 
     /// The replicas found damaged since the last call.
@@ -322,6 +354,7 @@ impl Store {
         replica.update(|progress| {
             if progress.fault == Fault::None {
                 progress.fault = Fault::Seen;
+                self.errors.fetch_add(1, Ordering::Relaxed);
             }
         });
         self.lock_bad().insert(replica.id);
@@ -377,11 +410,14 @@ impl Store {
         Some(StoreError::Busy(self.describe()))
     }
 
-    /// Takes the disk out of use until the next start, and reports all its replicas as damaged.
+    /// Takes the disk out of use until it is opened again, and reports all its replicas as damaged.
     pub(super) fn fence(&self, what: &str, error: &io::Error) -> StoreError {
-        if !self.failed.swap(true, Ordering::AcqRel) {
+        self.errors.fetch_add(1, Ordering::Relaxed);
+        if self.failure.set(format!("{what}: {error}")).is_ok() {
             let disk = self.describe();
-            tracing::error!("{disk}: {what}: {error}; the disk is out of use until a restart");
+            tracing::error!(
+                "{disk}: {what}: {error}; the disk is out of use, and its replicas are rebuilt elsewhere"
+            );
             let all: Vec<ReplicaId> = self.lock_replicas().keys().copied().collect();
             self.lock_bad().extend(all);
         }

@@ -54,6 +54,16 @@ impl Store {
         self.lock_building().contains_key(&id)
     }
 
+    /// Number of [`Build`]s.
+    pub fn builds(&self) -> usize {
+        self.lock_building().len()
+    }
+
+    /// A disk that joins a running server learns from another one which replicas the masters have deleted.
+    pub fn disown_like(&self, other: &Store) {
+        *self.lock_deleted() = other.lock_deleted().clone();
+    }
+
     fn end_build(&self, id: ReplicaId) {
         self.lock_building().remove(&id);
     }

@@ -93,6 +93,7 @@ impl Replica {
             durable: if now.named { now.durable } else { 0 },
             sealed: now.sealed,
             corrupt: now.corrupt(),
+            is_readable: false,
         }
     }
 }

@@ -1,20 +1,21 @@
-//! The superblock of a disk: which cluster, chunkserver and disk it is. A chunkserver starts only with exactly the
-//! disks it is registered with, so that an unmounted or foreign disk never looks like an empty one (rule A2).
+//! The superblock of a disk: which cluster, chunkserver and disk it is, and which other disks the server has. So an
+//! unmounted or foreign disk never looks like an empty one (rule A2).
 
-use crate::codec::{self, kind};
+use super::list::{DiskList, MissingDisk};
+use crate::codec::{self, CodecError, kind};
 use crate::ids::{NodeId, ServerId, Uuid};
 use crate::pb;
-use crate::seam::{self, Disk, DiskLock, Pulse, rng};
+use crate::seam::{self, Disk, DiskLock, Mutex, Pulse, rng};
 use crate::trust::credential;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-const SUPERBLOCK: &str = "superblock";
+pub(super) const SUPERBLOCK: &str = "superblock";
 const LOCK: &str = "LOCK";
 /// Names that a directory may contain and still count as empty.
-const IGNORED_NAMES: [&str; 5] =
-    [LOCK, "lost+found", "superblock.new", "term", super::format::CHUNKS];
+const IGNORED_NAMES: [&str; 6] =
+    [LOCK, "lost+found", "superblock.new", "term", super::probe::FILE, super::format::CHUNKS];
 
 /// Stands in the masters' refusals. The chunkserver puts the ids of its disks in the place of `ID`.
 pub const ADOPT_FLAG: &str = "--adopt-disk ID";
@@ -35,11 +36,29 @@ impl DiskError {
     }
 }
 
+/// A directory that could not be claimed.
+pub struct Unclaimed {
+    /// Where it is.
+    pub path: String,
+    /// Why not.
+    pub error: DiskError,
+    /// Whether a disk that has failed or is not mounted explains the error. Otherwise a setting is wrong.
+    pub is_fault: bool,
+}
+
+impl Unclaimed {
+    /// A directory that cannot be opened, for the reason and with the remedy in `line`.
+    pub fn unopened(path: String, line: String) -> Unclaimed {
+        Unclaimed { path, error: DiskError(line), is_fault: true }
+    }
+}
+
 /// A disk that belongs to this chunkserver, locked for the life of this value.
 pub struct Claimed {
     disk: Arc<dyn Disk>,
     _lock: Box<dyn DiskLock>,
-    superblock: pb::ChunkDiskSuperblock,
+    id: Uuid,
+    superblock: Mutex<pb::ChunkDiskSuperblock>,
     /// The directory was empty, so the disk has no superblock yet.
     fresh: bool,
     pulse: Arc<Pulse>,
@@ -53,8 +72,12 @@ pub struct Assembled {
     pub server: Option<ServerId>,
     /// The cluster it belongs to, once it has registered.
     pub cluster: Option<Uuid>,
-    /// Its disks.
+    /// Its disks that are here.
     pub disks: Vec<Claimed>,
+    /// Those that are not.
+    pub missing: Vec<MissingDisk>,
+    /// All of them.
+    pub list: DiskList,
 }
 
 impl Claimed {
@@ -75,11 +98,55 @@ impl Claimed {
 
     /// The disk's id.
     pub fn uuid(&self) -> Uuid {
-        Uuid::from_bytes(&self.superblock.disk).expect("checked when it was claimed")
+        self.id
     }
 
-    fn write(&self) -> Result<(), DiskError> {
-        write_superblock(&*self.disk, &self.superblock)
+    /// Whether the directory was empty.
+    pub fn is_fresh(&self) -> bool {
+        self.fresh
+    }
+
+    pub(super) fn superblock(&self) -> pb::ChunkDiskSuperblock {
+        self.superblock.lock().clone()
+    }
+
+    /// Changes the superblock durably. Writes nothing if it stays the same.
+    fn update(&self, change: impl FnOnce(&mut pb::ChunkDiskSuperblock)) -> Result<(), DiskError> {
+        let mut new = self.superblock();
+        change(&mut new);
+        if new != self.superblock() {
+            write_superblock(&*self.disk, &new)?;
+            *self.superblock.lock() = new;
+        }
+        Ok(())
+    }
+
+    /// Makes this a disk of the running server with this id, cluster and number. The directory must be empty, or have been a
+    /// disk of that server. With `has_left` it was removed from there, so the masters may have forgotten its replicas.
+    pub fn join(
+        &self,
+        (uuid, cluster, server): (Uuid, Uuid, ServerId),
+        list: &DiskList,
+        has_left: bool,
+    ) -> Result<(), DiskError> {
+        check_cluster(std::slice::from_ref(self), Some(cluster))?;
+        let found = self.superblock();
+        if !self.fresh && found.uuid != uuid.bytes() {
+            let what = format!("belongs to chunkserver {}", ServerId(found.server));
+            let remedy =
+                format!("if it has moved here, restart with it and --adopt-disk {}", self.id);
+            return Err(DiskError::new(&*self.disk, "", &what, &remedy));
+        }
+        self.update(|new| {
+            (new.uuid, new.cluster, new.server) = (uuid.bytes(), cluster.bytes(), server.0);
+            new.adopted |= has_left && !self.fresh;
+            list.fill(new);
+        })
+    }
+
+    /// Whether the disk has the superblock of the server with this id.
+    pub fn belongs_to(&self, server: Uuid) -> bool {
+        self.superblock.lock().uuid == server.bytes()
     }
 }
 
@@ -93,42 +160,65 @@ fn write_superblock(
     })
 }
 
-/// Claims and checks the disks of one chunkserver. Empty ones become its own. A disk is refused if a live process uses
-/// it, if it belongs to another server or another cluster than `cluster`, if its superblock is damaged or of an unknown
-/// version, and if it has no superblock but other files. The server does not start without a disk that it is registered
-/// with, unless `forget` names that disk.
+/// Claims the disks of one chunkserver, and checks them as [`assemble_claims`] does.
 pub fn assemble(
     disks: Vec<Arc<dyn Disk>>,
     cluster: Option<Uuid>,
     forget: &[Uuid],
 ) -> Result<Assembled, DiskError> {
     // Disks that have spun down are woken at the same time.
-    let claims = seam::concurrently(disks.len(), disks, claim);
-    let mut claimed = claims.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let known = claimed.iter().find(|disk| !disk.fresh).map(|disk| disk.superblock.clone());
-    let uuid = known.as_ref().and_then(|known| Uuid::from_bytes(&known.uuid));
+    assemble_claims(seam::concurrently(disks.len(), disks, claim), cluster, forget)
+}
+
+/// Checks the directories of one chunkserver. Empty ones become its own. A disk is refused if a live process uses it, if it
+/// belongs to another server or another cluster than `cluster`, or if its superblock is of an unknown version.
+///
+/// The server goes without a registered disk if that disk's directory is there but empty or unusable (rule D1), or if `forget`
+/// names the disk. Any other unusable directory is refused.
+pub fn assemble_claims(
+    claims: Vec<Result<Claimed, Unclaimed>>,
+    cluster: Option<Uuid>,
+    forget: &[Uuid],
+) -> Result<Assembled, DiskError> {
+    let (mut disks, mut unusable) = (Vec::new(), Vec::new());
+    for claim in claims {
+        match claim {
+            Ok(disk) => disks.push(disk),
+            Err(other) => unusable.push(other),
+        }
+    }
+    let mut list = DiskList::newest(&disks);
+    list.leave_out_removed(&mut disks, &mut unusable);
+    if let Some(wrong) = unusable.extract_if(.., |it| !it.is_fault).next() {
+        return Err(wrong.error);
+    }
+    check_cluster(&disks, cluster)?;
+    check_owner(&disks)?;
+    let missing = list.find_missing(&mut disks, unusable, forget)?;
+    let known = disks.iter().find(|disk| !disk.fresh).map(Claimed::superblock);
+    let uuid = known.and_then(|known| Uuid::from_bytes(&known.uuid));
     let uuid = uuid.unwrap_or_else(rng::random_uuid);
-    check_cluster(&claimed, cluster)?;
-    check_owner(&claimed)?;
-    let registered = check_complete(&claimed, forget)?;
-    for disk in claimed.iter_mut().filter(|disk| disk.fresh) {
+    for disk in disks.iter().filter(|disk| disk.fresh) {
         // At first the superblock of each new disk lists only that disk. After a crash here, none lists a disk that has
         // no superblock yet.
-        disk.superblock.uuid = uuid.0.to_vec().into();
-        disk.superblock.disks = vec![disk.superblock.disk.clone()];
-        disk.write()?;
+        disk.update(|new| (new.uuid, new.disks) = (uuid.bytes(), vec![new.disk.clone()]))?;
     }
-    let server = claimed.iter().map(|disk| disk.superblock.server).max().unwrap_or(0);
-    let cluster_of = |disk: &Claimed| Uuid::from_bytes(&disk.superblock.cluster);
-    let cluster = claimed.iter().find_map(cluster_of);
-    let mut assembled = Assembled {
-        uuid,
-        server: (server != 0).then_some(ServerId(server)),
-        cluster,
-        disks: claimed,
-    };
-    assembled.record(registered)?;
-    Ok(assembled)
+    let server = disks.iter().map(|disk| disk.superblock().server).max().unwrap_or(0);
+    let cluster = disks.iter().find_map(|disk| Uuid::from_bytes(&disk.superblock().cluster));
+    list.settle(&disks, forget);
+    for disk in &disks {
+        let recorded = disk.update(|new| {
+            (new.cluster, new.server) = (cluster.map(|it| it.bytes()).unwrap_or_default(), server);
+            list.fill(new);
+        });
+        match recorded {
+            // The disk's first probe tells whether it has failed.
+            Err(error) if !disk.fresh && server != 0 => tracing::warn!("{error}"),
+            recorded => recorded?,
+        }
+    }
+    let server = (server != 0).then_some(ServerId(server));
+    Ok(Assembled { uuid, server, cluster, disks, missing, list })
 }
 
 /// Makes the disks whose ids are in `moved` leave their server (rule A11). They join the server of the other disks, or
@@ -147,13 +237,14 @@ pub fn adopt(
         return Ok(());
     }
     let claims = seam::concurrently(disks.len(), disks.to_vec(), claim);
-    let claimed = claims.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let claims = claims.into_iter().filter(|it| it.as_ref().err().is_none_or(|it| !it.is_fault));
+    let claimed = claims.collect::<Result<Vec<_>, _>>().map_err(|other| other.error)?;
     check_cluster(&claimed, cluster)?;
     let used = claimed.into_iter().filter(|disk| !disk.fresh);
-    let (mut guests, hosts): (Vec<_>, Vec<_>) = used.partition(|disk| moved.contains(&disk.uuid()));
+    let (guests, hosts): (Vec<_>, Vec<_>) = used.partition(|disk| moved.contains(&disk.uuid()));
     check_owner(&hosts)?;
     let uuid = match (hosts.first(), guests.first()) {
-        (Some(host), _) => host.superblock.uuid.clone(),
+        (Some(host), _) => host.superblock().uuid,
         (None, Some(guest)) if !knows_masters => {
             let remedy = "add --join with the word of `mooseng token chunkserver`";
             return Err(DiskError::new(
@@ -165,7 +256,7 @@ pub fn adopt(
         }
         _ => rng::random_uuid().bytes(),
     };
-    for guest in &mut guests {
+    for guest in &guests {
         let disk = &*guest.disk;
         let removed = disk.remove_if_present(credential::FILE);
         removed.and_then(|()| disk.sync_dir("")).map_err(|error| {
@@ -177,15 +268,16 @@ pub fn adopt(
             )
         })?;
         let id = rng::random_uuid().bytes();
-        guest.superblock = pb::ChunkDiskSuperblock {
-            cluster: guest.superblock.cluster.clone(),
-            server: 0,
-            uuid: uuid.clone(),
-            disk: id.clone(),
-            disks: vec![id],
-            adopted: true,
-        };
-        guest.write()?;
+        guest.update(|new| {
+            *new = pb::ChunkDiskSuperblock {
+                cluster: new.cluster.clone(),
+                uuid: uuid.clone(),
+                disk: id.clone(),
+                disks: vec![id],
+                adopted: true,
+                ..Default::default()
+            }
+        })?;
         tracing::info!(
             "{}: has left its former chunkserver, and keeps its replicas",
             guest.describe()
@@ -194,88 +286,68 @@ pub fn adopt(
     Ok(())
 }
 
-impl Assembled {
-    /// Writes cluster, server and the list of all disks to the superblocks that do not have them yet.
-    fn record(&mut self, mut registered: BTreeSet<Uuid>) -> Result<(), DiskError> {
-        registered.extend(self.disks.iter().map(Claimed::uuid));
-        for disk in &mut self.disks {
-            let all = pb::ChunkDiskSuperblock {
-                cluster: self.cluster.map(|c| c.0.to_vec()).unwrap_or_default().into(),
-                server: self.server.map_or(0, |server| server.0),
-                uuid: self.uuid.0.to_vec().into(),
-                disk: disk.superblock.disk.clone(),
-                disks: registered.iter().map(|uuid| uuid.0.to_vec().into()).collect(),
-                adopted: disk.superblock.adopted,
-            };
-            if all != disk.superblock {
-                disk.superblock = all;
-                disk.write()?;
-            }
-        }
-        Ok(())
-    }
-}
-
 impl super::Store {
     /// Writes cluster and server into the disk's superblock, durably; done once, after the first registration.
     pub fn bind(&self, cluster: Uuid, server: ServerId) -> Result<(), DiskError> {
-        let mut superblock = self.superblock().clone();
-        if superblock.cluster == cluster.0.as_slice() && superblock.server == server.0 {
-            return Ok(());
-        }
-        superblock.cluster = cluster.0.to_vec().into();
-        superblock.server = server.0;
-        write_superblock(&**self.disk(), &superblock)
+        self.claimed().update(|new| (new.cluster, new.server) = (cluster.bytes(), server.0))
+    }
+
+    /// Writes the server's list of disks into the superblock, durably.
+    pub fn record(&self, list: &DiskList) -> Result<(), DiskError> {
+        self.claimed().update(|new| list.fill(new))
     }
 
     /// Whether the disk once belonged to another server, so that it may hold replicas which the masters have forgotten.
     pub fn is_adopted(&self) -> bool {
-        self.superblock().adopted
-    }
-
-    fn superblock(&self) -> &pb::ChunkDiskSuperblock {
-        &self.claimed().superblock
+        self.claimed().superblock.lock().adopted
     }
 }
 
-/// Locks a disk and reads its superblock, or makes one for an empty disk.
-fn claim(disk: Arc<dyn Disk>) -> Result<Claimed, DiskError> {
+/// Locks a disk and reads its superblock, or makes one in memory for an empty disk.
+pub fn claim(disk: Arc<dyn Disk>) -> Result<Claimed, Unclaimed> {
     let refuse = |path: &str, what: &str, remedy: &str| DiskError::new(&*disk, path, what, remedy);
+    let unclaimed = |error, is_fault| Unclaimed { path: disk.describe(), error, is_fault };
     let lock = disk.lock(LOCK).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => refusal_of_master(&*disk).unwrap_or_else(|| {
-            let remedy = "stop that chunkserver, or give this one another data directory";
-            refuse(LOCK, "in use by a live process", remedy)
-        }),
-        _ => refuse("", &error.to_string(), "give a directory that exists and is writable"),
+        io::ErrorKind::WouldBlock => {
+            let remedy = "name each directory only once, and none that another chunkserver uses";
+            let in_use = || refuse(LOCK, "in use by a live process", remedy);
+            unclaimed(refusal_of_master(&*disk).unwrap_or_else(in_use), false)
+        }
+        _ => {
+            let remedy = "give a directory that exists and is writable";
+            unclaimed(refuse("", &error.to_string(), remedy), true)
+        }
     })?;
     let read = codec::read_file(&*disk, SUPERBLOCK, kind::CHUNK_DISK_SUPERBLOCK);
     let found: Option<pb::ChunkDiskSuperblock> = read.map_err(|error| {
         if let Some(refusal) = refusal_of_master(&*disk) {
-            return refusal;
+            return unclaimed(refusal, false);
         }
-        DiskError(if error.is_damage() {
+        let line = if error.is_damage() {
             format!("{error}; start the program version that wrote it, or {SET_ASIDE}")
         } else {
             format!("{error}; check the disk and its permissions")
-        })
-    })?;
-    let pulse = Arc::default();
-    let Some(superblock) = found else {
-        refuse_unless_empty(&*disk)?;
-        // Punching holes rewrites the CRC table, and a full disk must be able to punch holes.
-        disk.keep_blocks();
-        let superblock = pb::ChunkDiskSuperblock {
-            disk: rng::random_uuid().0.to_vec().into(),
-            ..Default::default()
         };
-        return Ok(Claimed { disk, _lock: lock, superblock, fresh: true, pulse });
-    };
-    let ids = [&superblock.uuid, &superblock.disk].into_iter().chain(&superblock.disks);
-    if ids.into_iter().any(|id| Uuid::from_bytes(id).is_none()) {
-        return Err(refuse(SUPERBLOCK, "names no server or disk", SET_ASIDE));
+        let is_newer = matches!(&error, CodecError::File { error, .. } if matches!(**error, CodecError::Version(_)));
+        unclaimed(DiskError(line), !is_newer)
+    })?;
+    let fresh = found.is_none();
+    if fresh {
+        refuse_unless_empty(&*disk).map_err(|error| unclaimed(error, true))?;
     }
+    let superblock = found.unwrap_or_else(|| pb::ChunkDiskSuperblock {
+        disk: rng::random_uuid().bytes(),
+        ..Default::default()
+    });
+    let is_id = |id: &bytes::Bytes| Uuid::from_bytes(id).is_some();
+    let is_whole = fresh || (is_id(&superblock.uuid) && superblock.disks.iter().all(is_id));
+    let Some(id) = Uuid::from_bytes(&superblock.disk).filter(|_| is_whole) else {
+        return Err(unclaimed(refuse(SUPERBLOCK, "names no server or disk", SET_ASIDE), true));
+    };
+    // Punching holes rewrites the CRC table, and a full disk must be able to punch holes.
     disk.keep_blocks();
-    Ok(Claimed { disk, _lock: lock, superblock, fresh: false, pulse })
+    let (superblock, pulse) = (Mutex::new(superblock), Arc::default());
+    Ok(Claimed { disk, _lock: lock, id, superblock, fresh, pulse })
 }
 
 /// If this is the data directory of a master, the error that says so and names the master.
@@ -311,7 +383,7 @@ fn refuse_unless_empty(disk: &dyn Disk) -> Result<(), DiskError> {
 /// Refuses a disk that belongs to another cluster than `cluster`, or than the other disks.
 fn check_cluster(disks: &[Claimed], mut cluster: Option<Uuid>) -> Result<(), DiskError> {
     for disk in disks {
-        let theirs = Uuid::from_bytes(&disk.superblock.cluster);
+        let theirs = Uuid::from_bytes(&disk.superblock().cluster);
         if let (Some(ours), Some(theirs)) = (cluster, theirs)
             && ours != theirs
         {
@@ -334,8 +406,8 @@ fn check_owner(disks: &[Claimed]) -> Result<(), DiskError> {
         if !seen.insert(disk.uuid()) {
             return refuse("this disk was given twice, or is a copy", "name each disk once");
         }
-        if !disk.fresh && disk.superblock.uuid != first.superblock.uuid {
-            let [owner, other] = [disk, first].map(|one| ServerId(one.superblock.server));
+        if !disk.fresh && disk.superblock().uuid != first.superblock().uuid {
+            let [owner, other] = [disk, first].map(|one| ServerId(one.superblock().server));
             let path = first.describe();
             let what = format!("belongs to chunkserver {owner}, {path} to another one ({other})");
             let remedy = format!(
@@ -348,29 +420,4 @@ fn check_owner(disks: &[Claimed]) -> Result<(), DiskError> {
         }
     }
     Ok(())
-}
-
-/// The disks that the server is registered with. Refuses if one of them is not among `disks`.
-fn check_complete(disks: &[Claimed], forget: &[Uuid]) -> Result<BTreeSet<Uuid>, DiskError> {
-    let here: BTreeSet<Uuid> = disks.iter().map(Claimed::uuid).collect();
-    let mut registered = BTreeSet::new();
-    for disk in disks {
-        let listed = disk.superblock.disks.iter().filter_map(|raw| Uuid::from_bytes(raw));
-        for uuid in listed.filter(|uuid| !forget.contains(uuid)) {
-            if !here.contains(&uuid) {
-                let what = format!("this server's disk {uuid} is missing");
-                let used = disks.iter().filter(|disk| !disk.fresh);
-                let ids: Vec<String> = used.map(|disk| disk.uuid().to_string()).collect();
-                let remedy = format!(
-                    "mount it and name its directory; if this is a new server with disks of \
-                     another one, start it with --join TOKEN and --adopt-disk {}; if the missing \
-                     disk is lost or has moved away, add --forget-disk {uuid}",
-                    ids.join(",")
-                );
-                return Err(DiskError::new(&*disk.disk, SUPERBLOCK, &what, &remedy));
-            }
-            registered.insert(uuid);
-        }
-    }
-    Ok(registered)
 }

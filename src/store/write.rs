@@ -405,7 +405,9 @@ impl Store {
     /// Removes replicas durably; one that is not here counts as removed. Refused with [`StoreError::Busy`] while one of
     /// them is being built, because the build creates and removes a file under the same name.
     pub fn delete(&self, ids: &[ReplicaId]) -> Result<(), StoreError> {
-        self.usable()?;
+        // The files stay on a failed disk. They leave its list, which so tells what the cluster still needs of it.
+        self.usable()
+            .inspect_err(|_| ids.iter().for_each(|id| _ = self.lock_replicas().remove(id)))?;
         ids.iter().try_for_each(|id| self.not_being_built(*id))?;
         // An earlier delete may have removed files and failed to sync their directories. When the master repeats it,
         // there is nothing left to remove, so these directories are synced here.

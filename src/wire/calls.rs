@@ -122,6 +122,8 @@ calls! {
     87 Punch(PunchRequest) -> PunchReply;
     /// Leader to chunkserver: copy ranges of chunks into an open one.
     88 CopyRuns(CopyRequest) -> CopyReply;
+    /// Leader to chunkserver: add, remove or scrub a disk.
+    89 ChangeDisk(ChangeDiskRequest) -> ChangeDiskReply;
 }
 
 fn row(method: u16) -> Option<&'static Row> {

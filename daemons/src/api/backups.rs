@@ -17,6 +17,14 @@ pub(crate) struct Upkeep {
     pub moving_bytes: u64,
     pub moving_obstacle: String,
     pub unknown_bytes: u64,
+    pub balancing_obstacle: String,
+    pub delayed_bytes: u64,
+    pub tiering_bytes: u64,
+    pub tiering_obstacle: String,
+    pub repairing_bytes: u64,
+    pub repair_bytes_per_second: u64,
+    pub repaired_per_second: u64,
+    pub moved_per_second: u64,
 }
 
 impl From<pb::UpkeepStatus> for Upkeep {
@@ -31,6 +39,14 @@ impl From<pb::UpkeepStatus> for Upkeep {
             moving_bytes: status.moving_bytes,
             moving_obstacle: status.moving_obstacle,
             unknown_bytes: status.unknown_bytes,
+            balancing_obstacle: status.balancing_obstacle,
+            delayed_bytes: status.delayed_bytes,
+            tiering_bytes: status.tiering_bytes,
+            tiering_obstacle: status.tiering_obstacle,
+            repairing_bytes: status.repairing_bytes,
+            repair_bytes_per_second: status.repair_bytes_per_second,
+            repaired_per_second: status.repaired_per_second,
+            moved_per_second: status.moved_per_second,
         }
     }
 }

@@ -21,6 +21,9 @@ pub(crate) struct Class {
     pub survive_region: bool,
     pub copies: Vec<String>,
     pub after: Option<After>,
+    /// The kind of disk for its new chunks; empty for any.
+    pub kind: String,
+    pub strict: bool,
 }
 
 /// The layout that old chunks of a class get.
@@ -29,13 +32,17 @@ pub(crate) struct After {
     pub seconds: u64,
     pub data: u32,
     pub parity: u32,
+    pub kind: String,
 }
 
 impl Class {
     fn new(class: &pb::StorageClass, default: bool) -> Class {
         let pb::Layout { data, parity } = class.layout.unwrap_or_default();
         let pb::Policy { home, survive_region, copies } = class.policy.clone().unwrap_or_default();
+        let pb::Tiers { kind, later_kind, strict } = class.tiers.clone().unwrap_or_default();
         Class {
+            kind,
+            strict,
             id: class.id,
             name: class.name.clone(),
             data,
@@ -46,7 +53,7 @@ impl Class {
             copies,
             after: class.after.map(|after| {
                 let pb::Layout { data, parity } = after.layout.unwrap_or_default();
-                After { seconds: after.ms.div_ceil(1000), data, parity }
+                After { seconds: after.ms.div_ceil(1000), data, parity, kind: later_kind }
             }),
         }
     }
@@ -115,13 +122,14 @@ impl Masters {
         &self,
         name: &str,
         layout: pb::Layout,
-        (policy, after): (Option<pb::Policy>, Option<pb::Aging>),
+        (policy, after, tiers): (Option<pb::Policy>, Option<pb::Aging>, Option<pb::Tiers>),
     ) -> Result<NewClass, Fail> {
         let request = pb::CreateClassRequest {
             name: name.to_owned(),
             layout: Some(layout),
             policy: policy.clone(),
             after,
+            tiers: tiers.clone(),
         };
         let reply = self.call(request, method!(create_class)).await?;
         // A master of an older version ignores the field.
@@ -139,6 +147,14 @@ impl Masters {
         {
             return Err(Fail::new(format!(
                 "class {name} has no later layout: upgrade all masters, and repeat the command"
+            )));
+        }
+        let has_kinds = |class: &pb::StorageClass| class.name == name && class.tiers.is_some();
+        if tiers.is_some_and(|it| !(it.kind.is_empty() && it.later_kind.is_empty()))
+            && !self.read_classes().await?.classes.iter().any(has_kinds)
+        {
+            return Err(Fail::new(format!(
+                "class {name} has no kind of disk: upgrade all masters, and repeat the command"
             )));
         }
         Ok(NewClass { id: reply.id, name: name.to_owned() })
@@ -199,12 +215,15 @@ impl Target {
             None => {
                 let layout = parse_layout(class)?;
                 let has_layout = |one: &&pb::StorageClass| {
-                    one.layout == Some(layout) && one.policy.is_none() && one.after.is_none()
+                    one.layout == Some(layout)
+                        && one.policy.is_none()
+                        && one.after.is_none()
+                        && one.tiers.is_none()
                 };
                 match known.classes.iter().find(has_layout) {
                     Some(fitting) => (fitting.name.clone(), layout),
                     None => {
-                        self.masters.create_class(class, layout, (None, None)).await?;
+                        self.masters.create_class(class, layout, (None, None, None)).await?;
                         (class.to_owned(), layout)
                     }
                 }

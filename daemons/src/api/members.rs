@@ -2,10 +2,8 @@
 
 use super::Masters;
 use crate::fail::Fail;
-use mooseng::ids::Uuid;
 use mooseng::pb;
 use serde::Serialize;
-use std::path::Path;
 
 /// The master that a call has changed.
 #[derive(Serialize)]
@@ -38,38 +36,10 @@ impl Masters {
     pub(crate) async fn drain_server(
         &self,
         server: u64,
-        cancel: bool,
+        (cancel, force): (bool, bool),
     ) -> Result<ChangedServer, Fail> {
-        let request = pb::DrainServerRequest { server, cancel };
+        let request = pb::DrainServerRequest { server, cancel, force };
         self.call(request, method!(drain_server)).await?;
-        Ok(ChangedServer { server })
-    }
-
-    /// The same for one disk of the server, which is named by its path or its id.
-    pub(crate) async fn drain_disk(
-        &self,
-        server: u64,
-        name: &str,
-        cancel: bool,
-    ) -> Result<ChangedServer, Fail> {
-        let servers = self.status().await?.servers;
-        let mut disks = servers.iter().filter(|it| it.server == server).flat_map(|it| &it.disks);
-        let has_path = |path: &String| Path::new(path) == Path::new(name);
-        let Some(found) =
-            disks.find(|disk| disk.disk == name || disk.path.as_ref().is_some_and(has_path))
-        else {
-            return Err(Fail::new(format!(
-                "no disk {name} of chunkserver s{server} is known: see `mooseng chunkserver disks`"
-            )));
-        };
-        if found.path.is_none() {
-            return Err(Fail::new(format!(
-                "chunkserver s{server} is too old to drain one disk: upgrade it"
-            )));
-        }
-        let disk = Uuid::parse(&found.disk).map(|id| id.bytes()).unwrap_or_default();
-        let request = pb::DrainDiskCmd { server, disk, cancel };
-        self.call(request, method!(drain_disk)).await?;
         Ok(ChangedServer { server })
     }
 

@@ -6,7 +6,7 @@
 /// Names a method of the gRPC service for [`Masters::call`].
 macro_rules! method {
     ($name:ident) => {
-        |mut to, request| async move { to.$name(request).await }
+        |mut to, request| async move { to.$name($crate::api::with_user(request)).await }
     };
 }
 
@@ -15,6 +15,7 @@ mod channel;
 pub(crate) mod classes;
 mod connect;
 mod convert;
+pub(crate) mod disks;
 pub(crate) mod exports;
 pub(crate) mod files;
 pub(crate) mod identity;
@@ -29,6 +30,18 @@ pub(crate) mod warm;
 
 pub(crate) use connect::{Locator, Masters};
 pub(crate) use target::{Target, stats_of_mount};
+
+/// A request that names this user and machine, for the cluster's events.
+fn with_user<T>(message: T) -> tonic::Request<T> {
+    let named =
+        ["SUDO_USER", "USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
+    let user = named.unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()));
+    let text = mooseng::pb::clip(&format!("{user}@{}", mooseng::seam::host_name()), 64);
+    let mut request = tonic::Request::new(message);
+    let value = tonic::metadata::MetadataValue::from_bytes(text.as_bytes());
+    request.metadata_mut().insert_bin(mooseng::master::admin::USER_HEADER, value);
+    request
+}
 
 /// The result of a change about which there is nothing to tell.
 #[derive(serde::Serialize)]

@@ -12,6 +12,8 @@ pub(crate) struct Snapshot {
     pub time_ns: i64,
     /// The leader has taken it by itself, and will delete it.
     pub scheduled: bool,
+    /// Bytes of files that only this snapshot has. Known only in a list, and not of a very large snapshot.
+    pub frees_bytes: Option<u64>,
 }
 
 /// How many snapshots of each period a volume keeps.
@@ -64,7 +66,12 @@ impl Target {
     pub(crate) async fn snapshots(&self, kind: Option<Kind>) -> Result<Snapshots, Fail> {
         let listed = if kind.is_none() { self.snapshots_of_mount()? } else { None };
         let command = Some(pb::SnapshotCmd { volume: 0, kind });
-        let request = pb::SnapshotRequest { base: self.base, path: self.path.clone(), command };
+        let request = pb::SnapshotRequest {
+            base: self.base,
+            path: self.path.clone(),
+            command,
+            with_sizes: true,
+        };
         let reply = match listed {
             Some(reply) => reply,
             None => self.masters.call(request, method!(snapshot)).await?,
@@ -74,6 +81,7 @@ impl Target {
             name: text(&one.name),
             time_ns: one.time_ns,
             scheduled: one.period != 0,
+            frees_bytes: one.frees_bytes,
         };
         let pb::ScheduleRow { hourly, daily, weekly, monthly } = reply.schedule.unwrap_or_default();
         Ok(Snapshots {

@@ -41,6 +41,10 @@ pub(crate) struct Status {
     pub counted: bool,
     pub counted_seconds: u64,
     pub free_bytes: u64,
+    /// How many chunks lack one shard, how many two, and so on.
+    pub chunks_by_missing: Vec<u64>,
+    /// By their kind, the working disks of the servers that answer.
+    pub kinds: BTreeMap<String, Kind>,
     /// Unknown without a leader, and with older masters.
     pub upkeep: Option<Upkeep>,
     /// The same.
@@ -50,6 +54,26 @@ pub(crate) struct Status {
     /// The busiest first.
     #[serde(skip)]
     pub mounts: Vec<Mount>,
+}
+
+/// The disks of one kind together.
+#[derive(Default, Serialize)]
+pub(crate) struct Kind {
+    pub disks: u64,
+    pub total_bytes: u64,
+    pub free_bytes: u64,
+}
+
+fn kinds(servers: &[pb::ServerStatus]) -> BTreeMap<String, Kind> {
+    let mut kinds = BTreeMap::<_, Kind>::new();
+    let disks = servers.iter().filter(|server| server.alive).flat_map(|server| &server.disks);
+    for disk in disks.filter(|disk| !disk.failed && !disk.kind.is_empty()) {
+        let kind = kinds.entry(disk.kind.clone()).or_default();
+        kind.disks += 1;
+        kind.total_bytes = kind.total_bytes.saturating_add(disk.total_bytes);
+        kind.free_bytes = kind.free_bytes.saturating_add(disk.free_bytes);
+    }
+    kinds
 }
 
 /// A finding of a check. [`pb::Problem`] explains the fields.
@@ -137,6 +161,7 @@ pub(crate) struct Master {
     pub leader: bool,
     /// Unknown if the master that was asked is older.
     pub alive: Option<bool>,
+    pub host: Option<String>,
     pub version: Option<String>,
 }
 
@@ -156,6 +181,7 @@ pub(crate) struct Server {
     pub version: Option<String>,
     pub delay_us: u64,
     pub maintenance_seconds: u64,
+    pub host: Option<String>,
 }
 
 /// A disk of a chunkserver.
@@ -173,6 +199,17 @@ pub(crate) struct Disk {
     pub scrubbed: Option<u64>,
     /// Time since the last scrub ended.
     pub scrub_age_seconds: Option<u64>,
+    pub kind: Option<String>,
+    /// Why it has failed.
+    pub fault: Option<String>,
+    pub missing: bool,
+    /// Also unknown if its file system has no fixed number.
+    pub free_inodes: Option<u64>,
+    /// These two are unknown unless the server probes its disks.
+    pub latency_us: Option<u64>,
+    pub errors: Option<u64>,
+    /// Further disks on its file system. Its space is its share of that.
+    pub sharers: u32,
 }
 
 impl Masters {
@@ -207,6 +244,8 @@ impl From<pb::StatusReply> for Status {
             counted: reply.counted || (is_old && reply.leader != 0),
             counted_seconds: reply.counted_ms / 1000,
             free_bytes: reply.free_bytes,
+            chunks_by_missing: reply.chunks_by_missing,
+            kinds: kinds(&reply.servers),
             upkeep: reply.upkeep.map(Upkeep::from),
             history: reply.history.map(Into::into),
             quotas: reply.history.map(|_| reply.quotas.into_iter().map(Into::into).collect()),
@@ -251,6 +290,7 @@ impl From<pb::MasterStatus> for Master {
             leader: master.leader,
             alive: Some(master.answers),
             version: known(master.version),
+            host: known(master.host),
         }
     }
 }
@@ -267,6 +307,13 @@ impl From<pb::ServerStatus> for Server {
             path: known(disk.path.clone()),
             scrubbed: disk.scrubbing.then_some(disk.scrubbed),
             scrub_age_seconds: disk.scrub_age_ms.map(|ms| ms / 1000),
+            kind: known(disk.kind.clone()),
+            fault: known(disk.fault.clone()),
+            missing: disk.is_missing,
+            free_inodes: disk.free_inodes,
+            latency_us: disk.latency_us,
+            errors: disk.latency_us.map(|_| disk.errors),
+            sharers: disk.sharers,
         };
         Server {
             server: server.server,
@@ -280,6 +327,7 @@ impl From<pb::ServerStatus> for Server {
             known: server.alive || server.starting || server.silent_ms > 0,
             version: known(server.version),
             delay_us: server.delay_us,
+            host: known(server.host),
             maintenance_seconds: server.maintenance_ms.div_ceil(1000),
         }
     }

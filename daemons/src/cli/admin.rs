@@ -25,8 +25,37 @@ pub(super) enum MasterCommand {
 pub(super) enum ChunkserverCommand {
     /// Show the chunkservers, their space and how many replicas they hold
     List,
-    /// Show each disk with its path, its space and its scrub
+    /// Show each disk with its path, kind, space, errors and scrub
     Disks,
+    /// Give a running chunkserver a disk, which it remembers at later starts; it gets its share of the stored data
+    AddDisk {
+        /// Number of the chunkserver, as `chunkserver list` shows it
+        server: String,
+        /// Absolute path of an empty directory on the chunkserver's machine, or of a disk that was removed from it
+        dir: String,
+        /// Its kind, such as ssd; this also changes that of a disk in use [default: ssd or hdd, as Linux reports it]
+        #[arg(long)]
+        kind: Option<String>,
+    },
+    /// Take a drained, failed or missing disk away from a running chunkserver, so that it can be unmounted
+    RemoveDisk {
+        /// Number of the chunkserver, as `chunkserver list` shows it
+        server: String,
+        /// The disk, as `chunkserver disks` shows it
+        #[arg(value_name = "PATH|ID")]
+        disk: String,
+        /// Remove it although it has replicas; they count as lost until `add-disk` brings it back
+        #[arg(long)]
+        force: bool,
+    },
+    /// Begin a new scrub of a chunkserver's disks now
+    Scrub {
+        /// Number of the chunkserver, as `chunkserver list` shows it
+        server: String,
+        /// Only this disk, as `chunkserver disks` shows it
+        #[arg(long, value_name = "PATH|ID")]
+        disk: Option<String>,
+    },
     /// Let chunkservers be off for a time, without their chunks being rebuilt elsewhere
     Maintain {
         /// Numbers such as s3, or labels such as rack=r1
@@ -49,6 +78,9 @@ pub(super) enum ChunkserverCommand {
         /// End the drain: the chunkserver keeps its replicas and gets new ones again
         #[arg(long)]
         cancel: bool,
+        /// Begin although the replicas do not fit elsewhere; the drain moves what fits, and waits for room
+        #[arg(long, conflicts_with = "cancel")]
+        force: bool,
     },
     /// Remove a chunkserver that will never come back
     Remove {
@@ -98,14 +130,35 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
             if common.json {
                 out::json(&status.servers);
             } else if matches!(command, ChunkserverCommand::Disks) {
-                status::disks_table(&status);
+                status::disks_table(&status, |_| true);
             } else {
                 status::servers_table(&status);
             }
         }
-        ChunkserverCommand::Drain { server, disk: Some(disk), cancel } => {
+        ChunkserverCommand::AddDisk { server, dir, kind } => {
+            let (masters, server) = (common.connect()?, number(&server, 's')?);
+            let changed = masters.add_disk(server, &dir, kind.unwrap_or_default()).await?;
+            let kind = masters.disk(server, &dir).await.ok().and_then(|disk| disk.kind);
+            let kind =
+                kind.map(|kind| format!(", of the kind {}", out::plain(&kind))).unwrap_or_default();
+            common.print(&changed, &format!("s{server} uses the disk {dir}{kind}"));
+        }
+        ChunkserverCommand::RemoveDisk { server, disk, force } => {
             let changed =
-                common.connect()?.drain_disk(number(&server, 's')?, &disk, cancel).await?;
+                common.connect()?.remove_disk(number(&server, 's')?, &disk, force).await?;
+            common.print(&changed, &format!("disk {disk} is removed from s{}", changed.server));
+        }
+        ChunkserverCommand::Scrub { server, disk } => {
+            let begun =
+                common.connect()?.scrub_disks(number(&server, 's')?, disk.as_deref()).await?;
+            common.print(
+                &begun,
+                "the scrub has begun: `mooseng chunkserver disks` shows its progress",
+            );
+        }
+        ChunkserverCommand::Drain { server, disk: Some(disk), cancel, force } => {
+            let changed =
+                common.connect()?.drain_disk(number(&server, 's')?, &disk, (cancel, force)).await?;
             let what = if cancel {
                 "gets new replicas again"
             } else {
@@ -113,9 +166,9 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
             };
             common.print(&changed, &format!("disk {disk} of s{} {what}", changed.server));
         }
-        ChunkserverCommand::Drain { server, disk: None, cancel } => {
+        ChunkserverCommand::Drain { server, disk: None, cancel, force } => {
             let server = number(&server, 's')?;
-            let changed = common.connect()?.drain_server(server, cancel).await?;
+            let changed = common.connect()?.drain_server(server, (cancel, force)).await?;
             let text = if cancel {
                 format!("s{server} gets new replicas again")
             } else {
@@ -158,6 +211,6 @@ async fn maintain(common: &Common, words: &[String], time: &str) -> Result<(), F
 
 /// The number of a server or mount, typed as `m3` or `3`.
 pub(super) fn number(text: &str, prefix: char) -> Result<u64, Fail> {
-    let digits = text.strip_prefix(prefix).unwrap_or(text);
+    let digits = text.strip_prefix([prefix, prefix.to_ascii_uppercase()]).unwrap_or(text);
     digits.parse().map_err(|_| Fail::usage(format!("`{text}` is not a number such as {prefix}1")))
 }

@@ -41,16 +41,19 @@ enum BackupCommand {
 
 #[derive(Subcommand)]
 pub(super) enum MoveCommand {
-    /// Set how fast bytes move for rebalancing, compaction and conversion in the whole cluster; repair has no limit
+    /// Set how fast bytes move for rebalancing, compaction and conversion in the whole cluster
     Limit {
         /// Bytes per second, such as 100M; 0 pauses; `default` is 8M for each chunkserver, at least 32M
         speed: String,
+        /// Set the limit of repair and drains instead; by `default` they have none, and they cannot be paused
+        #[arg(long)]
+        repair: bool,
     },
 }
 
 pub(super) async fn limit(
     common: &Common,
-    MoveCommand::Limit { speed }: MoveCommand,
+    MoveCommand::Limit { speed, repair }: MoveCommand,
 ) -> Result<(), Fail> {
     let bad = || {
         Fail::usage(format!(
@@ -58,6 +61,9 @@ pub(super) async fn limit(
         ))
     };
     let limit = (speed != "default").then(|| units::bytes(&speed).ok_or_else(bad)).transpose()?;
+    if repair {
+        return limit_repair(common, limit).await;
+    }
     let kind = limit.map_or(Kind::DefaultMoveLimit(true), Kind::MoveBytesPerSecond);
     common.connect()?.set_upkeep(kind).await?;
     let text = match limit {
@@ -66,6 +72,20 @@ pub(super) async fn limit(
         Some(limit) => format!("bytes move at up to {} a second", out::size(limit)),
     };
     common.print(&json!({ "move_bytes_per_second": limit }), &text);
+    Ok(())
+}
+
+async fn limit_repair(common: &Common, limit: Option<u64>) -> Result<(), Fail> {
+    if limit == Some(0) {
+        return Err(Fail::usage(
+            "repair cannot be paused: name a speed or `default`, or see `mooseng chunkserver maintain`",
+        ));
+    }
+    common.connect()?.set_upkeep(Kind::RepairBytesPerSecond(limit.unwrap_or(0))).await?;
+    let text = limit.map_or("repair has no limit".to_owned(), |it| {
+        format!("repair rebuilds up to {} a second", out::size(it))
+    });
+    common.print(&json!({ "repair_bytes_per_second": limit }), &text);
     Ok(())
 }
 

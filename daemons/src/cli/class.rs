@@ -27,6 +27,12 @@ pub(super) enum ClassCommand {
         /// Convert data of this age to another layout, such as --after 30d 8+3; `--after never` ends that
         #[arg(long, num_args = 1..=2, value_names = ["AGE", "LAYOUT"], action = clap::ArgAction::Set)]
         after: Vec<String>,
+        /// The kind of disk, such as ssd, or `any`; behind --after the one for data of that age. Kinds that are not named stay
+        #[arg(long, value_name = "KIND")]
+        on: Vec<String>,
+        /// Use no other kind of disk when this one is full or absent; writes then fail. `--strict=false` ends that
+        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+        strict: Option<bool>,
     },
     /// Remove a storage class that no file or directory has
     Remove {
@@ -54,15 +60,21 @@ pub(super) enum ClassCommand {
 
 pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fail> {
     match command {
-        ClassCommand::Create { name, layout, home, survive, copy, after } => {
+        ClassCommand::Create { name, layout, home, survive, copy, after, on, strict } => {
             let is_given = home.is_some() || survive.is_some() || !copy.is_empty();
             let (home, survive_region) =
                 (home.unwrap_or_default(), survive.is_some_and(|loss| loss == "region"));
             let policy = is_given.then_some(pb::Policy { home, survive_region, copies: copy });
+            let (first, named) = (parse_layout(&layout)?, kinds(&on, &after, std::env::args())?);
             let masters = common.connect()?;
-            let new = masters
-                .create_class(&name, parse_layout(&layout)?, (policy, aging(&after)?))
-                .await?;
+            let old = masters.list_classes().await?.into_iter().find(|class| class.name == name);
+            let tiers = tiers(named, strict, old.as_ref(), ends_aging(&after));
+            let later = old
+                .and_then(|it| it.after)
+                .map(|it| pb::Layout { data: it.data, parity: it.parity });
+            let only_moves = tiers.as_ref().is_some_and(|it| it.kind != it.later_kind);
+            let after = aging(&after, later.or(only_moves.then_some(first)))?;
+            let new = masters.create_class(&name, first, (policy, after, tiers)).await?;
             let classes = masters.list_classes().await?;
             let class = classes.iter().find(|class| class.name == name);
             let policy = class.map(policy_text).unwrap_or_default();
@@ -140,30 +152,98 @@ fn list(common: &Common, classes: &[Class]) {
     out::table(&["CLASS", "LAYOUT", ""], rows);
 }
 
-/// Reads the values of `--after`.
-fn aging(words: &[String]) -> Result<Option<pb::Aging>, Fail> {
+fn ends_aging(after: &[String]) -> bool {
+    after.first().is_some_and(|age| age.eq_ignore_ascii_case("never"))
+}
+
+/// The first and the later kind that `--on` names, which depends on whether it stands behind `--after` in the command's `line`.
+fn kinds(
+    on: &[String],
+    after: &[String],
+    line: impl Iterator<Item = String>,
+) -> Result<[Option<String>; 2], Fail> {
+    let is_flag = |word: &String, flag| word.split('=').next() == Some(flag);
+    let before = line
+        .take_while(|word| !is_flag(word, "--after"))
+        .filter(|word| is_flag(word, "--on"))
+        .count();
+    let [first, later] = match (on, before, !after.is_empty() && !ends_aging(after)) {
+        ([], ..) => [None, None],
+        ([later], 0, true) => [None, Some(later)],
+        ([first], ..) => [Some(first), None],
+        ([first, later], 1, true) => [Some(first), Some(later)],
+        _ => {
+            return Err(Fail::usage(
+                "give --on once, or before and behind --after, as in --on ssd --after 30d 8+3 --on hdd",
+            ));
+        }
+    };
+    let read = |word: &String| {
+        let bad =
+            || Fail::usage(format!("--on `{word}` is no kind of disk: give one word, such as ssd"));
+        pb::disk_kind(word)
+            .map(|kind| if kind == "any" { String::new() } else { kind })
+            .ok_or_else(bad)
+    };
+    Ok([first.map(read).transpose()?, later.map(read).transpose()?])
+}
+
+/// What the flags do not name stays as in the `old` class. A later kind that was the first one follows that.
+fn tiers(
+    [first, later]: [Option<String>; 2],
+    strict: Option<bool>,
+    old: Option<&Class>,
+    ends_aging: bool,
+) -> Option<pb::Tiers> {
+    let had_later =
+        old.and_then(|old| old.after.as_ref().map(|it| &it.kind).filter(|it| **it != old.kind));
+    let is_changed = first.is_some() || later.is_some() || strict.is_some();
+    let kind = first.or(old.map(|it| it.kind.clone())).unwrap_or_default();
+    let later_kind = later.or(had_later.cloned().filter(|_| !ends_aging)).unwrap_or(kind.clone());
+    let strict = strict.unwrap_or(old.is_some_and(|it| it.strict));
+    (is_changed || (ends_aging && had_later.is_some())).then_some(pb::Tiers {
+        kind,
+        later_kind,
+        strict,
+    })
+}
+
+/// Reads the values of `--after`. An age alone keeps the layout `kept`, if there is one.
+fn aging(words: &[String], kept: Option<pb::Layout>) -> Result<Option<pb::Aging>, Fail> {
     let bad =
         || Fail::usage("--after takes an age and a layout, such as 30d 8+3, or the word never");
     match words {
         [] => Ok(None),
         [word] if word.eq_ignore_ascii_case("never") => Ok(Some(pb::Aging::default())),
-        [age, layout] => {
+        [age, layout @ ..] => {
             let ms = crate::units::time_ms(age).filter(|ms| *ms > 0).ok_or_else(bad)?;
-            Ok(Some(pb::Aging { ms, layout: Some(parse_layout(layout)?) }))
+            let layout = layout.first().map_or(kept.ok_or_else(bad), |it| parse_layout(it))?;
+            Ok(Some(pb::Aging { ms, layout: Some(layout) }))
         }
-        _ => Err(bad()),
     }
 }
 
-/// The flags that gave the class its regions and its later layout, each after a space.
+/// The flags that gave the class its regions, its kinds of disk and its later layout, each after a space.
 fn policy_text(class: &Class) -> String {
+    let on = |kind: &str| if kind.is_empty() { String::new() } else { format!(" --on {kind}") };
     let after = class.after.as_ref().map(|after| {
         let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
         let mut whole = units.filter(|(seconds, _)| after.seconds.is_multiple_of(*seconds));
         let (seconds, unit) = whole.next().unwrap_or((1, 's'));
-        format!(" --after {}{unit} {}+{}", after.seconds / seconds, after.data, after.parity)
+        let kind =
+            if after.kind.is_empty() && !class.kind.is_empty() { "any" } else { &after.kind };
+        format!(
+            " --after {}{unit} {}+{}{}",
+            after.seconds / seconds,
+            after.data,
+            after.parity,
+            on(kind)
+        )
     });
-    regions_text(class) + &after.unwrap_or_default()
+    regions_text(class)
+        + &on(&class.kind)
+        + &after.unwrap_or_default()
+        + if class.strict { " --strict" } else { "" }
 }
 
 fn regions_text(class: &Class) -> String {

@@ -40,6 +40,20 @@ pub(super) async fn info(common: &Common, path: &Path) -> Result<(), Fail> {
     Ok(())
 }
 
+pub(super) async fn scrub(common: &Common, path: &Path) -> Result<(), Fail> {
+    let found = common.locator().resolve(path).await?.scrub().await?;
+    common.print(&found, &format!("{}: {} replicas are good", path.display(), found.good));
+    match (found.damaged, found.unchecked) {
+        (0, 0) => Ok(()),
+        (0, unchecked) => Err(Fail::new(format!(
+            "{unchecked} replicas were not checked, because their servers do not answer or they have moved: repeat the command"
+        ))),
+        (damaged, unchecked) => Err(Fail::new(format!(
+            "{damaged} replicas are damaged, and {unchecked} not checked; repair rebuilds what it can, and `mooseng file at-risk` lists the rest"
+        ))),
+    }
+}
+
 pub(super) async fn at_risk(common: &Common, without: &[String]) -> Result<(), Fail> {
     let masters = common.connect()?;
     let gone =

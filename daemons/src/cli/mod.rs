@@ -120,7 +120,7 @@ enum Command {
     /// Show, add and remove masters
     #[command(subcommand)]
     Master(admin::MasterCommand),
-    /// Show, maintain, drain and remove chunkservers
+    /// Show, maintain, drain and remove chunkservers and their disks
     #[command(subcommand)]
     Chunkserver(admin::ChunkserverCommand),
     /// Show, create and choose storage classes, which say how files are stored: copies or erasure code
@@ -175,7 +175,7 @@ enum Command {
         /// A file that `mooseng backup` has written [default: the cluster]
         file: Option<PathBuf>,
     },
-    /// Set the speed at which stored bytes move
+    /// Set the speed at which stored bytes move, or are repaired
     #[command(subcommand)]
     Move(backup::MoveCommand),
     /// Print the word with which a new master or chunkserver joins
@@ -210,6 +210,11 @@ enum FileCommand {
     /// Show which chunks and chunkservers hold the bytes of a file
     Info {
         /// Path of a file on a mount; with --masters or --grpc, also its path from the root of the cluster's filesystem
+        path: PathBuf,
+    },
+    /// Read and check all replicas of a file, or of the files below a directory; the exit code is 1 unless all are good
+    Scrub {
+        /// A file or directory on a mount; with --masters or --grpc, also its path from the root of the cluster's filesystem
         path: PathBuf,
     },
     /// List the files that cannot be read now, and those that have no redundancy left
@@ -249,6 +254,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Diff { path, from, to } => trees::diff(&common, &path, &from, to.as_deref()),
         Command::Manual { dir } => manual::write(&dir),
         Command::File(FileCommand::AtRisk { without }) => wait(file::at_risk(&common, &without)),
+        Command::File(FileCommand::Scrub { path }) => wait(file::scrub(&common, &path)),
         Command::Master(command) => wait(admin::master(&common, command)),
         Command::Chunkserver(command) => wait(admin::chunkserver(&common, command)),
         Command::Snapshot(command) => wait(snapshot::run(&common, command)),

@@ -170,9 +170,10 @@ fn list(found: &Snapshots) {
             one.name.clone(),
             shown(at),
             if one.scheduled { "schedule" } else { "administrator" }.to_owned(),
+            super::status::known(one.frees_bytes.map(out::size)),
         ]
     });
-    out::table(&["NAME", "TIME (UTC)", "TAKEN BY"], rows);
+    out::table(&["NAME", "TIME (UTC)", "TAKEN BY", "DELETING FREES"], rows);
     say!("volume {} {}", found.volume, keeps(&found.schedule));
     say!(
         "all snapshots of the cluster keep at most {} that files no longer have",

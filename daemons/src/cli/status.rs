@@ -44,10 +44,21 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
         say!("{trash} in the trash  {} snapshots keep at most {past} more", it.snapshots);
     }
     status.upkeep.iter().for_each(upkeep);
+    for (name, kind) in status.kinds.iter().filter(|_| status.kinds.len() > 1) {
+        let [free, total] = [kind.free_bytes, kind.total_bytes].map(out::size);
+        say!("{}: {free} of {total} are free on {} disks", plain(name), kind.disks);
+    }
     say!("");
     masters_table(&status);
     say!("");
     servers_table(&status);
+    let is_notable = |disk: &Disk| {
+        disk.failed || disk.errors > Some(0) || disk.free_inodes.is_some_and(|free| free < 1000)
+    };
+    if status.servers.iter().any(|server| server.alive && server.disks.iter().any(is_notable)) {
+        say!("");
+        disks_table(&status, is_notable);
+    }
     Ok(())
 }
 
@@ -63,21 +74,48 @@ fn upkeep(upkeep: &crate::api::backups::Upkeep) {
         "{}  bytes that no file or history has are {kept}",
         backup.as_deref().unwrap_or("no backup")
     );
-    let speed = match upkeep.move_bytes_per_second {
-        0 => "; moves are paused".to_owned(),
+    let moves = |obstacle: &str| match (obstacle, upkeep.move_bytes_per_second) {
+        ("", 0) => "; moves are paused".to_owned(),
+        ("", limit) => format!(", at up to {} a second", out::size(limit)),
+        (obstacle, _) => format!("; {obstacle}"),
+    };
+    let repair_limit = match upkeep.repair_bytes_per_second {
+        0 => String::new(),
         limit => format!(", at up to {} a second", out::size(limit)),
     };
-    let why = match upkeep.moving_obstacle.as_str() {
-        "" => speed.clone(),
-        obstacle => format!("; {obstacle}"),
-    };
-    for (bytes, what) in [
-        (upkeep.freeing_bytes, "be freed".to_owned()),
-        (upkeep.balancing_bytes, format!("move to emptier servers{speed}")),
-        (upkeep.moving_bytes, format!("be compacted or converted{why}")),
+    let delay = if upkeep.keep_seconds > 0 { " after the backups' delay" } else { "" };
+    let kinds = [
+        (
+            upkeep.balancing_bytes,
+            format!("move to emptier servers{}", moves(&upkeep.balancing_obstacle)),
+        ),
+        (
+            upkeep.tiering_bytes,
+            format!("move to their kind of disk{}", moves(&upkeep.tiering_obstacle)),
+        ),
+        (
+            upkeep.moving_bytes,
+            format!("be compacted or converted{}", moves(&upkeep.moving_obstacle)),
+        ),
+    ];
+    let moving = kinds.iter().map(|(bytes, _)| bytes).sum();
+    let others = [
+        (upkeep.repairing_bytes, format!("be repaired or drained{repair_limit}")),
+        (upkeep.freeing_bytes + upkeep.delayed_bytes, format!("be freed{delay}")),
+    ];
+    for (bytes, what) in others.into_iter().chain(kinds).filter(|(bytes, _)| *bytes > 0) {
+        say!("{} wait to {what}", out::size(bytes));
+    }
+    for (what, bytes, rate) in [
+        ("repair runs", upkeep.repairing_bytes, upkeep.repaired_per_second),
+        ("moves run", moving, upkeep.moved_per_second),
     ] {
-        if bytes > 0 {
-            say!("{} wait to {what}", out::size(bytes));
+        if bytes > 0 && rate > 0 {
+            say!(
+                "{what} at {} a second: about {} are left",
+                out::size(rate),
+                span(bytes.div_ceil(rate))
+            );
         }
     }
 }
@@ -183,22 +221,35 @@ pub(super) fn servers_table(status: &Status) {
     out::table(&header, rows);
 }
 
-pub(super) fn disks_table(status: &Status) {
+pub(super) fn disks_table(status: &Status, is_shown: fn(&Disk) -> bool) {
     let row = |server: &Server, disk: &Disk| {
-        let scrub = match (disk.scrubbed, disk.scrub_age_seconds) {
-            (Some(checked), _) => format!("{checked} of {} replicas", disk.replicas.max(checked)),
-            (None, age) => known(age.map(|age| format!("ended {} ago", span(age * 1000)))),
+        let ended = disk.scrub_age_seconds.map(|age| format!("ended {} ago", span(age * 1000)));
+        let scrub = match (disk.scrubbed, ended) {
+            (Some(checked), ended) => {
+                let before =
+                    ended.map(|ended| format!("; the last one {ended}")).unwrap_or_default();
+                format!("{checked} of {} replicas{before}", disk.replicas.max(checked))
+            }
+            (None, ended) => known(ended),
         };
-        let state = if disk.failed {
-            "failed"
-        } else if disk.draining {
-            "draining"
-        } else {
-            "works"
+        let state = match disk {
+            Disk { missing: true, .. } => "missing",
+            Disk { failed: true, .. } => "failed",
+            Disk { draining: true, replicas: 0, .. } => "drained",
+            Disk { draining: true, .. } => "draining",
+            _ => "works",
         };
         let names = [format!("s{}", server.server), known(disk.path.as_ref()), disk.disk.clone()];
-        let facts =
-            [state.to_owned(), space(std::slice::from_ref(disk)), disk.replicas.to_string(), scrub];
+        let facts = [
+            state.to_owned(),
+            space(std::slice::from_ref(disk)) + if disk.sharers > 0 { " (shared)" } else { "" },
+            known((!disk.missing).then_some(disk.replicas)),
+            disk.kind.clone().unwrap_or("-".to_owned()),
+            disk.free_inodes.map_or("-".to_owned(), |free| free.to_string()),
+            known(disk.errors),
+            known(disk.latency_us.map(|us| format!("{:.1} ms", us as f64 / 1000.0))),
+            scrub,
+        ];
         names.into_iter().chain(facts.map(|fact| known(server.alive.then_some(fact)))).collect()
     };
     let rows = status.servers.iter().flat_map(|server| {
@@ -206,9 +257,20 @@ pub(super) fn disks_table(status: &Status) {
             .disks
             .is_empty()
             .then(|| vec![format!("s{}", server.server), UNKNOWN.to_owned()]);
-        server.disks.iter().map(|disk| row(server, disk)).chain(unheard)
+        server
+            .disks
+            .iter()
+            .filter(|disk| is_shown(disk))
+            .map(|disk| row(server, disk))
+            .chain(unheard)
     });
-    out::table(&["SERVER", "PATH", "DISK", "STATE", "FREE", "REPLICAS", "SCRUB"], rows);
+    out::table(
+        &[
+            "SERVER", "PATH", "DISK", "STATE", "FREE", "REPLICAS", "KIND", "INODES", "ERRORS",
+            "LATENCY", "SCRUB",
+        ],
+        rows,
+    );
 }
 
 fn space(disks: &[Disk]) -> String {

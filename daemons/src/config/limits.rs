@@ -93,6 +93,7 @@ limits! {
         compact_after_ms => compact_after,
         code_after_ms => code_after,
         scrub_period_ms => scrub_period,
+        probe_period_ms => probe_period,
         check_period_ms => check_period,
     }
     numbers {

@@ -71,6 +71,8 @@ pub struct Node {
     pub data_dir: Option<PathBuf>,
     /// A chunkserver's data directories, one for each disk.
     pub data_dirs: Vec<PathBuf>,
+    /// The kind of all its disks, such as `ssd`, or as `DIR=KIND` of one. The default is `ssd` or `hdd`, as Linux reports it.
+    pub disk_kinds: Vec<String>,
     /// Where a master or chunkserver stands, such as `region=eu` and `rack=r1`. A master uses only its region.
     pub labels: Vec<String>,
 }

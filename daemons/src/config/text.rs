@@ -9,7 +9,7 @@ use std::path::Path;
 use toml::{Table, Value};
 
 /// Keys whose value is a list. A string with commas between the items is accepted too.
-const LISTS: [&str; 3] = ["masters", "data_dirs", "labels"];
+const LISTS: [&str; 4] = ["masters", "data_dirs", "disk_kinds", "labels"];
 
 /// The limits that are on or off.
 const SWITCHES: [&str; 4] = ["local_sockets", "trust_local_users", "leader_lease", "compression"];

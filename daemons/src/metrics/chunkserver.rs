@@ -36,6 +36,8 @@ pub(crate) const METRICS: &[Metric<Sample>] = metrics! {
     Gauge chunkserver_disk_size_bytes [disk] "Size of a disk, which is named by its directory." |now| now.disks(|it| Some(it.total_bytes));
     Gauge chunkserver_disk_free_bytes [disk] "Free space for replicas." |now| now.disks(|it| Some(it.free_bytes));
     Gauge chunkserver_disk_failed [disk] "1 if the disk has failed or does not answer, otherwise 0." |now| now.disks(|it| Some(it.failed.into()));
+    Gauge chunkserver_disk_free_inodes [disk] "Free inodes; absent if the file system has no fixed number." |now| now.disks(|it| it.free_inodes);
+    Counter chunkserver_disk_errors [disk] "Failed calls and damaged replicas in the life of the disk." |now| now.disks(|it| Some(it.errors));
     Gauge chunkserver_disk_replicas [disk] "Replicas on the disk." |now| now.disks(|it| Some(it.replicas));
     Gauge chunkserver_disk_scrub_age_seconds [disk] "Time since the last scrub ended; absent until one has."
         |now| now.disks(|it| Some(it.scrub_age_ms? / 1000));

@@ -89,6 +89,8 @@ fn waiting(status: &StatusReply) -> Vec<Series> {
         by("freeing", upkeep.freeing_bytes),
         by("balancing", upkeep.balancing_bytes),
         by("moving", upkeep.moving_bytes),
+        by("tiering", upkeep.tiering_bytes),
+        by("repairing", upkeep.repairing_bytes),
     ]
 }
 
@@ -142,7 +144,7 @@ pub(crate) const METRICS: &[Metric<Sample>] = metrics! {
     Gauge cluster_inodes [] "Files, directories and other inodes." |now| now.led(|it| one(it.inodes));
     Gauge cluster_backup_age_seconds [] "Age of the newest backup; absent if there is none."
         |now| now.led(|it| it.upkeep.as_ref().and_then(|it| it.backup_age_ms).map_or(Vec::new(), |ms| one(ms / 1000)));
-    Gauge cluster_waiting_bytes [work] "Bytes that wait for freeing, for balancing, or for moving into other chunks." |now| now.counted(waiting);
+    Gauge cluster_waiting_bytes [work] "Bytes that wait for freeing, balancing, moving into other chunks, tiering to another kind of disk, or repairing." |now| now.counted(waiting);
     Gauge cluster_history_bytes [kept_by] "Bytes that only the trash keeps, and those that snapshots keep at most."
         |now| now.led(|it| it.history.iter().flat_map(|it| [by("trash", it.trash_bytes), by("snapshots", it.snapshot_bytes)]).collect());
     Gauge cluster_quota_used [volume, unit] "Bytes or inodes that a volume with a quota uses." |now| now.led(|it| quotas(it, |it| it.used));

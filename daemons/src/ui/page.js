@@ -7,6 +7,8 @@ const SPANS = [['Hour', 3600], ['Day', 86400], ['Month', 30 * 86400], ['Year', 3
 // The latest answer to each request, or its error.
 const got = {};
 let span = SPANS[0][1];
+// The servers whose disks the user has shown or hidden.
+const unfolded = new Map();
 
 function el(tag, attributes, ...children) {
   const isSvg = tag === 'svg' || tag === 'path';
@@ -29,7 +31,7 @@ function size(bytes) {
 }
 
 function age(seconds) {
-  return seconds < 120 ? `${seconds} s` : seconds < 7200 ? `${Math.floor(seconds / 60)} min` : `${Math.floor(seconds / 3600)} h`;
+  return seconds < 120 ? `${seconds} s` : seconds < 7200 ? `${Math.floor(seconds / 60)} min` : seconds < 172800 ? `${Math.floor(seconds / 3600)} h` : `${Math.floor(seconds / 86400)} days`;
 }
 
 function table(header, rows, ifEmpty = 'None.') {
@@ -105,6 +107,29 @@ function charts() {
 
 const waiting = answer => el('section', {}, faint(answer instanceof Error ? answer.message : 'Asking the masters…'));
 
+const meter = (free, total) => [el('meter', { max: total, low: 0.1 * total, optimum: total, value: free }), `${size(free)} of ${size(total)}`];
+
+// Chunks that lack shards, and bytes that wait for repair or for a move.
+function work({ upkeep, chunks_by_missing: lacking }) {
+  if (!upkeep) return null;
+  const moving = upkeep.balancing_bytes + upkeep.tiering_bytes + upkeep.moving_bytes;
+  const pace = (bytes, rate) => (rate ? `${size(rate)}/s, about ${age(Math.ceil(bytes / rate))} left` : 'standing still');
+  const moves = obstacle => obstacle || pace(moving, upkeep.moved_per_second);
+  const waiting = [
+    ['Repair and drains', upkeep.repairing_bytes, pace(upkeep.repairing_bytes, upkeep.repaired_per_second)],
+    ['Rebalancing', upkeep.balancing_bytes, moves(upkeep.balancing_obstacle)],
+    ['To another kind of disk', upkeep.tiering_bytes, moves(upkeep.tiering_obstacle)],
+    ['Compaction and conversion', upkeep.moving_bytes, moves(upkeep.moving_obstacle)],
+  ].filter(([, bytes]) => bytes).map(([name, bytes, state]) => [name, size(bytes), state]);
+  const chunks = lacking.flatMap((number, nth) => (number ? [[`Chunks that lack ${nth + 1} ${nth ? 'shards' : 'shard'}`, count(number), '']] : []));
+  return chunks.length + waiting.length ? card('Work that waits', table(['What', 'Amount', 'State'], [...chunks, ...waiting])) : null;
+}
+
+function kinds(status) {
+  const rows = Object.entries(status.kinds).map(([name, kind]) => [name, count(kind.disks), meter(kind.free_bytes, kind.total_bytes)]);
+  return rows.length ? card('Kinds of disk', table(['Kind', 'Disks', 'Free'], rows)) : null;
+}
+
 function overview({ status, regions, events }) {
   const tile = (name, value) => el('section', {}, marked('faint', name), el('b', {}, value));
   const counted = text => (status.counted ? text : UNKNOWN);
@@ -121,11 +146,14 @@ function overview({ status, regions, events }) {
       tile('Inodes', count(status.inodes)),
       tile('Chunks', counted(count(status.chunks))),
       tile('Servers alive', `${counted(alive)} of ${status.servers.length}`),
-      tile('Mounts', status.leader ? count(status.sessions) : UNKNOWN)),
+      tile('Mounts', status.leader ? count(status.sessions) : UNKNOWN),
+      tile('Last backup', known(status.upkeep, it => (it.backup_age_seconds === null ? 'none' : `${age(it.backup_age_seconds)} ago`)))),
+    work(status),
     charts(),
-    card('Masters', table(['Master', 'Role', 'Alive', 'Log', 'Version', 'Address'], status.masters.map(master => [
+    kinds(status),
+    card('Masters', table(['Master', 'Role', 'Alive', 'Log', 'Version', 'Host', 'Address'], status.masters.map(master => [
       `m${master.node}`, role(master), known(master.alive, is => (is ? marked('ok', 'yes') : marked('critical', 'no'))),
-      master.last_index ? `#${master.last_index}` : UNKNOWN, known(master.version), master.address,
+      master.last_index ? `#${master.last_index}` : UNKNOWN, known(master.version), known(master.host), master.address,
     ]))),
     named.length ? card('Regions', table(['Region', 'Masters', 'Servers alive', 'Copies behind'], named.map(([name, region]) => [
       name, region.masters.map(node => `m${node}`).join(', '), `${counted(region.alive)} of ${region.servers}`,
@@ -138,27 +166,45 @@ function overview({ status, regions, events }) {
   ];
 }
 
+function disks(server) {
+  const row = disk => {
+    const ended = known(disk.scrub_age_seconds, seconds => `${age(seconds)} ago`);
+    const state = disk.failed ? marked('critical', disk.missing ? 'missing' : 'failed') : disk.draining ? marked('warning', 'draining') : 'works';
+    const errors = disk.errors ? marked('warning', count(disk.errors)) : known(disk.errors);
+    const scrub = disk.scrubbed === null ? ended : `${ended}; now at ${disk.scrubbed} of ${disk.replicas}`;
+    return [
+      known(disk.path), disk.kind ?? '-', state, disk.failed ? UNKNOWN : meter(disk.free_bytes, disk.total_bytes),
+      disk.free_inodes === null ? '-' : marked(disk.free_inodes < 1000 ? 'warning' : '', count(disk.free_inodes)),
+      count(disk.replicas), errors, known(disk.latency_us, us => `${(us / 1000).toFixed(1)} ms`), disk.fault ?? scrub,
+    ];
+  };
+  return table(['Disk', 'Kind', 'State', 'Free', 'Free inodes', 'Replicas', 'Errors', 'Latency', 'Read whole'], server.disks.map(row));
+}
+
 function servers({ status }) {
-  const isFine = server => server.alive && !server.delay_us && server.disks.every(disk => !disk.failed);
+  const named = new Set(status.problems.filter(problem => problem.severity !== 'note').map(problem => problem.subject.split(' ')[0]));
+  const isFine = server => server.alive && !named.has(`s${server.server}`) && server.disks.every(disk => !disk.errors && !disk.draining);
   const state = server => {
     const heard = server.alive ? (server.delay_us ? 'slow' : 'alive') : server.starting ? 'starting' : server.known ? 'silent' : UNKNOWN;
     const words = [heard, server.state !== 'active' && server.state, server.maintenance_seconds && 'maintenance'];
     return marked(heard === 'alive' ? 'ok' : 'warning', words.filter(Boolean).join(', '));
   };
-  const ofDisk = (server, disk) => {
-    if (!server.alive) return [known(disk?.path), UNKNOWN, UNKNOWN, UNKNOWN];
-    if (disk.failed) return [known(disk.path), marked('critical', 'failed'), UNKNOWN, UNKNOWN];
-    const free = el('meter', { max: disk.total_bytes, low: 0.1 * disk.total_bytes, optimum: disk.total_bytes, value: disk.free_bytes });
-    const scrub = disk.scrubbed === null ? known(disk.scrub_age_seconds, seconds => `${age(seconds)} ago`) : `at ${disk.scrubbed} of ${disk.replicas}`;
-    return [known(disk.path), [free, `${size(disk.free_bytes)} of ${size(disk.total_bytes)}`], count(disk.replicas), scrub];
-  };
-  // Servers in trouble come first, because the list may be long.
-  const rows = status.servers.toSorted((one, other) => isFine(one) - isFine(other)).flatMap(server => (
-    (server.disks.length ? server.disks : [null]).map((disk, nth) => {
-      const own = cells => (nth ? cells.map(() => '') : cells);
-      return [...own([`s${server.server}`, state(server), server.address]), ...ofDisk(server, disk), ...own([known(server.version), server.labels.join(', ')])];
-    })));
-  return [card('Chunkservers and their disks', table(['Server', 'State', 'Address', 'Disk', 'Free', 'Replicas', 'Scrub', 'Version', 'Labels'], rows))];
+  // Servers in trouble come first and show their disks, because the list may be long.
+  const boxes = status.servers.toSorted((one, other) => isFine(one) - isFine(other)).map(server => {
+    const sum = key => server.disks.reduce((all, disk) => all + (disk.failed ? 0 : disk[key]), 0);
+    const failed = server.disks.filter(disk => disk.failed).length;
+    const cells = [
+      el('b', {}, `s${server.server}`), known(server.host), state(server), server.address,
+      server.alive ? [`${server.disks.length} disks`, failed ? marked('critical', `, ${failed} failed`) : null] : UNKNOWN,
+      server.alive ? meter(sum('free_bytes'), sum('total_bytes')) : UNKNOWN, known(server.version), server.labels.join(', '),
+    ];
+    const summary = el('summary', {}, cells.map(cell => el('span', {}, cell)));
+    const box = el('details', {}, summary, server.alive ? disks(server) : faint('The server does not answer, so its disks are not known.'));
+    box.open = unfolded.get(server.server) ?? (!isFine(server) || status.servers.length <= 4);
+    summary.addEventListener('click', () => unfolded.set(server.server, !box.open));
+    return box;
+  });
+  return [kinds(status), card('Chunkservers and their disks', boxes.length ? boxes : faint('None.'))];
 }
 
 function mounts(state) {

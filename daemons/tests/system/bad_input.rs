@@ -229,7 +229,7 @@ fn a_master_refuses_a_used_directory_a_used_port_and_another_cluster() {
 }
 
 #[test]
-fn a_chunkserver_refuses_a_missing_an_emptied_and_a_foreign_disk() {
+fn a_chunkserver_refuses_an_unnamed_and_a_foreign_disk_and_misses_an_emptied_one() {
     let _turn = turn();
     let mut cluster = Cluster::start("disks", Options::new(1, 0));
     let masters = cluster.masters_flag();
@@ -250,14 +250,22 @@ fn a_chunkserver_refuses_a_missing_an_emptied_and_a_foreign_disk() {
     assert!(line.contains("missing"), "without a registered disk: {line}");
     let line = refused_chunkserver(&[&one, Path::new("/no/such/disk")], &listen, &masters);
     assert!(line.contains("/no/such/disk: No such file"), "{line}");
+    let foreign = cluster.temp.dir("foreign");
+    std::fs::write(foreign.join("photo.jpg"), "x").unwrap();
+    let line = refused_chunkserver(&[&one, &two, &foreign], &listen, &masters);
+    assert!(line.contains(&text(&foreign)), "a foreign directory: {line}");
     let away = cluster.temp.path().join("away");
     std::fs::rename(&two, &away).unwrap();
     std::fs::create_dir(&two).unwrap();
-    let line = refused_chunkserver(&[&one, &two], &listen, &masters);
-    assert!(line.contains("missing"), "an emptied disk: {line}");
-    std::fs::write(two.join("photo.jpg"), "x").unwrap();
-    let line = refused_chunkserver(&[&one, &two], &listen, &masters);
-    assert!(line.contains(&text(&two)), "a foreign directory: {line}");
+    let daemon = common::Daemon::start("emptied", &mut command, &log);
+    let is_missing = |wanted: bool| {
+        (cluster.try_status()?["servers"][0]["disks"][1]["missing"] == wanted).then_some(())
+    };
+    until("the emptied disk is missing", 30, || is_missing(true));
+    assert!(!two.join("superblock").exists());
+    std::fs::remove_dir_all(&two).and_then(|()| std::fs::rename(&away, &two)).unwrap();
+    until("the disk is back", 30, || is_missing(false));
+    daemon.stop();
     // The refusal says whose directory it is, even while its owner runs.
     let owner =
         format!("{}: this is the data directory of master m1 ", text(&cluster.master_dir(0)));

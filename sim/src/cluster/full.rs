@@ -15,7 +15,6 @@ use crate::world::newcomers::Identified;
 use crate::world::processor::on_own_thread;
 use crate::world::{NodeContext, NodeSpec, Options, Power, Role, World};
 use mooseng::admission::Admission;
-use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
 use mooseng::client::{Client, ClientConfig};
 use mooseng::erasure::Layout;
 use mooseng::ids::{ChunkId, NodeId, ServerId};
@@ -39,7 +38,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Port of chunkservers.
-const CHUNK_PORT: u16 = 9422;
+pub(super) const CHUNK_PORT: u16 = 9422;
 /// How often the session of a mount is remembered for the next process.
 const REMEMBERED_EVERY: Duration = Duration::from_millis(50);
 
@@ -78,6 +77,8 @@ pub struct Cluster {
     pub roaming: Roaming,
     /// The size of each disk of these chunkservers, if they are added later. Others have [`DISK_BYTES`].
     pub server_bytes: Arc<Mutex<BTreeMap<u32, u64>>>,
+    /// If this is set, chunkservers also open their disks by their mount points.
+    pub server_settings: Arc<std::sync::OnceLock<super::servers::Settings>>,
     /// The disk of each machine in a measured run.
     pub rated: Arc<Mutex<BTreeMap<String, Arc<RatedDisk>>>>,
 }
@@ -107,12 +108,19 @@ impl Cluster {
             survivors: Survivors::default(),
             roaming: Roaming::default(),
             server_bytes: Arc::default(),
+            server_settings: Arc::default(),
             rated: Arc::default(),
         }
     }
 
     /// Adds a server's machine. In a measured run its process gets a rated disk of at least so many bytes.
-    fn add_machine(&self, world: &Arc<World>, mut spec: NodeSpec, speed: Speed, bytes: u64) {
+    pub(super) fn add_machine(
+        &self,
+        world: &Arc<World>,
+        mut spec: NodeSpec,
+        speed: Speed,
+        bytes: u64,
+    ) {
         if world.options.measured.is_some() {
             let (disk, start) = (RatedDisk::new(speed, bytes.max(1 << 44)), spec.start);
             self.rated.lock().insert(spec.name.clone(), disk.clone());
@@ -166,49 +174,6 @@ impl Cluster {
         let (role, ip) = (Role::Master, master_ip(number));
         let spec = NodeSpec { name, role, ip, disks: vec![disk], start: Arc::new(start) };
         self.add_machine(world, spec, Speed::MASTER, 0);
-    }
-
-    /// Adds a chunkserver's machine.
-    pub fn add_server(&self, world: &Arc<World>, number: u32) {
-        let name = format!("s{number}");
-        let bytes = self.server_bytes.lock().get(&number).copied().unwrap_or(DISK_BYTES);
-        let disk = |index: u32| {
-            let label = if index == 0 { name.clone() } else { format!("{name} disk {index}") };
-            SimDisk::new(&label, bytes, world.options.seed)
-        };
-        let disks = (0..world.options.server_disks).map(disk).collect();
-        let (limits, masters) = (world.limits(), world.options.masters);
-        let roaming = self.roaming.clone();
-        let labels = world.options.labels(&name);
-        let start = move |context: NodeContext| {
-            let config = ChunkserverConfig {
-                labels: labels.clone(),
-                listen: roaming.listen(&context, CHUNK_PORT),
-                advertise: roaming.advertise(&context).unwrap_or_default(),
-                masters: roaming.masters(masters),
-                limits: limits.clone(),
-                admission: context.admission(),
-                cluster: Some(CLUSTER),
-                ..ChunkserverConfig::default()
-            };
-            let ends_if_refused = roaming.is_on();
-            let main = async move {
-                match Chunkserver::start(config, context.disks.clone()).await {
-                    Ok(running) => {
-                        context.runs();
-                        if ends_if_refused {
-                            return context.say(&running.refused().await);
-                        }
-                        pending().await
-                    }
-                    Err(error) => context.say(&format!("does not run: {error}")),
-                }
-            };
-            Box::pin(main) as Pin<Box<dyn Future<Output = ()>>>
-        };
-        let (role, ip) = (Role::Chunkserver, chunkserver_ip(number));
-        let spec = NodeSpec { name, role, ip, disks, start: Arc::new(start) };
-        self.add_machine(world, spec, Speed::SERVER, bytes);
     }
 
     /// The main function of a master's machine. Returns only if the master cannot start.
@@ -481,7 +446,7 @@ impl Cluster {
             name: namespace::DEFAULT_CLASS.to_owned(),
             layout: Some(pb::Layout { data: world.options.data, parity: world.options.parity }),
             policy: Some(pb::Policy { home: home.to_owned(), survive_region, copies }),
-            after: None,
+            ..Default::default()
         };
         self.administer(world, Call::CreateClass(request)).await
     }

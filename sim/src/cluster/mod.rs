@@ -8,6 +8,7 @@ pub mod raft_only;
 pub mod regional;
 pub mod roaming;
 pub mod rows;
+pub mod servers;
 pub mod survivors;
 
 use mooseng::ids::Uuid;

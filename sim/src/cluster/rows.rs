@@ -60,7 +60,8 @@ pub fn chunks_with_data(view: &impl Read) -> BTreeMap<ChunkId, Vec<ServerId>> {
 /// The name of the machine on which this server runs.
 pub fn machine(world: &World, view: &impl Read, server: ServerId) -> String {
     let row = view.get::<Servers>(&server).expect("tables").expect("the server is registered");
-    let number =
-        (1..=world.options.chunkservers).find(|number| is_chunkserver(&row.address, *number));
-    format!("s{}", number.expect("the address is that of a chunkserver"))
+    let is_it =
+        |name: &String| name[1..].parse().is_ok_and(|nth| is_chunkserver(&row.address, nth));
+    let name = world.names(crate::world::Role::Chunkserver).into_iter().find(is_it);
+    name.expect("the address is that of a chunkserver")
 }

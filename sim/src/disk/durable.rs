@@ -59,7 +59,7 @@ impl Disk for DurableImage {
     }
 
     fn space(&self) -> io::Result<Space> {
-        Ok(Space { total: self.0.state().capacity, free: 0 })
+        Ok(Space { total: self.0.state().capacity, free: 0, free_inodes: None })
     }
 
     fn lock(&self, _path: &str) -> io::Result<Box<dyn DiskLock>> {

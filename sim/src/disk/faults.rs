@@ -33,6 +33,12 @@ pub struct Faults {
     pub opens_ms: u64,
     /// Every call that needs new space fails with ENOSPC.
     pub full: bool,
+    /// Every change fails with EROFS, and so does every open for writing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub read_only: bool,
+    /// No file and no directory can be made (ENOSPC), although bytes are free.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_inodes: bool,
     /// Number of coming calls that need new space and fail with ENOSPC although the disk reports free space:
     /// another program takes the space first. Renames and punches are among them, because the file system may
     /// need space for its own metadata.
@@ -178,9 +184,22 @@ impl State {
         Err(io::Error::from_raw_os_error(24)) // EMFILE
     }
 
+    /// Called before a change, and before a file is opened for writing.
+    pub(super) fn admit_writer(&mut self) -> io::Result<()> {
+        self.counters.write_eio += u64::from(self.faults.read_only);
+        if self.faults.read_only { Err(io::Error::from_raw_os_error(30)) } else { Ok(()) } // EROFS
+    }
+
+    /// Called before a file or a directory is made.
+    pub(super) fn take_inode(&mut self) -> io::Result<()> {
+        self.counters.enospc += u64::from(self.faults.no_inodes);
+        if self.faults.no_inodes { Err(io::Error::from_raw_os_error(28)) } else { Ok(()) } // ENOSPC
+    }
+
     /// Called first in every disk call that changes the disk.
     pub(super) fn admit_change(&mut self, incarnation: u64) -> io::Result<()> {
         self.admit(incarnation)?;
+        self.admit_writer()?;
         self.counters.changes += 1;
         if self.fills_at.is_some_and(|at| self.counters.changes > at) {
             self.fills_at = None;

@@ -5,7 +5,7 @@ use super::names::{Node, parent};
 use super::{Event, File, SimDisk, State, gone, no_such_file};
 use bytes::Bytes;
 use mooseng::seam::MutexGuard;
-use mooseng::seam::disk::{Disk, DiskFile, DiskLock, OpenMode, Space, check_path};
+use mooseng::seam::disk::{Device, Disk, DiskFile, DiskLock, OpenMode, Space, check_path};
 use std::io;
 use std::sync::Arc;
 
@@ -26,11 +26,13 @@ fn os(errno: i32) -> io::Error {
 pub(super) struct Handle {
     disk: Arc<SimDisk>,
     incarnation: u64,
+    /// Where the disk is mounted, if the process knows it by that.
+    pub(super) dir: Option<String>,
 }
 
 impl Handle {
     pub(super) fn new(disk: Arc<SimDisk>, incarnation: u64) -> Handle {
-        Handle { disk, incarnation }
+        Handle { disk, incarnation, dir: None }
     }
 
     /// Locks the disk. Fails if this incarnation has ended or the disk is dead.
@@ -38,6 +40,11 @@ impl Handle {
         let state = self.disk.state();
         state.admit(self.incarnation)?;
         Ok(state)
+    }
+
+    /// A read-only file system makes and syncs a directory that exists without an error.
+    fn is_read_only_dir(&self, dir: &str) -> bool {
+        self.admitted().is_ok_and(|state| state.faults.read_only && check_dir(&state, dir).is_ok())
     }
 
     /// Carries out a change of names and reports it to the observer.
@@ -96,11 +103,15 @@ impl Disk for Handle {
             (Some(Node::Dir), _) => return Err(os(EISDIR)),
             (Some(Node::File(number)), _) => {
                 state.seek(path);
+                if mode != OpenMode::Read {
+                    state.admit_writer()?;
+                }
                 number
             }
             (None, OpenMode::Read | OpenMode::Write) => return Err(no_such_file()),
             (None, OpenMode::Create | OpenMode::CreateNew) => {
                 state.admit_change(self.incarnation)?;
+                state.take_inode()?;
                 let number = state.next_file;
                 state.next_file += 1;
                 state.files.insert(number, File { linked: true, ..File::default() });
@@ -140,13 +151,19 @@ impl Disk for Handle {
 
     fn create_dir(&self, dir: &str) -> io::Result<()> {
         check_path(dir)?;
+        if self.is_read_only_dir(dir) {
+            return Ok(());
+        }
         self.change("mkdir", dir, |state| {
             let ends = dir.match_indices('/').map(|(at, _)| at).chain([dir.len()]);
             for path in ends.map(|end| &dir[..end]) {
                 match state.names.get(path) {
                     Some(Node::Dir) => {}
                     Some(Node::File(_)) => return Err(os(ENOTDIR)),
-                    None => state.change_names(vec![(path.to_owned(), Some(Node::Dir))]),
+                    None => {
+                        state.take_inode()?;
+                        state.change_names(vec![(path.to_owned(), Some(Node::Dir))]);
+                    }
                 }
             }
             // The real disk opens the directory after creating it, and that may fail.
@@ -187,6 +204,9 @@ impl Disk for Handle {
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
+        if self.is_read_only_dir(dir) {
+            return Ok(());
+        }
         self.change("sync_dir", dir, |state| {
             state.admit_open()?;
             check_dir(state, dir)?;
@@ -203,7 +223,15 @@ impl Disk for Handle {
 
     fn space(&self) -> io::Result<Space> {
         let state = self.admitted()?;
-        Ok(Space { total: state.capacity, free: state.free() })
+        Ok(Space {
+            total: state.capacity,
+            free: state.free(),
+            free_inodes: state.faults.no_inodes.then_some(0),
+        })
+    }
+
+    fn device(&self) -> Device {
+        Device { kind: self.disk.kind().to_owned(), filesystem: 0 }
     }
 
     fn lock(&self, path: &str) -> io::Result<Box<dyn DiskLock>> {
@@ -219,7 +247,7 @@ impl Disk for Handle {
     }
 
     fn describe(&self) -> String {
-        self.disk.name.clone()
+        self.dir.as_ref().unwrap_or(&self.disk.name).clone()
     }
 }
 

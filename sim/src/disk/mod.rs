@@ -49,6 +49,7 @@ const JOURNAL_NAMES_MAX: usize = 256;
 struct State {
     rng: Rng,
     capacity: u64,
+    kind: &'static str,
     files: BTreeMap<u64, File>,
     next_file: u64,
     names: Names,
@@ -110,6 +111,7 @@ impl SimDisk {
         let state = State {
             rng: Rng::new(seed).fork(name),
             capacity: capacity_bytes,
+            kind: "",
             files: BTreeMap::new(),
             next_file: 1,
             names: Names::default(),
@@ -165,6 +167,32 @@ impl SimDisk {
     /// The disk as the process of this incarnation sees it.
     pub fn handle(self: &Arc<SimDisk>, incarnation: u64) -> Arc<dyn Disk> {
         Arc::new(handle::Handle::new(self.clone(), incarnation))
+    }
+
+    /// The same for a process that knows the disk by the directory at which it is mounted.
+    pub fn handle_at(self: &Arc<SimDisk>, incarnation: u64, dir: String) -> Arc<dyn Disk> {
+        let mut handle = handle::Handle::new(self.clone(), incarnation);
+        handle.dir = Some(dir);
+        Arc::new(handle)
+    }
+
+    /// The kind that the disk reports; empty if it has none.
+    pub fn kind(&self) -> &'static str {
+        self.state().kind
+    }
+
+    /// Makes the disk report this kind.
+    pub fn set_kind(&self, kind: &'static str) {
+        self.state().kind = kind;
+    }
+
+    /// Removes all files and directories durably, as `rm -r` does under a running process.
+    pub fn wipe(&self) {
+        let mut state = self.state();
+        state.names = Names::default();
+        state.files.values_mut().for_each(|file| file.linked = false);
+        state.counters.rotten += 1;
+        state.collect();
     }
 
     /// From now on the handles of all older incarnations fail, and their locks are free.

@@ -195,7 +195,7 @@ impl Disk for RatedDisk {
     }
 
     fn space(&self) -> io::Result<Space> {
-        Ok(Space { total: self.bytes, free: self.bytes })
+        Ok(Space { total: self.bytes, free: self.bytes, free_inodes: None })
     }
 
     fn lock(&self, _: &str) -> io::Result<Box<dyn DiskLock>> {

@@ -67,6 +67,7 @@ pub mod garbage;
 pub mod grants;
 pub mod health;
 pub mod journal;
+pub mod kinds;
 pub mod ledger;
 pub mod linear;
 pub mod liveness;

@@ -166,8 +166,18 @@ impl World {
         let node = self.node(name);
         let runs = !matches!(node.power(), Power::Down | Power::Off);
         assert!(!runs, "the disk of {name} is replaced while its process runs");
+        self.swap_disk(name, index, new)
+    }
+
+    /// Mounts another disk in the place of one, and returns the old disk. A running process keeps its open files.
+    pub fn swap_disk(
+        &self,
+        name: &str,
+        index: usize,
+        new: Arc<crate::disk::SimDisk>,
+    ) -> Arc<crate::disk::SimDisk> {
         trace::line(name, &format!("disk {index} is now {}", new.name()));
-        node.replace_disk(index, new)
+        self.node(name).replace_disk(index, new)
     }
 
     /// Puts an empty disk in place of the first one of a machine whose process does not run, and returns the

@@ -305,7 +305,7 @@ impl Node {
         self.shared.disks()
     }
 
-    /// Replaces a disk and returns the old one. The machine's process must not run.
+    /// Replaces a disk and returns the old one.
     pub(super) fn replace_disk(&self, index: usize, new: Arc<SimDisk>) -> Arc<SimDisk> {
         new.fence(self.incarnation());
         watch(&new, format!("{}/{index}", self.name()));

@@ -44,9 +44,16 @@ pub struct Options {
     /// How long the trash keeps a name, seconds. With 0 the cluster has no trash, and removed bytes are freed.
     #[serde(default)]
     pub trash_s: u64,
-    /// The masters check the cluster regularly, and commit events and samples.
+    /// The masters check the cluster regularly, and commit events and samples. Unless the run is measured, the chunkservers probe
+    /// their disks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub monitored: bool,
+    /// The disks of the chunkservers are of the kinds ssd and hdd in turn.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tiered: bool,
+    /// The leader thins out no snapshots for half a minute after its clock has jumped. Otherwise scenarios can let time pass so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub doubts_clocks: bool,
     /// Set if machines have processors, and disks have a speed instead of faults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub measured: Option<Measured>,
@@ -237,6 +244,8 @@ impl Options {
             deadline_s: usual_deadline_s(),
             no_leader_lease: false,
             monitored: false,
+            tiered: false,
+            doubts_clocks: false,
             measured: None,
             trash_s: 0,
             no_shares: Rng::new(seed).fork("shares").chance(1, 4),
@@ -314,6 +323,10 @@ impl Options {
         if !self.monitored {
             limits.check_period = Duration::ZERO;
         }
+        if !self.monitored || self.measured.is_some() {
+            limits.probe_period = Duration::ZERO;
+        }
+        limits.clock_doubt = Duration::from_secs(if self.doubts_clocks { 30 } else { 0 });
         if self.no_shares {
             limits.share_blocks_max = 0;
         }

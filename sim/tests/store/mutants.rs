@@ -128,7 +128,7 @@ impl Disk for FalselyFree {
         self.0.sync_dir(dir)
     }
     fn space(&self) -> io::Result<Space> {
-        Ok(Space { total: 1 << 40, free: 1 << 39 })
+        Ok(Space { total: 1 << 40, free: 1 << 39, free_inodes: None })
     }
     fn lock(&self, path: &str) -> io::Result<Box<dyn DiskLock>> {
         self.0.lock(path)

@@ -190,7 +190,8 @@ async fn seal(
 }
 
 async fn stat(pool: &Arc<Pool>, address: &str, id: ReplicaId, verify: bool) -> pb::ReplicaState {
-    let request = pb::StatRequest { replicas: vec![id.to_pb()], verify, holes: false };
+    let request =
+        pb::StatRequest { replicas: vec![id.to_pb()], verify, holes: false, ..Default::default() };
     let (reply, _) =
         call::<calls::Stat>(pool, address, request, Bytes::new()).await.expect("answered");
     reply.states[0].clone()

@@ -22,6 +22,7 @@ async fn rebuild(
         sources: sources.iter().map(source).collect(),
         term: 5,
         slice_bytes: 0,
+        ..Default::default()
     };
     call::<calls::Rebuild>(pool, address, request, Bytes::new()).await.map(|(reply, _)| reply)
 }

@@ -35,6 +35,8 @@ pub struct Site {
     pub ticket: Bytes,
     /// The server's region, or empty.
     pub region: String,
+    /// The kind of disk for a new replica.
+    pub wish: Option<pb::DiskWish>,
 }
 
 #[derive(Debug, Default)]
@@ -224,6 +226,7 @@ impl OpenChunk {
                 // A server that has restarted since the leader opened the chunk refuses to create the replica, because
                 // it does not remember which replicas were deleted.
                 incarnation: if offset == 0 { site.incarnation } else { 0 },
+                wish: site.wish.clone().filter(|_| offset == 0),
             };
             call_again::<calls::Append>(pool, &site.address, request, &shard.payload, deadline)
         });
@@ -419,6 +422,7 @@ pub fn sites<'a>(
             incarnation: server.incarnation,
             ticket: server.ticket.clone(),
             region: server.region.clone(),
+            wish: server.wish.clone(),
             replica: pb::ReplicaId {
                 chunk: chunk.id,
                 r#gen: replica.r#gen,

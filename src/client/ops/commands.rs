@@ -19,7 +19,7 @@ impl Client {
         refuse_if(!self.session.masters_have(Feature::Access), Errno::EOPNOTSUPP)?;
         self.session.early_applied().await?;
         let (call, until) = (
-            pb::AdminCall { call: Some(call), caller: None },
+            pb::AdminCall { call: Some(call), caller: None, ..Default::default() },
             seam::now() + self.limits.operation_deadline,
         );
         Ok(self.masters.call::<calls::Admin>(&call, until).await?)

@@ -63,11 +63,12 @@ impl Caller {
         .await
     }
 
-    /// Carries out a call on the leader, if this caller may make it.
+    /// Carries out a call on the leader, if this caller may make it. `user` is the name that the caller has given.
     pub(super) async fn carry_out(
         &self,
         shared: &Arc<Shared>,
         call: Call,
+        user: &str,
     ) -> Result<Answer, Failure> {
         if self.key(&call).is_some() {
             admin::linearizable_view(shared).await?;
@@ -80,7 +81,14 @@ impl Caller {
              its own user, also those of a port forwarder";
             return Err(Failure::new(Code::Unauthenticated, text));
         }
-        ops::carry_out(shared, call).await
+        let key = self.key(&call).filter(|key| !key.is_empty());
+        let by = match (pb::clip(user, 64), key.map(|key| crate::trust::short(&key))) {
+            (user, None) if user.is_empty() => user,
+            (user, None) => format!(" ({user})"),
+            (user, Some(key)) if user.is_empty() => format!(" (key {key})"),
+            (user, Some(key)) => format!(" ({user}, key {key})"),
+        };
+        ops::carry_out(shared, call, &by).await
     }
 
     /// Lets the caller see what this master knows by itself, while no leader answers for the reason `why`.

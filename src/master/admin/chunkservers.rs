@@ -1,6 +1,5 @@
-//! The administrator's calls that drain a chunkserver or a disk, put one into maintenance, and remove one that will never come back.
+//! The administrator's calls that put a chunkserver into maintenance, and remove one that will never come back.
 
-use super::classes::vet_width;
 use super::failure::Failure;
 use super::{linearizable_view, vet_rules};
 use crate::errno::Errno;
@@ -8,14 +7,16 @@ use crate::ids::{ChunkId, InodeId, ServerId};
 use crate::master::Shared;
 use crate::master::chunkservers;
 use crate::master::jobs::scan;
-use crate::namespace::tables::{Chunks, Classes, Counters, Refs, Servers};
+use crate::namespace::tables::{Chunks, Counters, Inodes, Refs, Servers};
 use crate::pb::{self, proposal};
 use crate::placement;
 use crate::posix::Feature;
 use crate::tables::{Read, TableError, View};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use tonic::Code;
 
+/// Most chunks, and most references, that are examined for the reason of a refusal.
+const SAMPLED_CHUNKS: usize = 1024;
 /// Longest maintenance.
 const MAINTENANCE_DAYS_MAX: u64 = 7;
 
@@ -69,35 +70,66 @@ fn in_use(shared: &Shared, server: ServerId) -> String {
 
 /// Why a dead server can not be removed yet: which chunks still need its replicas, and what the administrator can do.
 async fn needed(shared: &Shared, view: &View, server: ServerId) -> Result<String, TableError> {
-    let (servers, bad) = (chunkservers::views(shared)?, shared.leader_state().bad.all());
-    let (mut waiting, mut lost, none) = (0, Vec::new(), BTreeSet::new());
-    each_chunk_on(view, server, |chunk| {
+    let (servers, bad) = (chunkservers::views(shared)?, shared.leader_state().bad.all_lost());
+    let (mut waiting, mut blocked, mut lost, none) = (0, 0, Vec::new(), BTreeSet::new());
+    each_chunk_on(view, &[server], |chunk| {
         let bad = bad.get(&chunk.id).unwrap_or(&none);
         if placement::health(&chunk, &servers, bad).spare < 0 {
             lost.push(ChunkId(chunk.id));
         } else {
+            let is_sampled = waiting < SAMPLED_CHUNKS;
+            blocked += usize::from(
+                is_sampled
+                    && placement::plan(&chunk, &servers, bad, 0) == placement::Repair::Blocked,
+            );
             waiting += 1;
         }
     })
     .await?;
-    let Some(first) = lost.first() else {
+    if lost.is_empty() {
+        let remedy = match blocked {
+            0 => "wait; `mooseng status` shows the time that is left",
+            _ => "repair waits for room or for another server: add a chunkserver, or remove files",
+        };
         return Ok(format!(
-            "{waiting} chunks of chunkserver {server} are not rebuilt elsewhere yet: wait, and add \
-             a chunkserver if `mooseng status` shows no progress"
+            "{waiting} chunks of chunkserver {server} are not rebuilt elsewhere yet: {remedy}"
         ));
-    };
-    let file = view.range::<Refs>(&(*first, 0, InodeId(0), 0), None).next().transpose()?;
-    let lost_one = match file.map_or(0, |((_, _, inode, _), _)| inode.get()) {
-        0 => "snapshots that keep their bytes".to_owned(),
-        inode => {
-            format!("files that are lost with it, such as the one that `find -inum {inode}` names")
-        }
-    };
+    }
     Ok(format!(
         "{} chunks can not be read without chunkserver {server}: bring it back, or move its \
-         disks to other chunkservers with --adopt-disk; only if the disks are lost too, remove the {lost_one}",
-        lost.len()
+         disks to other chunkservers with --adopt-disk; only if the disks are lost too, {}",
+        lost.len(),
+        keeper(view, &lost)?
     ))
+}
+
+/// What must go so that nothing needs these chunks: a file, the trash, or snapshots.
+fn keeper(view: &View, chunks: &[ChunkId]) -> Result<String, TableError> {
+    let key = |chunk| (ChunkId(chunk), 0, InodeId(0), 0);
+    let references =
+        chunks.iter().flat_map(|id| view.range::<Refs>(&key(id.get()), Some(&key(id.get() + 1))));
+    let (mut is_in_trash, mut is_in_snapshot) = (false, false);
+    for reference in references.take(SAMPLED_CHUNKS) {
+        let ((_, _, inode, _), _) = reference?;
+        match view.get::<Inodes>(&inode)? {
+            None => is_in_snapshot = true,
+            Some(row) if row.trashed > 0 && row.attr.is_some_and(|attr| attr.nlink == 0) => {
+                is_in_trash = true
+            }
+            Some(_) => {
+                let inode = inode.get();
+                return Ok(format!(
+                    "remove the files that are lost with it, such as the one that `find -inum {inode}` names"
+                ));
+            }
+        }
+    }
+    Ok(match (is_in_trash, is_in_snapshot) {
+        (true, _) => "empty the trash, which keeps their bytes: `mooseng history / --empty-trash`",
+        (false, true) => "remove the snapshots that keep their bytes",
+        (false, false) => "repeat the command in a moment, when they are deleted",
+    }
+    .to_owned())
 }
 
 /// Begins or ends the maintenance of servers.
@@ -131,87 +163,15 @@ pub(super) async fn maintain(shared: &Shared, request: pb::MaintainCmd) -> Resul
     Errno::check(outcome.errno).map(|()| 0).map_err(|errno| Failure::errno("maintenance", errno))
 }
 
-/// Has all chunks moved off a chunkserver, or cancels that.
-pub(super) async fn drain(
-    shared: &Shared,
-    request: pb::DrainServerRequest,
-) -> Result<u64, Failure> {
-    let server = ServerId(request.server);
-    let view = linearizable_view(shared).await?;
-    let row = view.get::<Servers>(&server).map_err(shared.stops())?;
-    let (active, draining) = (pb::ServerState::Active, pb::ServerState::Draining);
-    let wanted = if request.cancel { active } else { draining };
-    match row.map(|row| row.state()) {
-        None => Err(Failure::not_found(format!("there is no chunkserver {server}"))),
-        Some(state) if state == wanted => Ok(server.get()),
-        Some(state) if state == active || state == draining => {
-            if wanted == draining {
-                vet_drain(shared, &view, server).await?;
-            }
-            chunkservers::set_state(shared, server, wanted).await?;
-            tracing::info!(
-                %server,
-                state = wanted.as_str_name(),
-                "an administrator changed the state of a chunkserver"
-            );
-            Ok(server.get())
-        }
-        Some(state) => {
-            let text = format!(
-                "chunkserver {server} is {}: its chunks are repaired elsewhere already",
-                state.as_str_name()
-            );
-            Err(Failure::not_now(text))
-        }
-    }
-}
-
-/// Has all replicas moved off one disk, or cancels that.
-pub(super) async fn drain_disk(shared: &Shared, request: pb::DrainDiskCmd) -> Result<u64, Failure> {
-    vet_rules(shared, Feature::Monitor)?;
-    let server = ServerId(request.server);
-    let (_, _, outcome) = shared.propose(proposal::Kind::DrainDisk(request)).await?;
-    let (code, text) = match Errno::check(outcome.errno) {
-        Ok(()) => return Ok(server.get()),
-        Err(Errno::ENOENT) => (Code::NotFound, "has no such disk: see `mooseng chunkserver disks`"),
-        Err(Errno::EBUSY) => (
-            Code::FailedPrecondition,
-            "would have no other disk left: leave out --disk, and drain the whole server",
-        ),
-        Err(errno) => return Err(Failure::errno("drain", errno)),
-    };
-    Err(Failure::new(code, format!("chunkserver {server} {text}")))
-}
-
-/// Refuses to drain a server if the others are too few for the chunks that it holds, or for new files of the default
-/// class.
-async fn vet_drain(shared: &Shared, view: &View, server: ServerId) -> Result<(), Failure> {
-    let broken = shared.stops();
-    let class = |id: u32| view.get::<Classes>(&id.into()).map(Option::unwrap_or_default);
-    vet_width(shared, &class(0).map_err(broken)?, Some(server))?;
-    let mut held = BTreeMap::new();
-    each_chunk_on(view, server, |chunk| {
-        let layout = chunk.layout.unwrap_or_default();
-        held.insert((chunk.class, layout.data, layout.parity), layout);
-    })
-    .await
-    .map_err(broken)?;
-    for ((id, ..), layout) in held {
-        let class = pb::StorageClass { layout: Some(layout), ..class(id).map_err(broken)? };
-        vet_width(shared, &class, Some(server))?;
-    }
-    Ok(())
-}
-
-/// Calls `visit` with every chunk that has a replica on this server and is not being deleted.
-async fn each_chunk_on(
+/// Calls `visit` with every chunk that has a replica on one of these servers and is not being deleted.
+pub(super) async fn each_chunk_on(
     view: &View,
-    server: ServerId,
+    servers: &[ServerId],
     mut visit: impl FnMut(pb::Chunk),
 ) -> Result<(), TableError> {
     scan::each_row::<Chunks>(view, ChunkId(0), |id, chunk| {
         let stays = chunk.state() != pb::ChunkState::Deleting;
-        if stays && chunk.stored().any(|replica| replica.server == server.get()) {
+        if stays && chunk.stored().any(|replica| servers.contains(&ServerId(replica.server))) {
             visit(chunk);
         }
         ChunkId(id.get() + 1)

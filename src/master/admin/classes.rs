@@ -49,10 +49,11 @@ pub(super) async fn create_class(
         regions::vet_policy(shared, layout, policy)?;
         later.iter().try_for_each(|later| regions::vet_policy(shared, *later, policy))?;
     }
+    let tiers = request.tiers.as_ref().map(|it| vet_tiers(shared, it, layout)).transpose()?;
     let what = format!("class {}", request.name);
     space::vet_growth(shared).map_err(|errno| Failure::errno(&what, errno))?;
     let pb::CreateClassRequest { name, policy, after, .. } = request;
-    let command = pb::PutClassCmd { name, layout: Some(layout), policy, after };
+    let command = pb::PutClassCmd { name, layout: Some(layout), policy, after, tiers };
     let (_, _, outcome) = shared.propose(proposal::Kind::PutClass(command)).await?;
     match outcome.kind {
         Some(outcome::Kind::Id(id)) if outcome.errno == 0 => Ok(id),
@@ -64,6 +65,36 @@ pub(super) async fn create_class(
         )),
         _ => Err(Failure::errno(&what, Errno::new(outcome.errno))),
     }
+}
+
+/// The kind of disk that a word names.
+pub(super) fn vet_kind(word: &str) -> Result<String, Failure> {
+    let bad = || {
+        Failure::invalid(format!(
+            "{:?} is no kind of disk: give one word of at most 32 letters, digits, - and _",
+            pb::clip(word, 40)
+        ))
+    };
+    pb::disk_kind(word).ok_or_else(bad)
+}
+
+/// Refuses a strict class whose writes would fail at once.
+fn vet_tiers(shared: &Shared, tiers: &pb::Tiers, layout: pb::Layout) -> Result<pb::Tiers, Failure> {
+    vet_rules(shared, Feature::Disks)?;
+    let vet = |word: &String| if word.is_empty() { Ok(String::new()) } else { vet_kind(word) };
+    let (kind, later_kind) = (vet(&tiers.kind)?, vet(&tiers.later_kind)?);
+    let servers = chunkservers::views(shared).map_err(shared.stops())?;
+    let have = servers
+        .values()
+        .filter(|it| it.counts() && (!it.alive || it.kinds.iter().any(|it| it.kind == kind)))
+        .count();
+    let width = (layout.data + layout.parity) as usize;
+    if tiers.strict && !kind.is_empty() && have < width {
+        return Err(Failure::not_now(format!(
+            "the class needs {width} chunkservers with a disk of the kind {kind}, and {have} have one: see `mooseng chunkserver disks`, or leave out --strict"
+        )));
+    }
+    Ok(pb::Tiers { kind, later_kind, strict: tiers.strict })
 }
 
 /// Removes a class that no file or directory has.

@@ -8,6 +8,7 @@ mod admission;
 mod callers;
 mod chunkservers;
 mod classes;
+mod drains;
 mod exports;
 mod failure;
 mod files;
@@ -19,6 +20,7 @@ mod mounts;
 mod ops;
 mod quotas;
 mod regions;
+mod scrubs;
 mod service;
 mod snapshots;
 #[cfg(all(test, not(feature = "sim")))]
@@ -49,6 +51,8 @@ use tonic::{Code, Request, Response, Status};
 
 /// The header of the reply to Health in which a master names its directory to root and its own user on its machine.
 pub const DIRECTORY_HEADER: &str = "mooseng-directory-bin";
+/// The header of a request in which its sender names the user, for the events.
+pub const USER_HEADER: &str = "mooseng-user-bin";
 /// How long a follower waits for the leader's reply: longer than the leader itself waits in any call.
 const FORWARD_DEADLINE: Duration = Duration::from_secs(25);
 
@@ -57,17 +61,20 @@ const FORWARD_DEADLINE: Duration = Duration::from_secs(25);
 pub struct Admin {
     shared: Arc<Shared>,
     caller: Caller,
+    user: String,
 }
 
 impl Admin {
     pub(super) fn new(shared: Arc<Shared>) -> Admin {
-        Admin { shared, caller: Caller::Trusted }
+        Admin { shared, caller: Caller::Trusted, user: String::new() }
     }
 
     /// The service for the caller of a gRPC request.
     fn of<T>(&self, request: &Request<T>) -> Admin {
         let caller = request.extensions().get::<Caller>().unwrap_or(&self.caller).clone();
-        Admin { shared: self.shared.clone(), caller }
+        let user = request.metadata().get_bin(USER_HEADER).and_then(|it| it.to_bytes().ok());
+        let user = pb::clip(&String::from_utf8_lossy(&user.unwrap_or_default()), 64);
+        Admin { shared: self.shared.clone(), caller, user }
     }
 
     /// Active chunkservers whose full report this master has not yet received and compared, if it leads. It does not
@@ -85,7 +92,7 @@ impl Admin {
     async fn call(&self, call: Call) -> Result<Answer, Failure> {
         if must_lead(&self.shared).is_ok() {
             // The box keeps the futures of all callers small, and their types shallow.
-            return Box::pin(self.caller.carry_out(&self.shared, call)).await;
+            return Box::pin(self.caller.carry_out(&self.shared, call, &self.user)).await;
         }
         let Some((node, address)) = self.shared.raft.leader() else {
             return Err(Failure::new(Code::Unavailable, "no leader is known: is a majority up?"));
@@ -99,7 +106,11 @@ impl Admin {
     }
 
     async fn forward(&self, leader: &str, call: Call) -> Result<Answer, Failure> {
-        let request = pb::AdminCall { caller: self.caller.key(&call), call: Some(call) };
+        let request = pb::AdminCall {
+            caller: self.caller.key(&call),
+            call: Some(call),
+            user: self.user.clone(),
+        };
         let pool = &self.shared.pool;
         let answer = pool.call::<calls::Admin>(leader, &request, vec![], FORWARD_DEADLINE).await;
         let answer = match answer {
@@ -174,7 +185,7 @@ pub(super) async fn forwarded(
         return Err(Refusal::new(RefusalCode::BadRequest, "the administration call is empty"));
     };
     let caller = Caller::of_frame(shared, peer, &call, request.caller).await?;
-    let answer = match caller.carry_out(shared, call).await {
+    let answer = match caller.carry_out(shared, call, &request.user).await {
         Ok(answer) => pb::AdminAnswer { answer: Some(answer), ..Default::default() },
         Err(Failure { code, message }) => {
             pb::AdminAnswer { code: code as i32, message, answer: None }

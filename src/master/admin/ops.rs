@@ -2,8 +2,8 @@
 
 use super::failure::Failure;
 use super::{
-    access, admission, chunkservers, classes, files, linearizable_view, masters, monitor, mounts,
-    quotas, regions, snapshots, status, unreadable, upkeep,
+    access, admission, chunkservers, classes, drains, files, linearizable_view, masters, monitor,
+    mounts, quotas, regions, scrubs, snapshots, status, unreadable, upkeep,
 };
 use crate::ids::{NodeId, ServerId, SessionId, Uuid};
 use crate::master::Shared;
@@ -12,15 +12,19 @@ use crate::pb::admin_answer::Answer;
 use crate::pb::admin_call::Call;
 use std::sync::Arc;
 
-/// Carries out a call on the leader. A change of the cluster becomes an event.
-pub(super) async fn carry_out(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
+/// Carries out a call on the leader. A change of the cluster becomes an event, which names the caller as `by` does.
+pub(super) async fn carry_out(
+    shared: &Arc<Shared>,
+    call: Call,
+    by: &str,
+) -> Result<Answer, Failure> {
     let change = describe(&call);
     let answer = dispatch(shared, call).await?;
     if let Some(change) = change {
         shared.monitor.happened(
             "command",
             pb::Severity::Note,
-            &format!("an administrator has {change}"),
+            &format!("an administrator has {change}{by}"),
         );
     }
     Ok(answer)
@@ -79,7 +83,8 @@ fn describe(call: &Call) -> Option<String> {
         Call::FinishRestore(it) => it.confirmed.then(|| "finished the restore".to_owned())?,
         Call::Snapshot(it) => snapshots::describe(it)?,
         Call::Quota(it) => quotas::describe(it)?,
-        Call::SetClass(_) | Call::Enrol(_) | Call::Backup(_) => return None,
+        Call::ChangeDisk(it) => drains::describe(it)?,
+        Call::SetClass(_) | Call::Enrol(_) | Call::Backup(_) | Call::Scrub(_) => return None,
         Call::Status(_) | Call::ListClasses(_) | Call::FileInfo(_) | Call::ListLocks(_) => {
             return None;
         }
@@ -98,7 +103,7 @@ async fn dispatch(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
         Call::RemoveMaster(request) => {
             done(masters::remove_master(shared, NodeId(request.node)).await?)
         }
-        Call::DrainServer(request) => done(chunkservers::drain(shared, request).await?),
+        Call::DrainServer(request) => done(drains::drain(shared, request).await?),
         Call::RemoveServer(request) => {
             done(chunkservers::remove(shared, ServerId(request.server)).await?)
         }
@@ -124,7 +129,11 @@ async fn dispatch(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
         Call::ListLocks(request) => Answer::Locks(mounts::locks(shared, &request).await?),
         Call::Evict(request) => done(mounts::evict(shared, SessionId(request.session)).await?),
         Call::Maintain(request) => done(chunkservers::maintain(shared, request).await?),
-        Call::DrainDisk(request) => done(chunkservers::drain_disk(shared, request).await?),
+        Call::DrainDisk(request) => done(drains::drain_disk(shared, request).await?),
+        Call::ChangeDisk(request) => done(drains::change_disk(shared, request).await?),
+        Call::Scrub(request) => {
+            Answer::Scrubbed(Box::pin(scrubs::carry_out(shared, request)).await?)
+        }
         Call::RemoveClass(request) => done(classes::remove_class(shared, request.name).await?),
         Call::Backup(request) => Answer::Piece(upkeep::backup(shared, request).await?),
         Call::SetUpkeep(request) => done(upkeep::set(shared, request).await?),

@@ -44,7 +44,8 @@ pub(super) fn vet_policy(
     vet_copies(servers, layout, policy)?;
     let (pb::Layout { data, parity }, home) = (layout, &policy.home);
     let (fit, width) = (
-        Regions { policy, servers, domains: &Domains::of(servers) }.capacity(parity),
+        Regions { policy, servers, domains: &Domains::of(servers), wish: Default::default() }
+            .capacity(parity),
         data + parity,
     );
     match policy.survive_region {
@@ -73,7 +74,13 @@ fn vet_copies(servers: &Servers, layout: pb::Layout, policy: &pb::Policy) -> Res
         }
         let there = pb::Policy { home: region.clone(), ..Default::default() };
         let (has, pb::Layout { data, parity }) = (
-            Regions { policy: &there, servers, domains: &Domains::of(servers) }.capacity(0),
+            Regions {
+                policy: &there,
+                servers,
+                domains: &Domains::of(servers),
+                wish: Default::default(),
+            }
+            .capacity(0),
             layout,
         );
         if has < data as usize {
@@ -137,7 +144,7 @@ fn new_homes(
         }
         let mut policy = pb::Policy { home: request.home.clone(), ..old };
         policy.copies.retain(|region| *region != request.home);
-        commands.push(pb::PutClassCmd { name, layout, policy: Some(policy), after: None });
+        commands.push(pb::PutClassCmd { name, layout, policy: Some(policy), ..Default::default() });
     }
     Ok(commands)
 }

@@ -83,6 +83,8 @@ service! {
     finish_restore: FinishRestore(FinishRestoreRequest) -> Finished(FinishRestoreReply);
     snapshot: Snapshot(SnapshotRequest) -> Snapshots(SnapshotReply);
     quota: Quota(QuotaRequest) -> Quota(QuotaStatus);
+    change_disk: ChangeDisk(ChangeDiskRequest) -> Done(AdminReply);
+    scrub: Scrub(ScrubRequest) -> Scrubbed(ScrubReply);
 }
 
 /// The methods that do more than forward their call.

@@ -9,7 +9,7 @@ use crate::master::jobs::snapshots;
 use crate::master::leadership::is_restoring;
 use crate::master::mounts::space;
 use crate::namespace::tables::{Counters, Schedules, Volumes};
-use crate::namespace::{SNAPSHOTS_MAX, history_of, snapshots_of};
+use crate::namespace::{SNAPSHOTS_MAX, history_of, snapshot_sizes, snapshots_of};
 use crate::pb::{self, snapshot_cmd::Kind};
 use crate::posix::{Feature, trash};
 use crate::tables::{Read, TableError, View};
@@ -35,8 +35,16 @@ pub(super) async fn carry_out(
 ) -> Result<pb::SnapshotReply, Failure> {
     vet_rules(shared, Feature::History)?;
     let volume = files::resolve(shared, request.base, &request.path).await?.1.volume;
-    let list = || Ok(listed(&shared.raft.view(), volume).map_err(shared.stops())?);
-    let Some(kind) = request.command.and_then(|command| command.kind) else { return list() };
+    let list = || Ok::<_, Failure>(listed(&shared.raft.view(), volume).map_err(shared.stops())?);
+    let Some(kind) = request.command.and_then(|command| command.kind) else {
+        let (mut reply, view) = (list()?, shared.raft.view());
+        if request.with_sizes {
+            reply = shared
+                .aside(move || snapshot_sizes(&view, &mut reply.snapshots).map(|()| reply))
+                .await?;
+        }
+        return Ok(reply);
+    };
     let refused = |text: &str| Err(Failure::not_now(text));
     if is_restoring(shared) {
         return refused("the cluster is being restored: run `mooseng restore finish` first");

@@ -75,7 +75,7 @@ async fn register(leader: &str, uuid: u8) -> u64 {
 
 fn class(name: &str, data: u32, parity: u32) -> pb::CreateClassRequest {
     let layout = Some(pb::Layout { data, parity });
-    pb::CreateClassRequest { name: name.to_owned(), layout, policy: None, after: None }
+    pb::CreateClassRequest { name: name.to_owned(), layout, ..Default::default() }
 }
 
 fn class_for(path: &str, class: &str) -> pb::SetClassRequest {
@@ -93,8 +93,8 @@ async fn classes_need_enough_servers() {
     let leader = node.master.address();
     let failed = node.client.set_class(class_for("/", "wide")).await.unwrap_err();
     assert_eq!(failed.code(), Code::NotFound);
-    let wide = node.client.create_class(class("wide", 4, 2)).await.unwrap().into_inner().id;
-    let again = node.client.create_class(class("wide", 4, 2)).await.unwrap().into_inner().id;
+    let mut create = async || node.client.create_class(class("wide", 4, 2)).await.unwrap();
+    let (wide, again) = (create().await.into_inner().id, create().await.into_inner().id);
     assert_eq!(wide, again, "creating the same class twice makes one");
     let other = node.client.create_class(class("wide", 8, 2)).await.unwrap_err();
     assert_eq!(other.code(), Code::AlreadyExists);
@@ -110,12 +110,12 @@ async fn classes_need_enough_servers() {
     let same = pb::CreateClassRequest { layout: present.layout, ..class(&present.name, 1, 0) };
     assert_eq!(node.client.create_class(same).await.unwrap().into_inner().id, 0, "unchanged");
 
-    let mut servers = vec![register(&leader, 1).await];
+    let first = register(&leader, 1).await;
     let single = node.client.create_class(class("single", 1, 0)).await.unwrap().into_inner().id;
     node.client.set_class(class_for("/", "single")).await.unwrap();
     let root = pb::FileInfoRequest { path: "/".into(), ..Default::default() };
-    let root = node.client.file_info(root).await.unwrap();
-    assert_eq!(u64::from(root.into_inner().attr.unwrap().class), single);
+    let root = node.client.file_info(root).await.unwrap().into_inner();
+    assert_eq!(u64::from(root.attr.unwrap().class), single);
     let failed = node.client.set_class(class_for("/no/such", "single")).await.unwrap_err();
     assert_eq!(failed.code(), Code::NotFound);
     let known = node.client.list_classes(pb::ListClassesRequest {}).await.unwrap().into_inner();
@@ -127,10 +127,15 @@ async fn classes_need_enough_servers() {
     assert_eq!((seen.sessions, seen.chunks, seen.warning.as_str()), (0, 0, ""));
     assert!(seen.inodes == 1 && seen.log_fsyncs > 0);
 
+    drains_keep_enough_servers(node, first).await;
+}
+
+async fn drains_keep_enough_servers(mut node: Node, first: u64) {
+    let leader = node.master.address();
     // The default class needs two servers, so one of two can not be drained.
-    servers.push(register(&leader, 2).await);
+    let mut servers = vec![first, register(&leader, 2).await];
     let mut drain = async |server, cancel| {
-        let request = pb::DrainServerRequest { server, cancel };
+        let request = pb::DrainServerRequest { server, cancel, ..Default::default() };
         node.client.drain_server(request).await.map(drop)
     };
     let failed = drain(servers[0], false).await.unwrap_err();
@@ -147,15 +152,16 @@ async fn classes_need_enough_servers() {
         (servers[1], Code::FailedPrecondition, "`mooseng chunkserver drain s2`"),
         (99, Code::NotFound, "there never was a chunkserver s99"),
     ] {
-        let request = pb::RemoveServerRequest { server };
-        let failed = node.client.remove_server(request).await.unwrap_err();
+        let failed =
+            node.client.remove_server(pb::RemoveServerRequest { server }).await.unwrap_err();
         assert!(failed.code() == code && failed.message().contains(why), "{failed}");
     }
     assert_eq!(status(&mut node).await.servers[0].state(), pb::ServerState::Draining);
     let failed = node.client.create_class(class("default", 1, 2)).await.unwrap_err();
     assert_eq!(failed.code(), Code::FailedPrecondition);
+    let server = servers[0];
     for _ in 0..2 {
-        let request = pb::DrainServerRequest { server: servers[0], cancel: true };
+        let request = pb::DrainServerRequest { server, cancel: true, ..Default::default() };
         node.client.drain_server(request).await.unwrap();
     }
     assert_eq!(status(&mut node).await.servers[0].state(), pb::ServerState::Active);

@@ -68,8 +68,12 @@ async fn lost_ranges(
     risk: &pb::AtRiskRequest,
     until: Mono,
 ) -> Result<(Lost, bool), TableError> {
-    let (mut servers, bad, none) =
-        (chunkservers::views(shared)?, shared.leader_state().bad.all(), BTreeSet::new());
+    let (mut servers, none) = (chunkservers::views(shared)?, BTreeSet::new());
+    let bad = if risk.spare > 0 {
+        shared.leader_state().bad.all()
+    } else {
+        shared.leader_state().bad.all_lost()
+    };
     // Repair waits for a silent server, but programs cannot read from it.
     for (id, server) in &mut servers {
         if crate::guard!(SILENT_SERVER_COUNTS_AS_READABLE, !server.alive)
@@ -141,7 +145,8 @@ async fn holes_on(
     let mut holes = Holes::new();
     let Some(address) = replicas::address(shared, server) else { return (holes, true) };
     for some in replicas.chunks(crate::shrunk!(REPLICAS_AT_ONCE)) {
-        let request = pb::StatRequest { replicas: some.to_vec(), verify: false, holes: true };
+        let request =
+            pb::StatRequest { replicas: some.to_vec(), verify: false, holes: true, kinds: false };
         let call = shared.pool.call::<calls::Stat>(
             &address,
             &request,

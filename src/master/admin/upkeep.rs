@@ -3,13 +3,14 @@
 use super::failure::Failure;
 use super::{linearizable_view, unreadable, vet_rules};
 use crate::ids::ServerId;
+use crate::master::jobs::balance;
 use crate::master::leadership::{RESTORING_WATCH, upkeep};
 use crate::master::{Shared, chunkservers};
 use crate::namespace::tables::Counters;
 use crate::pb::{self, upkeep_cmd::Kind};
 use crate::posix::Feature;
 use crate::seam::{self, Mono, Mutex};
-use crate::tables::{Read, View};
+use crate::tables::{Read, TableError, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,6 +104,8 @@ pub(super) fn describe(command: &pb::UpkeepCmd) -> Option<String> {
         }
         Kind::MoveBytesPerSecond(limit) => format!("limited moves to {limit} bytes a second"),
         Kind::DefaultMoveLimit(_) => "gave moves their default limit".to_owned(),
+        Kind::RepairBytesPerSecond(0) => "lifted the limit of repair".to_owned(),
+        Kind::RepairBytesPerSecond(limit) => format!("limited repair to {limit} bytes a second"),
         Kind::DefaultKeepMs(_) | Kind::BackupNs(_) | Kind::FreedEarlyNs(_) | Kind::Restoring(_) => {
             return None;
         }
@@ -111,8 +114,12 @@ pub(super) fn describe(command: &pb::UpkeepCmd) -> Option<String> {
 
 /// Sets the delay of freeing or the speed of moves, or records a backup.
 pub(super) async fn set(shared: &Shared, command: pb::UpkeepCmd) -> Result<u64, Failure> {
-    let is_default = matches!(command.kind, Some(Kind::DefaultMoveLimit(_)));
-    vet_rules(shared, if is_default { Feature::DefaultMoveLimit } else { Feature::Upkeep })?;
+    let needed = match command.kind {
+        Some(Kind::DefaultMoveLimit(_)) => Feature::DefaultMoveLimit,
+        Some(Kind::RepairBytesPerSecond(_)) => Feature::Disks,
+        _ => Feature::Upkeep,
+    };
+    vet_rules(shared, needed)?;
     if matches!(command.kind, None | Some(Kind::FreedEarlyNs(_) | Kind::Restoring(_))) {
         return Err(Failure::invalid("the request names no setting"));
     }
@@ -174,22 +181,47 @@ async fn give_up(shared: &Shared, lost: &[u64]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The part of the status about backups and moves.
-pub(super) fn status(shared: &Shared, freeing_bytes: u64) -> pb::UpkeepStatus {
-    let (row, now_ns) = (upkeep(shared), shared.raft.clock_ns());
-    let age_ms = |ns: u64| now_ns.saturating_sub(ns) / 1_000_000;
+/// The part of the status about backups and moves, without the bytes that a count of the chunks finds.
+pub(super) fn status(shared: &Shared) -> Result<pb::UpkeepStatus, TableError> {
+    let (row, wall_ns, steady_ns) =
+        (upkeep(shared), shared.raft.clock_ns(), shared.raft.steady_ns());
+    // A backup may be dated ahead, and the steady time lacks long times without a leader.
+    let backup_age_ns =
+        wall_ns.saturating_sub(row.backup_ns).max(steady_ns.saturating_sub(row.backup_steady_ns()));
+    let is_calm = balance::is_calm(shared, &chunkservers::views(shared)?);
     let leader = shared.leader_state();
-    pb::UpkeepStatus {
-        backup_age_ms: (row.backup_ns > 0).then(|| age_ms(row.backup_ns)),
+    let limit = row.move_limit(leader.beats.count(&shared.limits));
+    // A rate from before a limit was lowered would promise too early an end.
+    let repair_limit = Some(row.repair_bytes_per_second).filter(|it| *it > 0).unwrap_or(u64::MAX);
+    let obstacle = |bytes, lacks_room| match (bytes, limit, is_calm, lacks_room) {
+        (0, ..) | (_, 1.., true, false) => String::new(),
+        (_, 0, ..) => "moves are paused".to_owned(),
+        (_, _, false, _) => "a chunkserver is silent, or repair is under way".to_owned(),
+        (.., true) => "the disks of that kind have no room, or are too few".to_owned(),
+    };
+    let alive =
+        leader.beats.all().filter(|(server, _)| leader.beats.alive(**server, &shared.limits));
+    let balancing_bytes = alive
+        .fold(leader.balance.waiting_bytes(), |sum, it| sum.saturating_add(it.1.surplus_bytes));
+    let (tiering_bytes, lacks_room) = leader.tiering.waiting();
+    Ok(pb::UpkeepStatus {
+        backup_age_ms: (row.backup_ns > 0).then_some(backup_age_ns / 1_000_000),
         keep_ms: row.keep_ms(),
-        keep_age_ms: age_ms(row.keep_since_ns),
-        backup_lacks_bytes: (1..row.freed_early_ns).contains(&row.backup_ns),
+        keep_age_ms: steady_ns.saturating_sub(row.keep_since_ns) / 1_000_000,
+        backup_lacks_bytes: (1..row.freed_early_ns).contains(&row.backup_steady_ns()),
         restoring: row.restoring,
-        move_bytes_per_second: row.move_limit(leader.beats.count(&shared.limits)),
-        freeing_bytes,
-        balancing_bytes: leader.balance.waiting_bytes(),
+        move_bytes_per_second: limit,
+        moved_per_second: leader.pace.meter.bytes_per_second().min(limit),
+        repair_bytes_per_second: row.repair_bytes_per_second,
+        repaired_per_second: leader.repair.rebuilt.bytes_per_second().min(repair_limit),
+        balancing_bytes,
+        balancing_obstacle: obstacle(balancing_bytes, false),
+        delayed_bytes: leader.balance.delayed_bytes(),
+        tiering_bytes,
+        tiering_obstacle: obstacle(tiering_bytes, lacks_room),
         moving_bytes: leader.backlog.bytes,
         moving_obstacle: leader.backlog.obstacle.to_owned(),
         unknown_bytes: leader.strays.bytes(),
-    }
+        ..Default::default()
+    })
 }

@@ -21,6 +21,8 @@ const VERIFY_DEADLINE: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(crate) struct BadReplicas {
     by_chunk: BTreeMap<u64, BTreeSet<ReplicaKey>>,
+    /// Those of them that can still be read, on a disk that takes no writes. They are sources of last resort (rule D1).
+    readable: BTreeSet<(u64, ReplicaKey)>,
     next: Cursor<u64>,
 }
 
@@ -36,6 +38,17 @@ impl BadReplicas {
         self.by_chunk.clone()
     }
 
+    /// The same without those that can still be read.
+    pub(crate) fn all_lost(&self) -> BTreeMap<u64, BTreeSet<ReplicaKey>> {
+        self.by_chunk.keys().map(|chunk| (*chunk, self.lost(*chunk))).collect()
+    }
+
+    /// The bad replicas of a chunk that cannot be read.
+    pub(crate) fn lost(&self, chunk: u64) -> BTreeSet<ReplicaKey> {
+        let bad = self.by_chunk.get(&chunk).into_iter().flatten().copied();
+        bad.filter(|replica| !self.readable.contains(&(chunk, *replica))).collect()
+    }
+
     /// The chunks that have one, in ascending order.
     pub(crate) fn chunks(&self) -> Vec<u64> {
         self.by_chunk.keys().copied().collect()
@@ -48,12 +61,19 @@ impl BadReplicas {
 
     /// Forgets the bad replicas of a chunk that no longer exists.
     pub(crate) fn forget_chunk(&mut self, chunk: u64) {
-        self.by_chunk.remove(&chunk);
+        for replica in self.by_chunk.remove(&chunk).unwrap_or_default() {
+            self.readable.remove(&(chunk, replica));
+        }
     }
 }
 
 /// Remembers that a replica is bad: corrupt, too short or missing. The background rounds then rebuild it.
 pub(crate) fn found_bad(shared: &Shared, replica: &pb::ReplicaId) {
+    found(shared, replica, false);
+}
+
+/// The same for a replica that may be bad only because its disk takes no writes.
+pub(crate) fn found(shared: &Shared, replica: &pb::ReplicaId, is_readable: bool) {
     let mut leader = shared.leader_state();
     if leader.bad.by_chunk.len() < crate::shrunk!(BAD_MAX)
         || leader.bad.by_chunk.contains_key(&replica.chunk)
@@ -65,6 +85,12 @@ pub(crate) fn found_bad(shared: &Shared, replica: &pb::ReplicaId) {
             "bad replica, it is rebuilt elsewhere"
         );
         leader.bad.by_chunk.entry(replica.chunk).or_default().insert(replica.key());
+        let (readable, key) = (&mut leader.bad.readable, (replica.chunk, replica.key()));
+        _ = if crate::guard!(FAILED_DISK_IS_NO_SOURCE, is_readable) {
+            readable.insert(key)
+        } else {
+            readable.remove(&key)
+        };
     }
 }
 
@@ -81,6 +107,7 @@ pub(crate) fn is_bad(shared: &Shared, replica: &pb::ReplicaId) -> bool {
 /// Forgets that a replica is bad, because it is good again or has been replaced.
 pub(crate) fn forget_bad(shared: &Shared, chunk: u64, replica: ReplicaKey) {
     let mut leader = shared.leader_state();
+    leader.bad.readable.remove(&(chunk, replica));
     if let Some(bad) = leader.bad.by_chunk.get_mut(&chunk) {
         bad.remove(&replica);
         if bad.is_empty() {
@@ -92,9 +119,9 @@ pub(crate) fn forget_bad(shared: &Shared, chunk: u64, replica: ReplicaKey) {
 /// Has a replica verified that a client could not read, and remembers it if it is bad.
 pub(crate) fn check_reported(shared: &Arc<Shared>, chunk: &pb::Chunk, named: &pb::Replica) {
     if let Some(replica) = named_by(chunk, named.r#gen, named.shard) {
-        verify(shared, chunk, replica, |shared, id, good| {
+        verify(shared, chunk, replica, |shared, id, good, is_readable| {
             if !good {
-                found_bad(shared, id);
+                found(shared, id, is_readable);
             }
         });
     }
@@ -103,7 +130,7 @@ pub(crate) fn check_reported(shared: &Arc<Shared>, chunk: &pb::Chunk, named: &pb
 /// Has a replica verified again that is remembered as bad, and forgets it if it is good now.
 pub(crate) fn recheck_bad(shared: &Arc<Shared>, chunk: &pb::Chunk, named: &pb::ReplicaId) {
     if let Some(replica) = named_by(chunk, named.r#gen, named.shard) {
-        verify(shared, chunk, replica, |shared, id, good| {
+        verify(shared, chunk, replica, |shared, id, good, _| {
             if good {
                 crate::mark!("bad replica is good again");
                 forget_bad(shared, id.chunk, id.key());
@@ -117,26 +144,33 @@ fn named_by(chunk: &pb::Chunk, generation: u64, shard: u32) -> Option<pb::Replic
     chunk.stored().find(|r| r.r#gen == generation && r.shard == shard).copied()
 }
 
-/// Has a server read and verify its whole replica, and tells `judge` whether the replica is good. A good replica is not
+/// Has a server read and verify its whole replica, and tells `judge` whether the replica is good, and whether it
+/// is a source of last resort. A good replica is not
 /// corrupt and holds at least the committed bytes of the chunk, even if the chunk is open. If the server does not
 /// answer, `judge` is not called.
 fn verify(
     shared: &Arc<Shared>,
     chunk: &pb::Chunk,
     replica: pb::Replica,
-    judge: impl FnOnce(&Shared, &pb::ReplicaId, bool) + Send + 'static,
+    judge: impl FnOnce(&Shared, &pb::ReplicaId, bool, bool) + Send + 'static,
 ) {
     let Some(claim) = claim_chunk(shared, chunk.id) else { return };
     let (id, wanted) = (replica_id(chunk, &replica), shard_len(chunk));
     let (server, shared) = (ServerId(replica.server), shared.clone());
     seam::spawn(async move {
-        let request = pb::StatRequest { replicas: vec![id], verify: true, holes: false };
+        let request =
+            pb::StatRequest { replicas: vec![id], verify: true, holes: false, kinds: false };
         if let Some(address) = address(&shared, server)
             && let Ok((reply, _)) =
                 shared.pool.call::<calls::Stat>(&address, &request, vec![], VERIFY_DEADLINE).await
             && let Some(state) = reply.states.first()
         {
-            judge(&shared, &id, !state.corrupt && state.length >= wanted);
+            judge(
+                &shared,
+                &id,
+                !state.corrupt && state.length >= wanted,
+                state.is_readable && state.length >= wanted,
+            );
         }
         drop(claim);
     });

@@ -116,7 +116,7 @@ async fn lost_by<'a>(
 ) -> Vec<&'a Elsewhere> {
     let Some(address) = replicas::address(shared, from) else { return found.iter().collect() };
     let replicas = found.iter().map(|one| one.listed).collect();
-    let request = pb::StatRequest { replicas, verify: false, holes: false };
+    let request = pb::StatRequest { replicas, verify: false, holes: false, kinds: false };
     // The reporting server waits twice as long for the answer to its page.
     let deadline = shared.limits.server_heartbeat;
     let is_alive = shared.leader_state().beats.alive(from, &shared.limits);

@@ -4,12 +4,16 @@ use crate::ids::ServerId;
 use crate::limits::Limits;
 use crate::master::leadership::clock;
 use crate::pb;
-use crate::placement::ServerView;
+use crate::placement::{Room, ServerView};
 use crate::seam::Mono;
 use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A move leaves this part of each disk to users. Below it the trash gives way.
+const SPARE_PART: u64 = 20;
 
 /// A chunkserver's last heartbeat.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Beat {
     at: Mono,
     incarnation: u64,
@@ -18,6 +22,23 @@ pub(crate) struct Beat {
     starting: Option<Mono>,
     /// Whether the server can copy bytes for the mover.
     pub copies: bool,
+    /// The name of its machine.
+    pub host: String,
+    /// Bytes that should go to its emptier disks.
+    pub surplus_bytes: u64,
+    /// The space on each kind of its disks.
+    kinds: Arc<[Room]>,
+}
+
+/// The space on these disks.
+fn room<'a>(kind: &str, disks: impl Iterator<Item = &'a pb::DiskStatus>) -> Room {
+    let (mut all, mut movable) = (Room { kind: kind.to_owned(), ..Room::default() }, 0);
+    for disk in disks {
+        all.free_bytes = all.free_bytes.saturating_add(disk.share_of(disk.free_bytes));
+        all.room_bytes = all.room_bytes.max(disk.free_bytes);
+        movable = disk.free_bytes.saturating_sub(disk.total_bytes / SPARE_PART).max(movable);
+    }
+    Room { spare_bytes: all.room_bytes - movable, ..all }
 }
 
 impl Beat {
@@ -31,29 +52,38 @@ impl Beat {
         &self.disks
     }
 
-    /// Free bytes on each working disk that takes new replicas.
-    fn free(&self) -> impl Iterator<Item = u64> {
-        self.disks.iter().filter(|d| !d.failed && !d.draining).map(|d| d.free_bytes)
+    /// The disks that take new replicas.
+    fn takers(&self) -> impl Iterator<Item = &pb::DiskStatus> {
+        self.disks.iter().filter(|disk| disk.takes_replicas())
     }
 
-    /// Free bytes on all working disks together.
+    /// Free bytes on all these disks together.
     pub(crate) fn free_bytes(&self) -> u64 {
-        self.free().sum()
+        room("", self.takers()).free_bytes
     }
 
     /// The size of these disks, bytes.
     pub(crate) fn total_bytes(&self) -> u64 {
-        self.disks.iter().filter(|d| !d.failed && !d.draining).map(|d| d.total_bytes).sum()
+        self.takers().map(|disk| disk.share_of(disk.total_bytes)).sum()
     }
 
     /// Free bytes on the emptiest working disk. A shard lies on one disk, so it must fit there.
     pub(crate) fn room_bytes(&self) -> u64 {
-        self.free().max().unwrap_or(0)
+        room("", self.takers()).room_bytes
     }
 
     /// How many chunks of `chunk_bytes` bytes fit on the working disks, each on one of them.
     pub(crate) fn chunks_that_fit(&self, chunk_bytes: u64) -> u64 {
-        self.free().map(|free| free / chunk_bytes).sum()
+        self.takers().map(|disk| disk.free_bytes / chunk_bytes).sum()
+    }
+
+    /// The bytes that moves may put on the disks of this kind, or with "" on all, except the disk `without`.
+    pub(crate) fn movable_bytes(&self, kind: &str, without: &[u8]) -> u64 {
+        let disks =
+            self.takers().filter(|it| (kind.is_empty() || it.kind == kind) && it.disk != without);
+        let kept =
+            |disk: &pb::DiskStatus| disk.total_bytes / SPARE_PART + crate::placement::RESERVE_BYTES;
+        disks.map(|disk| disk.share_of(disk.free_bytes.saturating_sub(kept(disk)))).sum()
     }
 }
 
@@ -68,6 +98,9 @@ pub(crate) struct Beats {
     keys: BTreeMap<ServerId, (u64, u64)>,
     /// The version of each chunkserver's program, and by how many milliseconds its clock is ahead of this master's.
     about: BTreeMap<ServerId, (String, Option<i64>)>,
+    /// The disks on each file system, with their sizes and when a heartbeat has last named them. Directories with quotas of
+    /// their own have other sizes.
+    filesystems: BTreeMap<u64, BTreeMap<bytes::Bytes, (u64, Mono)>>,
 }
 
 impl Beats {
@@ -103,10 +136,38 @@ impl Beats {
         server: ServerId,
         incarnation: u64,
         mut disks: Vec<pb::DiskStatus>,
+        limits: &Limits,
     ) -> &mut Beat {
-        disks.iter_mut().for_each(|disk| disk.path.truncate(disk.path.floor_char_boundary(255)));
-        let beat = Beat { at: clock(), incarnation, disks, starting: None, copies: false };
+        for disk in &mut disks {
+            for (text, most) in
+                [(&mut disk.path, 255), (&mut disk.fault, 400), (&mut disk.kind, 32)]
+            {
+                text.truncate(text.floor_char_boundary(most));
+            }
+        }
+        self.count_sharers(&mut disks, limits);
+        let mut beat = Beat { at: clock(), incarnation, disks, ..Beat::default() };
+        let kinds = std::collections::BTreeSet::from_iter(beat.takers().map(|disk| &disk.kind));
+        let of = |kind: &String| room(kind, beat.takers().filter(|disk| disk.kind == *kind));
+        beat.kinds = kinds.into_iter().map(of).collect();
         self.last.entry(server).insert_entry(beat).into_mut()
+    }
+
+    /// Tells each disk with how many others it shares its space, so that no free byte counts twice.
+    fn count_sharers(&mut self, disks: &mut [pb::DiskStatus], limits: &Limits) {
+        let (now, counts) =
+            (clock(), |it: &pb::DiskStatus| it.filesystem != 0 && it.takes_replicas());
+        for disk in disks.iter().filter(|disk| counts(disk)) {
+            let all = self.filesystems.entry(disk.filesystem).or_default();
+            all.retain(|_, (_, named)| now.since(*named) < limits.server_suspect);
+            all.insert(disk.disk.to_vec().into(), (disk.total_bytes, now));
+        }
+        for disk in disks {
+            let all = self.filesystems.get(&disk.filesystem).filter(|_| counts(disk));
+            let alike =
+                all.iter().flat_map(|all| all.values()).filter(|it| it.0 == disk.total_bytes);
+            disk.sharers = alike.count().saturating_sub(1) as u32;
+        }
     }
 
     /// Takes the heartbeat of a server that is still opening its disks. Such a server is not silent, so its chunks are
@@ -128,8 +189,7 @@ impl Beats {
             crate::mark!("chunkserver takes too long to start");
             return;
         }
-        let beat =
-            Beat { at, incarnation, disks: Vec::new(), starting: Some(since), copies: false };
+        let beat = Beat { at, incarnation, starting: Some(since), ..Beat::default() };
         self.last.insert(server, beat);
     }
 
@@ -161,13 +221,16 @@ impl Beats {
     pub(crate) fn view(&self, row: &pb::ServerRow, limits: &Limits) -> ServerView {
         let id = ServerId(row.id);
         let beat = self.last.get(&id);
+        let all = room("", beat.iter().flat_map(|beat| beat.takers()));
         ServerView {
             state: row.state(),
             // Without a heartbeat the leader does not know the server's free space, and places no replica on it.
             alive: beat.is_some() && self.alive(id, limits),
             labels: row.labels.clone(),
-            free_bytes: beat.map_or(0, Beat::free_bytes),
-            room_bytes: beat.map_or(0, Beat::room_bytes),
+            free_bytes: all.free_bytes,
+            room_bytes: all.room_bytes,
+            spare_bytes: all.spare_bytes,
+            kinds: beat.map(|beat| beat.kinds.clone()).unwrap_or_default(),
         }
     }
 
@@ -206,13 +269,7 @@ mod tests {
     fn a_server_that_starts_for_too_long_counts_as_silent() {
         use std::time::Duration;
         let (mut beats, server, mut limits) = (Beats::default(), ServerId(1), Limits::tiny());
-        let long_ago = Beat {
-            at: Mono(0),
-            incarnation: 1,
-            disks: vec![],
-            starting: Some(Mono(0)),
-            copies: false,
-        };
+        let long_ago = Beat { incarnation: 1, starting: Some(Mono(0)), ..Beat::default() };
         beats.last.insert(server, long_ago);
         limits.server_dead = Duration::MAX / 60;
         beats.take_starting_beat(server, 2, &limits);
@@ -231,7 +288,7 @@ mod tests {
     fn remains_of_several_disks_do_not_add_up_to_room() {
         let disk = |free_bytes, failed| pb::DiskStatus { free_bytes, failed, ..Default::default() };
         let disks = vec![disk(70, false), disk(90, false), disk(900, true)];
-        let mut beat = Beat { at: Mono(0), incarnation: 1, disks, starting: None, copies: false };
+        let mut beat = Beat { disks, ..Beat::default() };
         assert_eq!((beat.free_bytes(), beat.room_bytes(), beat.chunks_that_fit(100)), (160, 90, 0));
         beat.disks[2].failed = false;
         assert_eq!((beat.room_bytes(), beat.chunks_that_fit(100)), (900, 9));

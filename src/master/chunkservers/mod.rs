@@ -11,6 +11,7 @@ pub(super) mod strays;
 
 use crate::errno::Errno;
 use crate::ids::{ChunkId, ServerId, Term, Uuid};
+use crate::limits::DISKS_MAX;
 use crate::master::Shared;
 use crate::master::access::authority;
 use crate::master::access::gate::{self, was_removed};
@@ -20,7 +21,7 @@ use crate::master::node::probe;
 use crate::namespace;
 use crate::namespace::tables::{Chunks, Masters, ServerUuids, Servers};
 use crate::pb;
-use crate::placement::{Candidate, ServerView, labels};
+use crate::placement::{ServerView, domain_labels, labels};
 use crate::posix::Feature;
 use crate::seam;
 use crate::tables::{Read, TableError};
@@ -30,8 +31,6 @@ use std::collections::BTreeMap;
 
 /// Most labels of a chunkserver.
 const LABELS_MAX: usize = 64;
-/// Most disks of a chunkserver.
-const DISKS_MAX: usize = 256;
 /// Most chunkservers that a mount dials at its start.
 const SAMPLE_MAX: usize = 8;
 
@@ -45,13 +44,10 @@ pub(crate) fn rows(shared: &Shared) -> Result<Vec<pb::ServerRow>, TableError> {
 pub(crate) fn views(shared: &Shared) -> Result<BTreeMap<ServerId, ServerView>, TableError> {
     let rows = rows(shared)?;
     let leader = shared.leader_state();
-    Ok(rows.iter().map(|row| (ServerId(row.id), leader.beats.view(row, &shared.limits))).collect())
-}
-
-/// All servers, as candidates for the replicas of a new chunk.
-pub(crate) fn candidates(shared: &Shared) -> Result<Vec<Candidate>, Refusal> {
-    let views = views(shared).map_err(shared.stops())?;
-    Ok(views.iter().map(|(server, view)| view.candidate(*server)).collect())
+    let view = |(row, labels): (&pb::ServerRow, _)| {
+        (ServerId(row.id), ServerView { labels, ..leader.beats.view(row, &shared.limits) })
+    };
+    Ok(rows.iter().zip(domain_labels(&rows)).map(view).collect())
 }
 
 /// Registers a chunkserver that starts: a new one gets a number, a known one keeps its own.
@@ -88,11 +84,12 @@ pub(crate) async fn register(
     if !shared.raft.has(Feature::Addresses) {
         request.others.clear();
     }
+    request.machine =
+        pb::clip(&request.machine, if shared.raft.has(Feature::Disks) { 64 } else { 0 });
     let disks: Vec<_> = request.disks.iter().map(|d| d.disk.clone()).collect();
     let current = known.as_ref().is_some_and(|row| {
-        row.address == request.address
-            && row.others == request.others
-            && row.labels == request.labels
+        (&row.address, &row.others) == (&request.address, &request.others)
+            && (&row.labels, &row.machine) == (&request.labels, &request.machine)
             && row.disks == disks
             && (key.is_empty() || row.key == key)
             && row.state() != pb::ServerState::Dead
@@ -105,6 +102,7 @@ pub(crate) async fn register(
             address: request.address,
             others: request.others,
             labels: request.labels,
+            machine: request.machine,
             disks,
             key,
         };
@@ -119,7 +117,12 @@ pub(crate) async fn register(
     if known.is_some_and(|row| row.state() == pb::ServerState::Dead) {
         crate::mark!("dead chunkserver returned");
     }
-    shared.leader_state().beats.take_beat(server, request.incarnation, request.disks);
+    shared.leader_state().beats.take_beat(
+        server,
+        request.incarnation,
+        request.disks,
+        &shared.limits,
+    );
     shared.leader_state().holders.register(server, request.incarnation);
     registered(shared, server, None)
 }
@@ -357,14 +360,19 @@ pub(crate) fn heartbeat(
         let mut leader = shared.leader_state();
         leader.beats.note_about(server, &request.version, request.clock_ms);
         leader.beats.note_keys(server, request.roster_version, request.ticket_epoch);
-        leader.beats.take_beat(server, request.incarnation, request.disks).copies = request.copies;
+        let beat =
+            leader.beats.take_beat(server, request.incarnation, request.disks, &shared.limits);
+        (beat.copies, beat.surplus_bytes) = (request.copies, request.surplus_bytes);
+        beat.host = pb::clip(&request.host, 64);
+        leader.tiering.take_surplus(server, &request.surplus);
+        reply.has_tiers = leader.tiering.is_on;
         leader.leaving.take(server, &request.leaving, !reply.draining_disks.is_empty());
         leader.reports.has_reported(server, request.incarnation)
     };
     // Every reply asks for the report until the server has sent one since its last start, because replies may be lost.
     reply.send_report = !reported;
-    for replica in request.bad {
-        bad_replicas::found_bad(shared, &replica);
+    for (nth, replica) in request.bad.iter().enumerate() {
+        bad_replicas::found(shared, replica, request.are_readable.get(nth) == Some(&true));
     }
     Ok(Outgoing::new::<calls::Heartbeat>(&reply))
 }
@@ -429,7 +437,7 @@ pub(crate) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
 
 /// Whether an administrator has put the server into maintenance, and that has not ended.
 pub(crate) fn is_maintained(shared: &Shared, row: &pb::ServerRow) -> bool {
-    row.maintained_until_ns > 0 && shared.raft.clock_ns() < row.maintained_until_ns
+    row.maintained_until_ns > 0 && shared.raft.steady_ns() < row.maintained_until_ns
 }
 
 /// Commits a server's state.

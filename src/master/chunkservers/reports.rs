@@ -246,7 +246,7 @@ fn expected(chunk: &pb::Chunk, server: ServerId) -> Vec<(pb::ReplicaId, u64)> {
 async fn ask(shared: &Arc<Shared>, server: ServerId, lacking: Vec<(pb::ReplicaId, u64)>) -> bool {
     let Some(address) = replicas::address(shared, server) else { return true };
     let replicas = lacking.iter().map(|(id, _)| *id).collect();
-    let request = pb::StatRequest { replicas, verify: false, holes: false };
+    let request = pb::StatRequest { replicas, verify: false, holes: false, kinds: false };
     let reply = shared.pool.call::<calls::Stat>(&address, &request, vec![], DEADLINE).await;
     let Ok((reply, _)) = reply else { return false };
     // The server gives a replica that it does not have the length 0.
@@ -337,7 +337,7 @@ pub(crate) async fn report(
         let is_only = chunk.stored().filter(|r| r.server == server.get()).count() == 1;
         named.extend((is_only && (sealed || !short)).then_some(chunk.id));
         if state.corrupt || (sealed && short) {
-            bad_replicas::found_bad(shared, id);
+            bad_replicas::found(shared, id, state.is_readable && !short);
         } else if sealed && bad_replicas::is_bad(shared, id) {
             bad_replicas::recheck_bad(shared, &chunk, id);
         } else if sealed && !state.sealed {

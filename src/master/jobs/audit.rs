@@ -9,9 +9,10 @@ use crate::ids::{ReplicaKey, ServerId};
 use crate::master::Shared;
 use crate::master::chunks::due::Due;
 use crate::master::chunkservers;
-use crate::namespace::tables::{self, Classes};
+use crate::namespace::tables::Classes;
 use crate::pb::{self, Policy};
-use crate::placement::{Domains, Regions, Repair, ServerView};
+use crate::placement::tiers::Wish;
+use crate::placement::{Domains, Regions, Repair, ServerView, domain_labels};
 use crate::seam;
 use crate::tables::{Read, TableError, View};
 use crate::wire::Refusal;
@@ -27,29 +28,45 @@ const PAUSE_FACTOR: u32 = 20;
 type Servers = BTreeMap<ServerId, ServerView>;
 
 /// The policies of all classes, and the failure domains of all servers.
-#[derive(Default, PartialEq)]
+#[derive(Default)]
 pub(crate) struct Policies {
     by_class: BTreeMap<u32, Policy>,
     none: Policy,
     domains: Domains,
+    /// The classes that name kinds of disk.
+    pub tiered: BTreeMap<u32, pb::StorageClass>,
+    now_ns: u64,
 }
 
 impl Policies {
-    pub(crate) fn read(view: &View) -> Result<Policies, TableError> {
-        let rows: Vec<_> =
-            view.range::<tables::Servers>(&ServerId(0), None).collect::<Result<_, _>>()?;
-        let domains = Domains::new(rows.iter().map(|(server, row)| (*server, &row.labels[..])));
-        let mut all = Policies { domains, ..Policies::default() };
+    pub(crate) fn read(shared: &Shared, view: &View) -> Result<Policies, TableError> {
+        let rows = view
+            .range::<crate::namespace::tables::Servers>(&ServerId(0), None)
+            .map(|row| Ok(row?.1));
+        let rows: Vec<_> = rows.collect::<Result<_, TableError>>()?;
+        let labels = domain_labels(&rows);
+        let domains =
+            Domains::new(rows.iter().zip(&labels).map(|(row, it)| (ServerId(row.id), &it[..])));
+        let mut all = Policies { domains, now_ns: shared.raft.clock_ns(), ..Policies::default() };
         for row in view.range::<Classes>(&0, None) {
             let (_, class) = row?;
+            all.tiered.extend(class.tiers.is_some().then(|| (class.id, class.clone())));
             all.by_class.extend(class.policy.map(|policy| (class.id, policy)));
         }
         Ok(all)
     }
 
-    pub(crate) fn of<'a>(&'a self, class: u32, servers: &'a Servers) -> Regions<'a> {
-        let policy = self.by_class.get(&class).unwrap_or(&self.none);
-        Regions { policy, servers, domains: &self.domains }
+    pub(crate) fn age(&self, chunk: &pb::Chunk) -> Duration {
+        Duration::from_nanos(self.now_ns.saturating_sub(chunk.opened_ns))
+    }
+
+    pub(crate) fn of<'a>(&'a self, chunk: &pb::Chunk, servers: &'a Servers) -> Regions<'a> {
+        let policy = self.by_class.get(&chunk.class).unwrap_or(&self.none);
+        let wish = self
+            .tiered
+            .get(&chunk.class)
+            .map(|class| Wish::of(class, chunk.layout, self.age(chunk)));
+        Regions { policy, servers, domains: &self.domains, wish: wish.unwrap_or_default() }
     }
 }
 
@@ -92,22 +109,19 @@ pub(crate) struct Auditor {
     policies: Policies,
     servers: Servers,
     pub bad: BTreeMap<u64, BTreeSet<ReplicaKey>>,
-    now_ns: u64,
     term_age: Duration,
     pub found: Findings,
 }
 
 impl Auditor {
     pub(crate) fn new(shared: &Shared, view: &View, servers: Servers) -> Result<Auditor, Refusal> {
-        let (policies, now_ns) =
-            (Policies::read(view).map_err(shared.stops())?, shared.raft.clock_ns());
+        let policies = Policies::read(shared, view).map_err(shared.stops())?;
         let (found, leader) =
             (Findings { lag: Lag::new(&policies), below_policy: 0 }, shared.leader_state());
         Ok(Auditor {
             policies,
             servers,
             bad: leader.bad.all(),
-            now_ns,
             term_age: leader.beats.age(),
             found,
         })
@@ -115,14 +129,14 @@ impl Auditor {
 
     /// Adds a chunk to the findings. Returns its policy and its bad replicas.
     pub(crate) fn count(&mut self, chunk: &pb::Chunk) -> (Regions<'_>, &BTreeSet<ReplicaKey>) {
-        let regions = self.policies.of(chunk.class, &self.servers);
+        let regions = self.policies.of(chunk, &self.servers);
         let bad = self.bad.get(&chunk.id).unwrap_or(const { &BTreeSet::new() });
         self.found.below_policy += u64::from(regions.is_below_policy(chunk));
         for region in regions.behind(chunk, bad) {
             let age = match chunk.opened_ns {
                 // The chunk is older than the rules that record the time, and so than this leader's term.
                 0 => self.term_age,
-                opened => Duration::from_nanos(self.now_ns.saturating_sub(opened)),
+                _ => self.policies.age(chunk),
             };
             let status = self.found.lag.of(region);
             status.behind_bytes += chunk.committed_len;
@@ -151,7 +165,7 @@ pub(crate) async fn run(shared: &Arc<Shared>) {
 }
 
 /// What the last audit assumed: the policies, and the state and the labels of each server.
-type Assumed = (Policies, Vec<(pb::ServerState, Vec<String>)>);
+type Assumed = (BTreeMap<u32, Policy>, Vec<(pb::ServerState, Vec<String>)>);
 
 /// After an error this master ends.
 async fn audit(shared: &Arc<Shared>, assumed: &mut Option<Assumed>) -> Result<Findings, Refusal> {
@@ -159,7 +173,8 @@ async fn audit(shared: &Arc<Shared>, assumed: &mut Option<Assumed>) -> Result<Fi
         (shared.raft.view(), chunkservers::views(shared).map_err(shared.stops())?);
     let states = servers.values().map(|server| (server.state, server.labels.clone())).collect();
     let mut auditor = Auditor::new(shared, &view, servers)?;
-    let is_same = assumed.as_ref().is_some_and(|it| (&it.0, &it.1) == (&auditor.policies, &states));
+    let is_same =
+        assumed.as_ref().is_some_and(|it| (&it.0, &it.1) == (&auditor.policies.by_class, &states));
     let among = match shared.leader_state().due.take_for_audit().filter(|_| is_same) {
         Some(due) => {
             Among::Doubtful(due.iter().chain(auditor.bad.keys()).copied().collect(), Vec::new())
@@ -168,13 +183,14 @@ async fn audit(shared: &Arc<Shared>, assumed: &mut Option<Assumed>) -> Result<Fi
     };
     // Copies may be left of a policy that was taken away, but only where servers have labels.
     let rows = chunkservers::rows(shared).map_err(shared.stops())?;
-    if rows.iter().any(|row| row.has_adopted || !row.labels.is_empty())
+    if rows.iter().any(|row| row.has_adopted)
+        || auditor.servers.values().any(|server| !server.labels.is_empty())
         || auditor.policies.by_class.values().any(|policy| *policy != Policy::default())
     {
         (auditor, _) =
             fold_chunks(shared, (&view, among), (auditor, shared.clone()), visit).await?;
     }
-    *assumed = Some((auditor.policies, states));
+    *assumed = Some((auditor.policies.by_class, states));
     Ok(auditor.found)
 }
 

@@ -5,18 +5,17 @@ use super::audit::Policies;
 use super::repair;
 use crate::ids::{ChunkId, ServerId};
 use crate::master::chunks::{bad_replicas, replicas};
+use crate::master::leadership::upkeep;
 use crate::master::{Shared, chunkservers};
 use crate::namespace::tables::{Chunks, Holes, ServerChunks};
 use crate::pb::{self, region_of};
-use crate::placement::{self, Fill, ServerView};
+use crate::placement::{self, BEGIN_PPM, END_PPM, Fill, ServerView};
 use crate::seam::{self, Mono};
 use crate::tables::{Read, TableError};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
-/// Moves begin when a server is this much fuller than another, and end at the second difference; millionths.
-const BEGIN_PPM: u64 = 50_000;
-const END_PPM: u64 = 20_000;
 /// Most chunks that one round looks at.
 const SCAN_CHUNKS: usize = 256;
 /// Moves go on while one in so many servers is silent, because in a large cluster one often is.
@@ -25,9 +24,14 @@ const SILENT_ONE_IN: usize = 20;
 type Servers = BTreeMap<ServerId, ServerView>;
 type Fills = BTreeMap<ServerId, Fill>;
 
-/// The regions whose servers are uneven.
+/// What rebalancing remembers from round to round.
 #[derive(Default)]
-pub(crate) struct Balance(BTreeMap<String, Region>);
+pub(crate) struct Balance {
+    /// The groups of servers that are uneven: those of a region, or if classes name kinds, those with the same kinds there.
+    uneven: BTreeMap<(String, Vec<String>), Region>,
+    /// The bytes that each server has given, and when it gave them. They stay on it while freeing is delayed.
+    given: BTreeMap<ServerId, VecDeque<(Mono, u64)>>,
+}
 
 #[derive(Default)]
 struct Region {
@@ -61,27 +65,35 @@ struct Giver {
 impl Balance {
     /// Bytes that the fuller servers have too many, as far as they can give any.
     pub(crate) fn waiting_bytes(&self) -> u64 {
-        self.0.values().map(|region| region.waiting_bytes).sum()
+        self.uneven.values().map(|region| region.waiting_bytes).sum()
+    }
+
+    /// Bytes that have moved, and wait for the delay of freeing.
+    pub(crate) fn delayed_bytes(&self) -> u64 {
+        self.given.keys().map(|server| self.delayed_on(*server)).sum()
+    }
+
+    fn delayed_on(&self, server: ServerId) -> u64 {
+        self.given.get(&server).into_iter().flatten().map(|(_, bytes)| bytes).sum()
+    }
+
+    fn has_given(&mut self, server: ServerId, bytes: u64, delay: Duration) {
+        let (given, now) = (self.given.entry(server).or_default(), seam::now());
+        match given.back_mut().filter(|(at, _)| now.since(*at) < delay / 64) {
+            Some((_, sum)) => *sum += bytes,
+            None => given.push_back((now, bytes)),
+        }
     }
 }
 
 /// Starts as many moves as the limit of speed allows.
 pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
     let servers = chunkservers::views(shared)?;
-    let mut before = std::mem::take(&mut shared.leader_state().balance.0);
-    let mut regions: BTreeMap<&str, Fills> = BTreeMap::new();
-    for (id, view) in servers.iter().filter(|(id, view)| view.candidate(**id).alive) {
-        let total = shared.leader_state().beats.get(*id).map_or(0, |beat| beat.total_bytes());
-        let fill = Fill { used: total.saturating_sub(view.free_bytes), total };
-        regions
-            .entry(region_of(&view.labels))
-            .or_default()
-            .extend((total > 0).then_some((*id, fill)));
-    }
-    for (name, fills) in regions {
+    let mut before = std::mem::take(&mut shared.leader_state().balance.uneven);
+    for (name, fills) in groups(shared, &servers) {
         let all = || fills.values().map(|fill| fill.ppm());
         let difference = all().max().unwrap_or(0) - all().min().unwrap_or(0);
-        let mut region = match before.remove(name) {
+        let mut region = match before.remove(&name) {
             Some(region) if difference > END_PPM || !region.recent.is_empty() => region,
             None if difference > BEGIN_PPM => {
                 Region { uneven_since: seam::now(), ..Region::default() }
@@ -93,9 +105,31 @@ pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
             region.forget_old_moves(shared);
             region.even_out(shared, &servers, &fills, difference > END_PPM)?;
         }
-        shared.leader_state().balance.0.insert(name.to_owned(), region);
+        shared.leader_state().balance.uneven.insert(name, region);
     }
     Ok(())
+}
+
+/// How full the servers of each group will be when the replicas that have moved are freed.
+fn groups(shared: &Shared, servers: &Servers) -> BTreeMap<(String, Vec<String>), Fills> {
+    let (delay, leader) =
+        (Duration::from_millis(upkeep(shared).keep_ms()), &mut *shared.leader_state());
+    leader
+        .balance
+        .given
+        .values_mut()
+        .for_each(|given| given.retain(|(at, _)| seam::now().since(*at) < delay));
+    let mut groups = BTreeMap::<_, Fills>::new();
+    for (id, view) in servers.iter().filter(|(id, view)| view.candidate(**id).alive) {
+        let total = leader.beats.get(*id).map_or(0, |beat| beat.total_bytes());
+        let used =
+            total.saturating_sub(view.free_bytes).saturating_sub(leader.balance.delayed_on(*id));
+        let kinds = view.kinds.iter().filter(|_| leader.tiering.is_on).map(|it| it.kind.clone());
+        let group =
+            groups.entry((region_of(&view.labels).to_owned(), kinds.collect())).or_default();
+        group.extend((total > 0).then_some((*id, Fill { used, total })));
+    }
+    groups
 }
 
 /// Repair comes first, and a silent server may soon need it.
@@ -147,7 +181,8 @@ impl Region {
         fills: &Fills,
         is_uneven: bool,
     ) -> Result<(), TableError> {
-        let (policies, limit) = (Policies::read(&shared.raft.view())?, super::pace::limit(shared));
+        let (policies, limit) =
+            (Policies::read(shared, &shared.raft.view())?, super::pace::limit(shared));
         let [mut above, mut below] = self.distances(fills);
         self.waiting_bytes = above.iter().filter(|_| is_uneven).map(|(_, bytes)| bytes).sum();
         if !is_uneven || !is_calm(shared, servers) {
@@ -219,12 +254,14 @@ impl Region {
         let Some(moved) = chunk.stored().find(|it| may_move && it.server == from.get()) else {
             return Ok(Offer::Unfit);
         };
-        let (regions, mut offer) = (policies.of(chunk.class, servers), Offer::Unfit);
+        let (regions, mut offer) = (policies.of(chunk, servers), Offer::Unfit);
         for &(to, _) in takers.iter().filter(|(_, lack)| bytes < lack.saturating_mul(2)) {
             let Some(step) = regions.shift((chunk, &bad), (moved, bytes), to) else { continue };
             if repair::start_move(shared, servers, chunk, step) {
                 crate::mark!("replica moves to an emptier server");
+                let delay = Duration::from_millis(upkeep(shared).keep_ms());
                 shared.leader_state().pace.charge(bytes);
+                shared.leader_state().balance.has_given(from, bytes, delay);
                 self.recent.push(Move { chunk: chunk.id, from, to, bytes, seen: seam::now() });
                 self.takers.insert(to, seam::now());
                 self.givers.entry(from).or_default().has_given = true;

@@ -22,7 +22,7 @@ impl Delay {
     pub(super) fn now(shared: &Shared) -> Delay {
         let waits_after_ns = match upkeep(shared).keep_ms() {
             0 => u64::MAX,
-            ms => shared.raft.clock_ns().saturating_sub(ms.saturating_mul(1_000_000)),
+            ms => shared.raft.steady_ns().saturating_sub(ms.saturating_mul(1_000_000)),
         };
         Delay { waits_after_ns, full: space::full_servers(shared), early_ns: 0 }
     }

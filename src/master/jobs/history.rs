@@ -2,11 +2,11 @@
 //! (rules X6 and X8).
 
 use super::room;
-use super::snapshots::{PURGE_TIME, commit, name_at};
+use super::snapshots::{PURGE_TIME, commit, name_at, thinned};
 use crate::master::Shared;
 use crate::master::leadership::is_restoring;
 use crate::namespace::tables::{Counters, Expiry, Removals, Snapshots, Volumes};
-use crate::namespace::{MARKS, history_of};
+use crate::namespace::{MARKS, due_ahead, history_of, marked_ns};
 use crate::pb::{self, History, Period, SnapshotRow, snapshot_cmd::Kind};
 use crate::posix::Feature;
 use crate::seam::{self, Mono};
@@ -54,7 +54,7 @@ pub(super) async fn step(shared: &Shared) -> Result<(), Refusal> {
     if shared.leader_state().history.due <= now {
         shared.leader_state().history.due = now + LOOKED_AT_EVERY;
         let has_room = !room::is_missing(shared) && !shared.raft.space_is_low();
-        let commands = automatic(&shared.raft.view(), shared.raft.clock_ns(), has_room);
+        let commands = automatic(shared, has_room);
         let commands = commands.map_err(shared.stops())?;
         for some in commands.chunks(16) {
             futures_util::future::try_join_all(
@@ -84,14 +84,17 @@ fn for_trash(shared: &Shared) -> Result<Option<Kind>, Refusal> {
     if time.is_zero() || oldest_ns <= expiry.due_ns {
         return Ok(Some(Kind::Expire(if time.is_zero() { u64::MAX } else { 0 })));
     }
-    // After the clock was set back, commands keep the later time (rule B3), and so do marks. They wait for the clock then.
-    let since_mark =
-        shared.raft.clock_ns().saturating_sub(expiry.marks.last().copied().unwrap_or(0));
+    let counters = view.get::<Counters>(&0).map_err(broken)?.unwrap_or_default();
+    if due_ahead(&view, &counters).map_err(broken)?.is_some() {
+        return Ok(Some(Kind::Expire(0)));
+    }
+    let since_mark = shared.raft.steady_ns().saturating_sub(marked_ns(&expiry));
     Ok((Duration::from_nanos(since_mark) >= time / MARKS).then_some(Kind::Mark(true)))
 }
 
 /// The commands that take and delete automatic snapshots, each with its volume.
-fn automatic(view: &View, now_ns: u64, has_room: bool) -> Result<Vec<(u64, Kind)>, TableError> {
+fn automatic(shared: &Shared, has_room: bool) -> Result<Vec<(u64, Kind)>, TableError> {
+    let (view, now_ns) = (&shared.raft.view(), shared.raft.clock_ns());
     let (mut taken, mut commands) = (BTreeMap::<u64, Vec<SnapshotRow>>::new(), Vec::new());
     for row in view.range::<Snapshots>(&(0, 0), None) {
         let (_, one) = row?;
@@ -102,7 +105,7 @@ fn automatic(view: &View, now_ns: u64, has_room: bool) -> Result<Vec<(u64, Kind)
     let name = name_at(Period::Automatic, now_ns);
     for (volume, history) in settings(view)? {
         let all = taken.remove(&volume).unwrap_or_default();
-        let kept = if history == History::All { kept(&all) } else { BTreeSet::new() };
+        let gone = if history == History::All { thinned(shared, &all, kept) } else { all.clone() };
         if has_room && history == History::All && !all.iter().any(|one| one.name == name) {
             let new = SnapshotRow {
                 name: name.clone().into(),
@@ -111,17 +114,12 @@ fn automatic(view: &View, now_ns: u64, has_room: bool) -> Result<Vec<(u64, Kind)
             };
             commands.push((volume, Kind::Take(new)));
         }
-        commands.extend(
-            all.into_iter()
-                .filter(|one| !kept.contains(&one.id))
-                .map(|one| (volume, Kind::Delete(one.name))),
-        );
+        commands.extend(gone.into_iter().map(|one| (volume, Kind::Delete(one.name))));
     }
     Ok(commands)
 }
 
-/// The ids of those of these snapshots, which are in their order, that [`KEPT`] keeps. Only periods with a snapshot count, so a
-/// clock that jumps costs one of each length.
+/// The ids of those of these snapshots, which are in their order, that [`KEPT`] keeps. Only periods with a snapshot count.
 fn kept(all: &[SnapshotRow]) -> BTreeSet<u64> {
     let firsts = |(count, minutes): (usize, i64)| {
         let period = move |one: &SnapshotRow| one.time_ns / (minutes * 60_000_000_000);

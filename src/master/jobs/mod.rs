@@ -14,6 +14,7 @@ pub(super) mod repair;
 pub(super) mod room;
 pub(super) mod scan;
 pub(super) mod snapshots;
+pub(super) mod tiers;
 pub(super) mod transfer;
 pub(super) mod usage;
 
@@ -45,7 +46,7 @@ struct Job {
 }
 
 /// The jobs, in the order in which a round takes their steps.
-const JOBS: [Job; 12] = [
+const JOBS: [Job; 13] = [
     Job { name: "dead servers", step: |shared| Box::pin(chunkservers::declare_dead(shared)) },
     Job { name: "silent sessions", step: |shared| Box::pin(sessions::expire(shared)) },
     Job { name: "reports", step: |shared| Box::pin(reports::step(shared)) },
@@ -57,6 +58,7 @@ const JOBS: [Job; 12] = [
     Job { name: "snapshots", step: |shared| Box::pin(snapshots::step(shared)) },
     Job { name: "garbage", step: |shared| Box::pin(garbage::step(shared)) },
     Job { name: "holes", step: |shared| Box::pin(punch::step(shared)) },
+    Job { name: "tiers", step: |shared| Box::pin(tiers::step(shared)) },
     Job {
         name: "balance",
         step: |shared| Box::pin(async { balance::step(shared).map_err(shared.stops()) }),

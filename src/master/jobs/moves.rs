@@ -199,8 +199,8 @@ impl MoverLink {
         let (view, servers) = (self.view(), chunkservers::views(&self.shared)?);
         let Some(chunk) = view.get::<Chunks>(&id)? else { return Ok(false) };
         let (policies, bad) =
-            (Policies::read(&view)?, bad_replicas::known_bad(&self.shared, &chunk));
-        let regions = policies.of(chunk.class, &servers);
+            (Policies::read(&self.shared, &view)?, bad_replicas::known_bad(&self.shared, &chunk));
+        let regions = policies.of(&chunk, &servers);
         Ok(chunk.state() == pb::ChunkState::Sealed
             && placement::health(&chunk, &servers, &bad).missing == 0
             && regions.behind(&chunk, &bad).next().is_none()
@@ -209,7 +209,7 @@ impl MoverLink {
 
     /// Whether the chunk has enough good shards to be read.
     pub(crate) fn is_readable(&self, chunk: &pb::Chunk) -> Result<bool, TableError> {
-        let bad = bad_replicas::known_bad(&self.shared, chunk);
+        let bad = self.shared.leader_state().bad.lost(chunk.id);
         Ok(placement::health(chunk, &chunkservers::views(&self.shared)?, &bad).spare >= 0)
     }
 

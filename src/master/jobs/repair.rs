@@ -2,6 +2,7 @@
 //! rebuild missing and bad replicas. A new replica becomes part of its chunk only after it was verified (rule A7).
 
 use super::audit::{self, Policies};
+use super::pace::{Meter, Pace};
 use super::transfer;
 use crate::errno::Errno;
 use crate::ids::{ChunkId, Generation, ReplicaKey, ServerId};
@@ -14,10 +15,11 @@ use crate::master::chunks::seals::{seal, send_seals};
 use crate::master::chunkservers;
 use crate::master::cursor::Cursor;
 use crate::master::jobs;
-use crate::master::leadership::{clock, is_restoring, refusal};
-use crate::namespace::tables::{Chunks, Degraded, PendingReplicas, ServerChunks};
+use crate::master::leadership::{clock, is_restoring, refusal, upkeep};
+use crate::namespace::tables::{Chunks, Classes, Degraded, PendingReplicas, ServerChunks};
 use crate::pb;
-use crate::placement::{self, Health, Repair, ServerView};
+use crate::placement::tiers::Wish;
+use crate::placement::{self, Health, Regions, Repair, ServerView};
 use crate::seam;
 use crate::seam::Mono;
 use crate::tables::{Read, TableError};
@@ -48,12 +50,34 @@ pub(crate) struct RepairState {
     pending: Cursor<(ChunkId, Generation)>,
     /// When a replica of a chunk's set last had to be rebuilt.
     rebuilt_at: Option<Mono>,
+    /// For the administrator's limit.
+    pace: Pace,
+    /// The bytes of the replicas that were rebuilt.
+    pub rebuilt: Meter,
+    /// When the drain of each server or of its disks has last found no room for a replica, and when it has last found some.
+    drains: BTreeMap<ServerId, [Option<Mono>; 2]>,
 }
 
 impl RepairState {
     /// Whether replicas had to be rebuilt a moment ago.
     pub(super) fn is_busy(&self, limits: &crate::limits::Limits) -> bool {
         self.rebuilt_at.is_some_and(|at| clock().since(at) < limits.server_suspect)
+    }
+
+    /// For what the drain of a server or of its disks waits. With a delay of freeing, its replicas stay after they have moved.
+    pub(crate) fn drain_wait(
+        &self,
+        server: ServerId,
+        is_delayed: bool,
+        limits: &crate::limits::Limits,
+    ) -> pb::DrainWait {
+        let is_recent =
+            |at: Option<Mono>| at.is_some_and(|at| clock().since(at) < limits.server_suspect * 2);
+        match self.drains.get(&server).copied().unwrap_or_default().map(is_recent) {
+            [true, false] => pb::DrainWait::Room,
+            [false, false] if is_delayed => pb::DrainWait::Delay,
+            _ => pb::DrainWait::None,
+        }
     }
 
     /// For how long this leader has known that an open chunk has fewer copies than the cluster could hold. The first
@@ -89,7 +113,7 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let fatal = shared.stops();
     let views = chunkservers::views(shared).map_err(fatal)?;
     let mut found: Vec<(Health, pb::Chunk)> = Vec::new();
-    let policies = Policies::read(&shared.raft.view()).map_err(fatal)?;
+    let policies = Policies::read(shared, &shared.raft.view()).map_err(fatal)?;
     let mut ids = chunks_to_check(shared, &views).map_err(fatal)?;
     ids.extend(shared.leader_state().due.some());
     for id in ids {
@@ -100,7 +124,7 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
         };
         let bad = known_bad(shared, &chunk);
         let (mut health, regions) =
-            (placement::health(&chunk, &views, &bad), policies.of(chunk.class, &views));
+            (placement::health(&chunk, &views, &bad), policies.of(&chunk, &views));
         if regions.policy.survive_region && regions.is_misplaced(&chunk) {
             // One more loss, that of a region, would be too many.
             health.spare = health.spare.min(0);
@@ -113,15 +137,8 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
         // A bad replica stays in the chunk until a verified copy takes its place. The other replicas may turn out to
         // be bad too, and a replica on a failed disk may be good again after its server has restarted.
         let bad = known_bad(shared, &chunk);
-        let regions = policies.of(chunk.class, &views);
-        let seed = seam::rng::random_u64();
-        let step =
-            match (regions.plan(&chunk, &bad, seed), shared.leader_state().leaving.of(&chunk)) {
-                (Repair::Nothing | Repair::Blocked, Some(replica)) => {
-                    regions.vacate(&chunk, &bad, &replica, seed)
-                }
-                (step, _) => step,
-            };
+        let regions = policies.of(&chunk, &views);
+        let step = next_step(shared, &regions, &chunk, &bad);
         if matches!(step, Repair::Nothing | Repair::Blocked) && !audit::is_watched(&regions, &chunk)
         {
             shared.leader_state().due.remove(chunk.id, regions.is_unsettled(&chunk, &bad));
@@ -135,7 +152,40 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     Ok(())
 }
 
-async fn take_step(
+/// Repair comes first, then the rescue of a replica that can still be read, and then the drain of a disk.
+fn next_step(
+    shared: &Shared,
+    regions: &Regions<'_>,
+    chunk: &pb::Chunk,
+    bad: &BTreeSet<ReplicaKey>,
+) -> Repair {
+    let (seed, leader) = (seam::rng::random_u64(), &mut *shared.leader_state());
+    let (lost, leaving) = (leader.bad.lost(chunk.id), leader.leaving.of(chunk));
+    let is_ailing = |it: &&pb::Replica| bad.contains(&it.key()) && !lost.contains(&it.key());
+    let is_last_resort = || placement::health(chunk, regions.servers, bad).spare < 0;
+    let step =
+        match (regions.plan(chunk, bad, seed), chunk.replicas.iter().find(is_ailing), leaving) {
+            (Repair::Blocked, Some(replica), _) if is_last_resort() => {
+                crate::mark!("replica rescued from a failed disk");
+                regions.vacate((chunk, &lost), replica, false, seed)
+            }
+            (Repair::Nothing | Repair::Blocked, _, Some(replica)) => {
+                regions.vacate((chunk, bad), &replica, true, seed)
+            }
+            (step, ..) => step,
+        };
+    let is_drained = |it: &&pb::Replica| {
+        let state = regions.servers.get(&ServerId(it.server)).map(|view| view.state);
+        Some(**it) == leaving || state == Some(pb::ServerState::Draining)
+    };
+    for replica in chunk.stored().filter(is_drained).filter(|_| step != Repair::Nothing) {
+        let times = leader.repair.drains.entry(ServerId(replica.server)).or_default();
+        times[usize::from(step != Repair::Blocked)] = Some(clock());
+    }
+    step
+}
+
+pub(super) async fn take_step(
     shared: &Arc<Shared>,
     views: &BTreeMap<ServerId, ServerView>,
     chunk: pb::Chunk,
@@ -168,10 +218,18 @@ async fn take_step(
         }
         Repair::Rebuild { .. } | Repair::Copy { .. } => {
             let Some(work) = Rebuild::of(views, chunk, step) else { return Ok(()) };
+            let (mut limit, bytes) = (0, shard_len(&work.chunk));
             if !work.is_copy {
+                limit = upkeep(shared).repair_bytes_per_second;
                 shared.leader_state().repair.rebuilt_at = Some(clock());
             }
-            start_rebuild(shared, work);
+            let must_wait = limit > 0 && !shared.leader_state().repair.pace.is_open(limit);
+            if !crate::guard!(REPAIR_IGNORES_LIMIT, must_wait)
+                && start_rebuild(shared, work)
+                && limit > 0
+            {
+                shared.leader_state().repair.pace.charge(bytes);
+            }
         }
         Repair::Promote(copy) => {
             crate::mark!("copy promoted");
@@ -297,7 +355,10 @@ fn start_rebuild(shared: &Arc<Shared>, work: Rebuild) -> bool {
         match carry_out(&shared, &claim, &work).await {
             Ok(()) if work.is_copy => tracing::debug!(chunk = id, shard, %target, "shard copied"),
             Ok(()) if work.is_move => tracing::debug!(chunk = id, shard, %target, "replica moved"),
-            Ok(()) => tracing::info!(chunk = id, shard, %target, "replica rebuilt"),
+            Ok(()) => {
+                shared.leader_state().repair.rebuilt.add(shard_len(&work.chunk));
+                tracing::info!(chunk = id, shard, %target, "replica rebuilt");
+            }
             Err(error) => {
                 tracing::warn!(chunk = id, shard, %target, error, "rebuild failed, trying again")
             }
@@ -359,7 +420,7 @@ async fn drop_unneeded(
     for id in chunks {
         let Some(chunk) = view.get::<Chunks>(&id).map_err(fatal)? else { continue };
         let bad = known_bad(shared, &chunk);
-        let regions = policies.of(chunk.class, views);
+        let regions = policies.of(&chunk, views);
         // A copy or a move goes on where it stopped when its region answers again.
         let waits = any_is_silent && regions.is_unsettled(&chunk, &bad);
         let is_whole = !waits && regions.plan(&chunk, &bad, 0) == Repair::Nothing;
@@ -400,7 +461,7 @@ async fn allocate(shared: &Shared, work: &Rebuild) -> Result<pb::Replica, String
 pub(super) async fn ask_to_build(
     shared: &Shared,
     claim: &Claim,
-    Rebuild { chunk, sources, .. }: &Rebuild,
+    Rebuild { chunk, sources, is_move, .. }: &Rebuild,
     replica: pb::Replica,
     slice_bytes: u64,
 ) -> Result<Result<pb::RebuildReply, CallError>, String> {
@@ -413,7 +474,12 @@ pub(super) async fn ask_to_build(
         from.push(pb::RebuildSource { replica, address, server, ..Default::default() });
     }
     authority::add_source_tickets(shared, target, &mut from).map_err(|error| error.to_string())?;
+    let class = shared.raft.view().get::<Classes>(&chunk.class.into());
+    let class = class.map_err(|error| shared.broken(&error).to_string())?.unwrap_or_default();
+    let age = Duration::from_nanos(shared.raft.clock_ns().saturating_sub(chunk.opened_ns));
+    let wish = Wish::of(&class, chunk.layout, age);
     let request = pb::RebuildRequest {
+        wish: Wish { is_strict: wish.is_strict || *is_move, ..wish }.to_pb(),
         target: Some(replica_id(chunk, &replica)),
         layout: chunk.layout,
         sealed_len: chunk.committed_len,

@@ -44,7 +44,11 @@ pub(crate) enum Among {
 
 impl Among {
     /// The first chunks from this id on, and the id at which the next ones begin.
-    fn page(&self, view: &View, from: ChunkId) -> Result<(Vec<Chunk>, Option<u64>), TableError> {
+    pub(crate) fn page(
+        &self,
+        view: &View,
+        from: ChunkId,
+    ) -> Result<(Vec<Chunk>, Option<u64>), TableError> {
         let most = crate::shrunk!(ROWS_AT_ONCE);
         let Among::Doubtful(named, servers) = self else {
             let rows = view.range::<Chunks>(&from, None).take(most).map(|row| Ok(row?.1));

@@ -9,9 +9,11 @@ use crate::master::mounts::space;
 use crate::namespace::snapshots_of;
 use crate::namespace::tables::{Purging, Schedules, Sessions};
 use crate::pb::{self, Period, snapshot_cmd::Kind};
+use crate::posix::SET_BACK_NS;
 use crate::seam::{self, Mono, Mutex};
 use crate::tables::{Read, TableError};
 use crate::wire::{Refusal, RefusalCode};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use time::UtcDateTime;
@@ -136,8 +138,7 @@ async fn follow_all(shared: Arc<Shared>, schedules: Vec<(u64, pb::ScheduleRow)>)
     *shared.taking.due.lock() = seam::now() + SCHEDULED_EVERY;
 }
 
-/// Takes the snapshot of the present period, and deletes all but the newest `kept`. Counting compares no dates, so a clock that
-/// jumps costs one snapshot of each period.
+/// Takes the snapshot of the present period, and deletes all but the newest `kept`.
 async fn follow(
     shared: &Shared,
     (volume, schedule): (u64, pb::ScheduleRow),
@@ -165,7 +166,10 @@ async fn follow(
             ),
         }
     }
-    for old in all()?.into_iter().rev().filter(|one| one.period() == period).skip(kept) {
+    let alike = Vec::from_iter(all()?.into_iter().filter(|one| one.period() == period));
+    let newest =
+        |some: &[pb::SnapshotRow]| some.iter().rev().take(kept).map(|one| one.id).collect();
+    for old in thinned(shared, &alike, newest).into_iter().rev() {
         // Each snapshot may have waited for seconds, in which an administrator may have asked to keep more.
         if shared.raft.view().get::<Schedules>(&volume).map_err(shared.stops())? != Some(schedule) {
             break;
@@ -173,6 +177,29 @@ async fn follow(
         let _ = commit(shared, volume, Kind::Delete(old.name)).await?;
     }
     Ok(())
+}
+
+/// Those of these snapshots, which are in their order, that should go. `kept` gives the ids of those that stay.
+///
+/// A snapshot that a wrong clock has caused displaces no other one (rule B3). While the clock may still be wrong, none goes.
+pub(super) fn thinned(
+    shared: &Shared,
+    all: &[pb::SnapshotRow],
+    kept: impl Fn(&[pb::SnapshotRow]) -> BTreeSet<u64>,
+) -> Vec<pb::SnapshotRow> {
+    if crate::guard!(JUMP_THINS_SNAPSHOTS, shared.raft.doubts_clock()) {
+        return Vec::new();
+    }
+    let (mut latest_ns, horizon_ns) =
+        (0, shared.raft.clock_ns().cast_signed().saturating_add(SET_BACK_NS));
+    let mut right = all.to_vec();
+    right.retain(|one| {
+        let is_right = (latest_ns..=horizon_ns).contains(&one.time_ns);
+        latest_ns = if is_right { one.time_ns } else { latest_ns };
+        is_right
+    });
+    let stays = &kept(all) | &kept(&right);
+    all.iter().filter(|one| !stays.contains(&one.id)).cloned().collect()
 }
 
 /// The name of the period that has this time, in UTC. A week is named by its Monday.

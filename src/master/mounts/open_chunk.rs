@@ -12,7 +12,8 @@ use crate::namespace;
 use crate::namespace::tables::Classes;
 use crate::pb;
 use crate::pb::Policy;
-use crate::placement::{Domains, NoRoom, Regions, ServerView};
+use crate::placement::tiers::Wish;
+use crate::placement::{self, Domains, NoRoom, Regions, ServerView};
 use crate::seam::{self, Mono};
 use crate::tables::{Read, TableError};
 use crate::trust::ticket::Right;
@@ -72,9 +73,10 @@ pub(crate) async fn open_chunk(
     }
     let pb::Layout { data, parity } = layout;
     let class = shared.raft.view().get::<Classes>(&request.class.into());
-    let class = class.map_err(shared.stops())?;
-    let policy = class.and_then(|class| class.policy).unwrap_or_default();
-    let (chosen, servers) = match choose(shared, &request, &policy)? {
+    let class = class.map_err(shared.stops())?.unwrap_or_default();
+    let (policy, wish) =
+        (class.policy.clone().unwrap_or_default(), Wish::of(&class, Some(layout), Duration::ZERO));
+    let (chosen, servers) = match choose(shared, &request, &policy, wish)? {
         Ok(chosen) => chosen,
         Err(no_room) => {
             confirm_lead(shared).await?;
@@ -120,14 +122,16 @@ pub(crate) async fn open_chunk(
             u32::try_from(shared.limits.copy_seal.as_millis()).unwrap_or(u32::MAX);
     }
     opened(shared, &chunk, &policy).map_err(shared.stops())?;
-    let leader = shared.leader_state();
-    for server in reply.chunk.iter_mut().flat_map(|c| &mut c.servers) {
-        let id = ServerId(server.server);
-        server.alive = leader.beats.alive(id, &shared.limits);
-        server.incarnation = leader.beats.get(id).map_or(0, |beat| beat.incarnation());
-    }
-    drop(leader);
+    reply.chunk.iter_mut().flat_map(|c| &mut c.servers).for_each(|it| describe(shared, it, wish));
     Ok(Outgoing::new::<calls::OpenChunk>(&reply))
+}
+
+/// Adds what a writer needs to create a replica on this server.
+fn describe(shared: &Shared, server: &mut pb::ServerAddr, wish: Wish<'_>) {
+    let (leader, id) = (shared.leader_state(), ServerId(server.server));
+    server.alive = leader.beats.alive(id, &shared.limits);
+    server.incarnation = leader.beats.get(id).map_or(0, |beat| beat.incarnation());
+    server.wish = wish.to_pb();
 }
 
 /// The servers for a new chunk, and how many the writer could keep busy in their regions.
@@ -135,18 +139,26 @@ fn choose(
     shared: &Shared,
     request: &pb::OpenChunkRequest,
     policy: &pb::Policy,
+    wish: Wish<'_>,
 ) -> Result<Result<(Vec<ServerId>, u32), NoRoom>, Refusal> {
     let mut views = chunkservers::views(shared).map_err(shared.stops())?;
     // Chunks go to servers in proportion to their free space. A slow one must still get some, or the leader would not
     // notice its recovery.
+    let mut of_kind = BTreeSet::new();
     for (server, view) in &mut views {
+        let room =
+            view.kinds.iter().find(|it| it.kind == wish.kind && placement::has_room(it.room_bytes));
+        if let Some(room) = room.filter(|_| !wish.kind.is_empty()) {
+            view.free_bytes = room.free_bytes;
+            of_kind.insert(*server);
+        }
         if shared.leader_state().loads.delay_us(server.get(), seam::now()) > 0 {
             view.free_bytes /= SLOW_DIVISOR;
         }
     }
     let taken = shared.leader_state().streams.of_others(request.session);
-    let roomy = prefer_idle(&mut views, request, &taken);
-    let regions = Regions { policy, servers: &views, domains: &Domains::of(&views) };
+    let roomy = prefer_idle(&mut views, request, (&taken, &of_kind));
+    let regions = Regions { policy, servers: &views, domains: &Domains::of(&views), wish };
     let layout = request.layout.unwrap_or_default();
     let avoid: Vec<ServerId> = request.avoid.iter().map(|s| ServerId(*s)).collect();
     // A repeated request has the same seed, so that the same servers are chosen.
@@ -178,14 +190,17 @@ fn choose(
 }
 
 /// Lowers the weights of the servers that the writer keeps busy (rule N4). Returns those that take part: a server with little
-/// weight gains none by being idle, or it would fill as fast as the others.
+/// weight gains none by being idle, or it would fill as fast as the others. If some servers are `of_kind`, only they take part.
 fn prefer_idle(
     views: &mut BTreeMap<ServerId, ServerView>,
     request: &pb::OpenChunkRequest,
-    taken: &BTreeSet<ServerId>,
+    (taken, of_kind): (&BTreeSet<ServerId>, &BTreeSet<ServerId>),
 ) -> Vec<ServerId> {
     let is_usable = |(id, view): &(&ServerId, &ServerView)| {
-        view.alive && view.state == pb::ServerState::Active && !request.avoid.contains(&id.get())
+        view.alive
+            && view.state == pb::ServerState::Active
+            && !request.avoid.contains(&id.get())
+            && (of_kind.is_empty() || of_kind.contains(id))
     };
     let mut free = Vec::from_iter(views.iter().filter(is_usable).map(|(_, view)| view.free_bytes));
     free.sort_unstable();
@@ -259,7 +274,8 @@ fn patience(shared: &Shared, layout: &pb::Layout, no_room: NoRoom) -> Result<Dur
 fn opened(shared: &Shared, chunk: &pb::Chunk, policy: &Policy) -> Result<(), TableError> {
     // The servers are read after the commit. An audit for a change before it may have missed the chunk.
     let servers = &chunkservers::views(shared)?;
-    let regions = Regions { policy, servers, domains: &Domains::of(servers) };
+    let regions =
+        Regions { policy, servers, domains: &Domains::of(servers), wish: Wish::default() };
     if *policy != Policy::default() || regions.is_below_policy(chunk) {
         shared.leader_state().due.add(chunk.id);
     }

@@ -100,9 +100,12 @@ async fn answer(
         (bytes, kept) = (bytes + result.encoded_len(), kept + 1);
     }
     results.truncate(kept);
-    // After the clock was set back, commands keep the time from before (rule B3), and so must the clients.
+    // After the clock was set back a little, commands keep the time from before (rule B3), and so must the clients.
     let latest = namespace::time_ns(&view).map_err(shared.stops())?;
-    let time_ns = latest.max(shared.raft.clock_ns());
+    let clock_ns = shared.raft.clock_ns();
+    let is_set_back = shared.raft.has(crate::posix::Feature::Clocks)
+        && clock_ns.saturating_add_signed(crate::posix::SET_BACK_NS) < latest;
+    let time_ns = if is_set_back { clock_ns } else { latest.max(clock_ns) };
     Ok((pb::QueryReply { index: index.get(), results, time_ns, ..Default::default() }, held))
 }
 

@@ -5,6 +5,7 @@ use crate::master::Shared;
 use crate::master::chunkservers;
 use crate::namespace::tables::Classes;
 use crate::pb;
+use crate::placement::tiers::Wish;
 use crate::placement::{self, Candidate};
 use crate::seam;
 use crate::tables::{Read, View};
@@ -60,8 +61,13 @@ pub(crate) fn free_bytes(shared: &Shared, view: &View) -> Result<u64, Refusal> {
 /// The same if of each server's free bytes only those count that `part` gives.
 fn fitting(shared: &Shared, view: &View, part: fn(u64) -> u64) -> Result<u64, Refusal> {
     let class = view.get::<Classes>(&0).map_err(shared.stops())?;
-    let layout = class.and_then(|class| class.layout).unwrap_or_default();
-    let mut servers = chunkservers::candidates(shared)?;
+    let (class, views) =
+        (class.unwrap_or_default(), chunkservers::views(shared).map_err(shared.stops())?);
+    let (layout, wish) =
+        (class.layout.unwrap_or_default(), Wish::of(&class, class.layout, Duration::ZERO));
+    let kind = if wish.is_strict { wish.kind } else { "" };
+    let mut servers =
+        Vec::from_iter(views.iter().map(|(server, view)| view.offer(*server, kind, false)));
     // The free remains of full disks do not count, because such a server gets no new shards.
     servers.retain(|server| placement::has_room(server.room_bytes));
     servers.iter_mut().for_each(|server| server.free_bytes = part(server.free_bytes));

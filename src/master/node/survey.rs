@@ -52,6 +52,7 @@ pub(crate) fn describe(shared: &Shared) -> pb::LeaderReply {
         region: shared.region.clone(),
         steady: shared.steady.masters(&shared.limits),
         version: VERSION.to_owned(),
+        host: seam::host_name(),
         clock_ms: seam::wall_ns() / 1_000_000,
         leaderless_ms: shared.outage.lock().ms_before(shared.raft.term()),
         disk_full: shared.raft.space_is_low(),

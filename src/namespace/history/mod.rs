@@ -6,13 +6,16 @@
 mod closed;
 mod queries;
 mod removed;
+mod sizes;
 mod snapshots;
 mod then;
 mod trash;
 mod versions;
 
 pub use queries::query_past;
+pub use sizes::snapshot_sizes;
 pub use snapshots::{SNAPSHOTS_MAX, snapshots_of};
 pub(super) use then::{Then, inode_then};
-pub use trash::{MARKS, history_of};
+pub(super) use trash::set_trash_back;
+pub use trash::{MARKS, due_ahead, history_of, marked_ns};
 pub(super) use versions::{PAST, Scope, Stamped, Version, extent_of, past_key, split_key};

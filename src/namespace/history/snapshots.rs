@@ -52,7 +52,7 @@ impl State<'_> {
         let id = self.next_id();
         self.db.insert::<Snapshots>(
             &(volume, id),
-            &SnapshotRow { id, volume, time_ns: self.now, ..new.clone() },
+            &SnapshotRow { id, volume, time_ns: self.now, frees_bytes: None, ..new.clone() },
         )?;
         self.counters.newest_snapshot = id;
         self.counted(1);

@@ -8,7 +8,7 @@ use crate::namespace::tables::{Counters, Expiry, Inodes, Removals, Trash, Volume
 use crate::namespace::volumes::outwards;
 use crate::pb::{self, History};
 use crate::posix::Feature;
-use crate::tables::{Read, TableError};
+use crate::tables::{Db, Read, TableError};
 
 /// A name is due when so many marks have followed the first one after its removal.
 pub const MARKS: u32 = 24;
@@ -22,6 +22,35 @@ pub fn history_of(read: &impl Read, volume: u64) -> Result<History, TableError> 
         }
     }
     Ok(read.get::<Counters>(&0)?.unwrap_or_default().history().max(History::Off))
+}
+
+/// The clock was set back to the time in `counters`. Later removals get that time, and no earlier mark makes them due.
+pub(in crate::namespace) fn set_trash_back(
+    db: &mut Db,
+    counters: &mut pb::CountersRow,
+) -> Result<(), TableError> {
+    let (mut row, now_ns) = (db.get::<Expiry>(&0)?.unwrap_or_default(), counters.time_ns);
+    counters.trash_ahead_ns = counters.trash_ahead_ns.max(counters.trash_ns);
+    counters.trash_ns = counters.trash_ns.min(now_ns);
+    (row.marked_ns, row.marks_owed) = (marked_ns(&row), MARKS + 1);
+    let before = now_ns.saturating_sub(1);
+    row.marks.iter_mut().chain([&mut row.due_ns]).for_each(|ns| *ns = before.min(*ns));
+    db.put::<Expiry>(&0, &row)
+}
+
+/// The steady time of the last mark.
+pub fn marked_ns(row: &pb::ExpiryRow) -> u64 {
+    if row.marked_ns > 0 { row.marked_ns } else { row.marks.last().copied().unwrap_or(0) }
+}
+
+/// The time from which on the names in the trash are due although they are dated ahead; `None` if there are no such names.
+pub fn due_ahead(read: &impl Read, counters: &pb::CountersRow) -> Result<Option<u64>, TableError> {
+    let from = counters.time_ns.max(counters.trash_ns).saturating_add(1);
+    if counters.trash_ahead_ns < from || read.get::<Expiry>(&0)?.unwrap_or_default().marks_owed > 0
+    {
+        return Ok(None);
+    }
+    Ok(read.range::<Removals>(&from, None).next().transpose()?.map(|_| from))
 }
 
 impl State<'_> {
@@ -58,7 +87,10 @@ impl State<'_> {
         {
             return Ok(());
         }
-        let time_ns = self.counters.time_ns.max(self.counters.trash_ns + 1);
+        let mut time_ns = self.counters.time_ns.max(self.counters.trash_ns + 1);
+        while time_ns <= self.counters.trash_ahead_ns && self.db.contains::<Removals>(&time_ns)? {
+            time_ns += 1;
+        }
         self.counters.trash_ns = time_ns;
         inode.row.trashed += 1;
         inode.row.removed_by = if inode.is_dir() { writer } else { 0 };
@@ -74,13 +106,17 @@ impl State<'_> {
         self.db.insert::<Removals>(&time_ns, &pb::IdRow { id: dir.attr.inode })
     }
 
-    /// Adds a mark, or with `empties` makes all names due. Counting marks compares no dates, so a clock that jumps costs one.
+    /// Adds a mark, or with `empties` makes all names due.
     pub(super) fn mark(&mut self, empties: bool) -> Outcome<u64> {
         let mut row = self.db.get::<Expiry>(&0)?.unwrap_or_default();
         if empties {
-            row.due_ns = self.counters.trash_ns;
+            let passed_ns = self.counters.trash_ahead_ns.min(self.counters.time_ns);
+            self.counters.trash_ns = self.counters.trash_ns.max(passed_ns);
+            (row.due_ns, row.marks_owed) = (self.counters.trash_ns, 0);
         } else {
             row.marks.push(self.counters.time_ns);
+            row.marked_ns = if self.counters.skew_ns == 0 { 0 } else { self.counters.steady_ns() };
+            row.marks_owed = row.marks_owed.saturating_sub(1);
         }
         if row.marks.len() > MARKS as usize {
             row.due_ns = row.due_ns.max(row.marks.remove(0));
@@ -95,8 +131,12 @@ impl State<'_> {
         let (due_ns, before) =
             (self.db.get::<Expiry>(&0)?.unwrap_or_default().due_ns, self.counters);
         let most = self.limits.purge_extents.max(1) as usize;
-        for (time_ns, dir) in self.db.first_rows::<Removals>(&0, None, most)? {
-            if time_ns > due_ns && before.trash_bytes - self.counters.trash_bytes >= bytes {
+        let ahead = due_ahead(self.db, &self.counters)?;
+        for (time_ns, dir) in self.db.first_rows::<Removals>(&ahead.unwrap_or(0), None, most)? {
+            if ahead.is_none()
+                && time_ns > due_ns
+                && before.trash_bytes - self.counters.trash_bytes >= bytes
+            {
                 break;
             }
             let key = (InodeId(dir.id), time_ns);

@@ -350,6 +350,7 @@ fn classes_are_created_by_name_and_inherited() {
             layout,
             policy: None,
             after: None,
+            ..Default::default()
         }));
         Errno::check(outcome.errno).map(|()| id_of(&outcome))
     };

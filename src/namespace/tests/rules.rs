@@ -73,7 +73,13 @@ fn nothing_lingers_while_the_leaders_disk_is_nearly_full() {
     let batch =
         pb::Batch { session: rig.session, first_seq: rig.seq, acked_seq: 0, ops, settles: false };
     let proposals = vec![pb::Proposal { kind: Some(Kind::Batch(batch)) }];
-    let command = pb::Command { time_ns: rig.time, proposals, rules: RULES_0_2, frugal: true };
+    let command = pb::Command {
+        time_ns: rig.time,
+        proposals,
+        rules: RULES_0_2,
+        frugal: true,
+        ..Default::default()
+    };
     rig.index += 1;
     rig.ns.apply(Term(1), LogIndex(rig.index), &command).unwrap();
     rig.check();

@@ -203,6 +203,7 @@ fn commands_fail_before_the_cluster_is_initialised() {
         proposals: vec![pb::Proposal { kind }, pb::Proposal::default()],
         rules: 0,
         frugal: false,
+        ..Default::default()
     };
     let outcomes = ns.apply(Term(1), LogIndex(1), &command).unwrap();
     assert_eq!(outcomes[0].errno, Errno::EAGAIN.get());

@@ -1,9 +1,9 @@
 //! A directory of the local file system. All access is relative to its open descriptor, so renaming the directory
 //! or mounting something over it does not redirect a running process.
 
-use super::super::disk::{Disk, DiskFile, DiskLock, OpenMode, Space, check_path};
+use super::super::disk::{Device, Disk, DiskFile, DiskLock, OpenMode, Space, check_path};
 use super::file::RealFile;
-use rustix::fs::{AtFlags, Dir, FileType, FlockOperation, IFlags, Mode, OFlags};
+use rustix::fs::{AtFlags, Dir, FileType, FlockOperation, Gid, IFlags, Mode, OFlags, Uid};
 use rustix::io::Errno;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -19,6 +19,8 @@ pub struct RealDisk {
     path: PathBuf,
     /// Other users may be able to make files in the directory.
     is_shared: bool,
+    /// The user and the group that get the files which root makes here.
+    owner: Option<(Uid, Gid)>,
 }
 
 impl RealDisk {
@@ -31,7 +33,7 @@ impl RealDisk {
             OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC,
             Mode::empty(),
         )?;
-        Ok(Arc::new(RealDisk { root, path, is_shared: false }))
+        Ok(Arc::new(RealDisk { root, path, is_shared: false, owner: None }))
     }
 
     /// Creates the directory and its missing parents durably, then opens it. Succeeds if it exists.
@@ -48,7 +50,25 @@ impl RealDisk {
             root: made.root.try_clone()?,
             path: made.path.clone(),
             is_shared: true,
+            owner: None,
         }))
+    }
+
+    /// The same directory as that of a daemon. If root runs the daemon there, new files belong to the directory's owner,
+    /// so that the service can open them later.
+    pub fn for_its_owner(&self) -> io::Result<Arc<RealDisk>> {
+        let stat = rustix::fs::fstat(&self.root)?;
+        let owner = (rustix::process::geteuid().is_root() && stat.st_uid != 0)
+            .then(|| (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid)));
+        let (root, path) = (self.root.try_clone()?, self.path.clone());
+        Ok(Arc::new(RealDisk { root, path, is_shared: false, owner }))
+    }
+
+    /// A failure is no error, because some file systems let not even root change owners.
+    fn hand_over(&self, new: &OwnedFd) {
+        if let Some((user, group)) = self.owner {
+            _ = rustix::fs::fchown(new, Some(user), Some(group));
+        }
     }
 
     /// Opens a file, and judges what was opened, because the name may lead to another file a moment later.
@@ -65,6 +85,11 @@ impl RealDisk {
         let stat = rustix::fs::fstat(&fd)?;
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return Err(Errno::ISDIR.into());
+        }
+        // The owner of the directory must not get a file of root's by linking it here.
+        if flags.contains(OFlags::CREATE) && (stat.st_uid, stat.st_size, stat.st_nlink) == (0, 0, 1)
+        {
+            self.hand_over(&fd);
         }
         let is_own =
             || stat.st_uid == rustix::process::geteuid().as_raw() && stat.st_mode & 0o077 == 0;
@@ -146,6 +171,15 @@ impl Disk for RealDisk {
         let ends = dir.match_indices('/').map(|(at, _)| at).chain([dir.len()]);
         for end in ends {
             match rustix::fs::mkdirat(&self.root, &dir[..end], DIR_MODE) {
+                Ok(()) if self.owner.is_some() => {
+                    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                    self.hand_over(&rustix::fs::openat(
+                        &self.root,
+                        &dir[..end],
+                        flags,
+                        Mode::empty(),
+                    )?);
+                }
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -186,11 +220,27 @@ impl Disk for RealDisk {
         Ok(Space {
             total: stat.f_blocks.saturating_mul(stat.f_frsize),
             free: stat.f_bavail.saturating_mul(stat.f_frsize),
+            free_inodes: (stat.f_files > 0).then_some(stat.f_ffree),
         })
     }
 
+    fn device(&self) -> Device {
+        let Ok(stat) = rustix::fs::fstat(&self.root) else { return Device::default() };
+        let kind =
+            super::host::is_rotational(stat.st_dev).map_or("", |is| if is { "hdd" } else { "ssd" });
+        let boot = super::boot_id().replace('-', "");
+        let boot = boot.get(..16).and_then(|digits| u64::from_str_radix(digits, 16).ok());
+        Device { kind: kind.to_owned(), filesystem: boot.map_or(0, |boot| boot ^ stat.st_dev) }
+    }
+
     fn lock(&self, path: &str) -> io::Result<Box<dyn DiskLock>> {
-        let fd = self.open_file(path, OFlags::RDWR | OFlags::CREATE)?;
+        let fd = match self.open_file(path, OFlags::RDWR | OFlags::CREATE) {
+            // A lock needs no right to write.
+            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
+                self.open_file(path, OFlags::RDONLY).map_err(|_| error)
+            }
+            opened => opened,
+        }?;
         rustix::fs::flock(&fd, FlockOperation::NonBlockingLockExclusive)?;
         Ok(Box::new(RealLock { _fd: fd }))
     }

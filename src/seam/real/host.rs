@@ -9,6 +9,18 @@ pub fn is_own_user(uid: u32) -> bool {
     uid == 0 || uid == rustix::process::geteuid().as_raw()
 }
 
+/// A random text that all processes under this kernel share, also those in containers; empty if it is hidden.
+pub fn boot_id() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
+}
+
+/// Whether the block device with this number, or the one whose partition it is, has spinning disks.
+pub(super) fn is_rotational(device: u64) -> Option<bool> {
+    let dir = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+    let read = |queue| std::fs::read_to_string(format!("{dir}/{queue}/rotational")).ok();
+    Some(read("queue").or_else(|| read("../queue"))?.trim() == "1")
+}
+
 /// The user whose socket on this machine is connected from `peer` to `local`.
 pub fn tcp_peer_user(peer: SocketAddr, local: SocketAddr) -> Option<u32> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter();

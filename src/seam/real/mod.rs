@@ -10,7 +10,7 @@ mod watched;
 
 pub use disk::RealDisk;
 pub use fuse::raise_fuse_size;
-pub use host::{interfaces, is_own_user, tcp_peer_user};
+pub use host::{boot_id, interfaces, is_own_user, tcp_peer_user};
 pub use paths::Linux;
 #[cfg(test)]
 pub use watched::WatchedDisk;

@@ -234,7 +234,7 @@ fn calls_of_mounts(trial: &mut Trial, session: u64, inode: u64) {
     trial.only::<calls::Watch>(owner, pb::WatchRequest { session, ..Default::default() });
     trial.only::<calls::Recall>(owner, pb::RecallRequest { session, inodes: vec![inode] });
     trial.only::<calls::Settled>(owner, pb::SettledRequest { session, ..Default::default() });
-    let admin = |call| pb::AdminCall { call: Some(call), caller: None };
+    let admin = |call| pb::AdminCall { call: Some(call), caller: None, ..Default::default() };
     let info = |path: &'static str| {
         Command::FileInfo(pb::FileInfoRequest {
             base: inode,
@@ -330,6 +330,7 @@ fn calls_to_chunkservers(trial: &mut Trial, inode: u64) {
     );
     trial.none_but::<calls::CopyRuns>(master, pb::CopyRequest { term, ..Default::default() });
     trial.only::<calls::Stat>(master, Default::default());
+    trial.only::<calls::ChangeDisk>(master, Default::default());
     // The server has not taken the high term.
     let term = trial.cluster.status()["term"].as_u64().unwrap();
     trial

@@ -159,7 +159,7 @@ fn a_drained_disk_can_be_taken_out_with_the_only_copies() {
     cluster.admin(&drain);
     let remedy = until("the disk is drained", 30, || {
         let said = text(&cluster.tool("health").stdout);
-        Some(said.split_once("is drained")?.1.split_once("--forget-disk ")?.1[..32].to_owned())
+        Some(said.split_once("is drained")?.1.split_once("remove-disk s1 ")?.1[..32].to_owned())
     });
     restart(&mut cluster, second.display().to_string(), &["--forget-disk", &remedy]);
     fs::remove_dir_all(first).unwrap();

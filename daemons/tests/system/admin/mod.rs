@@ -21,7 +21,7 @@ use std::process::Output;
 
 impl Cluster {
     /// Runs `mooseng` with these words, which spaces separate.
-    fn tool(&self, words: &str) -> Output {
+    pub fn tool(&self, words: &str) -> Output {
         let line = format!("--masters {} {words}", self.masters_flag());
         crate::common::run("mooseng", &line.split(' ').collect::<Vec<_>>())
     }

@@ -39,6 +39,11 @@ fn a_removed_tree_is_read_and_cloned_from_its_snapshot() {
         ".snapshots:\nfirst\nsecond\n\n.snapshots/second:\n"
     );
 
+    let freed =
+        |nth: usize| cluster.admin("snapshot list /")["snapshots"][nth]["frees_bytes"].as_u64();
+    until("only the first one has the tree", 30, || freed(0).filter(|bytes| *bytes >= 700_000));
+    assert_eq!(freed(1), Some(0));
+
     let changes = "cd .snapshots/first/tree; touch new; rm unsynced; echo >> unsynced; chmod 0 .; mkdir ../../new; mv unsynced a";
     assert_eq!(said(&here, 0, changes).matches("Read-only file system").count(), 6);
     assert_eq!(

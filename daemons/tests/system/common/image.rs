@@ -33,6 +33,24 @@ impl Image {
         Image { dir: dir.to_owned() }
     }
 
+    /// Mounts a tmpfs with these options, such as `size=1m`.
+    pub fn in_memory(dir: &Path, options: &str) -> Image {
+        std::fs::create_dir_all(dir).unwrap();
+        run("mount", &["-t", "tmpfs", "-o", options, "tmpfs", dir.to_str().unwrap()]).unwrap();
+        std::fs::create_dir(dir.join("lost+found")).unwrap();
+        Image { dir: dir.to_owned() }
+    }
+
+    /// Changes its options, such as `ro`.
+    pub fn remount(&self, options: &str) {
+        run("mount", &["-o", &format!("remount,{options}"), self.dir.to_str().unwrap()]).unwrap();
+    }
+
+    /// Unmounts it, which fails while a process has one of its files open.
+    pub fn unmount(mut self) {
+        run("umount", &[std::mem::take(&mut self.dir).to_str().unwrap()]).unwrap();
+    }
+
     /// Fills the file system to the last block with a file that the daemons ignore. Another call fills the space that
     /// has become free since.
     pub fn fill(&self) {
@@ -63,6 +81,9 @@ impl Image {
 impl Drop for Image {
     fn drop(&mut self) {
         let place = self.dir.to_string_lossy().into_owned();
+        if place.is_empty() {
+            return;
+        }
         if let Err(error) = run("umount", &[&place]).or_else(|_| run("umount", &["-l", &place])) {
             eprintln!("{error}");
         }

@@ -1,6 +1,7 @@
 //! Daemons are killed, and their disks are damaged, full or moved.
 
 mod damage;
+mod disks;
 mod durable;
 mod failover;
 mod full;
@@ -9,4 +10,5 @@ mod moving_disks;
 mod no_masters;
 mod rot;
 mod shared_log;
+mod tiers;
 mod unmounted;

@@ -128,6 +128,10 @@ fn a_damaged_copy_is_read_elsewhere_and_rebuilt() {
         let have = std::fs::read(mount.path(&format!("two/{number}"))).expect(what);
         assert!(have == contents(number), "{what}: wrong bytes");
     }
+    // The reader has taken some blocks from the other copy.
+    for server in ["s1", "s2"] {
+        cluster.admin(&format!("chunkserver scrub {server}"));
+    }
     assert_rebuilt(&cluster, &mount, 0, &rows, &before);
     mount.unmount();
 

@@ -321,7 +321,7 @@ impl Effects {
 
     fn take(&mut self, index: u64, logged: &Logged) -> Result<(), String> {
         let Logged { command, outcomes, .. } = logged;
-        self.push(index, Act::Time(command.time_ns));
+        self.push(index, Act::Time(command.time_ns, command.is_set_back));
         let rules = (self.rules.0.max(command.rules), command.frugal);
         if rules != self.rules {
             self.rules = rules;

@@ -19,8 +19,8 @@ use std::ops::Range;
 pub enum Act {
     /// The cluster is founded.
     Init,
-    /// The time of the command whose effects follow.
-    Time(u64),
+    /// The time of the command whose effects follow, and whether the clock was set back.
+    Time(u64, bool),
     /// The rules by which the commands that follow are applied, and whether these are frugal: a frugal command
     /// frees an inode as soon as it has neither name nor pin.
     Rules(u32, bool),
@@ -83,7 +83,15 @@ impl Model for Replay {
             }
             Act::Rules(rules, frugal) => (self.fs.rules, self.fs.frugal) = (*rules, *frugal),
             Act::Purge(ino) => self.fs.purge(*ino),
-            Act::Time(ns) => self.time = self.time.max(i64::try_from(*ns).unwrap_or(i64::MAX)),
+            Act::Time(ns, is_set_back) => {
+                self.time = i64::try_from(*ns).unwrap_or(i64::MAX).max(if *is_set_back {
+                    0
+                } else {
+                    self.time
+                });
+                self.fs.horizon =
+                    self.time.saturating_add(AHEAD_NS_MAX + mooseng::posix::SET_BACK_NS);
+            }
             Act::Begin(session, range, knows_leases) => {
                 // The first rules have no leases, so masters that follow them do not record who knows leases.
                 self.holders.begin(*session, *knows_leases && self.fs.rules > 0);

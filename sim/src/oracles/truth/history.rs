@@ -72,6 +72,8 @@ pub struct History {
     /// By their volumes.
     pub schedules: BTreeMap<u64, pb::ScheduleRow>,
     last_removal_ns: u64,
+    /// The number of marks when the clock was last set back.
+    set_back_at: u64,
     marks: u64,
 }
 
@@ -91,6 +93,13 @@ impl History {
     /// An administrator lets so many of the oldest names go before their time.
     pub fn empty(&mut self, count: usize) {
         self.trash.values_mut().take(count).for_each(|it| it.is_emptied = true);
+    }
+
+    /// The clock was set back to this time.
+    pub(super) fn set_back(&mut self, time_ns: u64) {
+        (self.time_ns, self.last_removal_ns) = (time_ns, self.last_removal_ns.min(time_ns));
+        self.set_back_at = self.marks;
+        self.trash.values_mut().for_each(|it| it.time_ns = it.time_ns.min(time_ns));
     }
 
     /// An inode has lost a name.
@@ -179,7 +188,14 @@ impl History {
 
     /// O23: no name leaves the trash early. Its time must be over by the clocks, and by the marks that survive their jumps.
     fn expire(&mut self) {
-        let Some((_, gone)) = self.trash.pop_first() else {
+        // Names that are dated ahead go first, once they are due.
+        let ahead = self.trash.range(self.time_ns.max(self.last_removal_ns) + 1..).next();
+        let ahead = ahead
+            .filter(|(_, it)| it.is_emptied || self.marks - self.set_back_at > MARKS)
+            .map(|it| *it.0);
+        let Some(gone) =
+            ahead.or(self.trash.keys().next().copied()).and_then(|key| self.trash.remove(&key))
+        else {
             violation("O23", "the masters take more names out of the trash than it has")
         };
         let (age, marks) =

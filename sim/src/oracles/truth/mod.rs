@@ -163,6 +163,9 @@ impl Model {
     ) {
         self.index = index;
         let history = &mut self.now.history;
+        if command.is_set_back {
+            history.set_back(command.time_ns);
+        }
         (history.time_ns, history.is_frugal) =
             (history.time_ns.max(command.time_ns), command.frugal);
         for (proposal, outcome) in

@@ -47,7 +47,8 @@ async fn run(seed: u64) {
     let (name, mut rng) = (machine(world, &view, ServerId(server.server)), world.rng("drain"));
     drop(view);
     world.disks(&name)[1 - index].set_faults(|faults| faults.full = has_spare);
-    let call = pb::DrainDiskCmd { server: server.server, disk: disk.disk.clone(), cancel: false };
+    let call =
+        pb::DrainDiskCmd { server: server.server, disk: disk.disk.clone(), ..Default::default() };
     if let Err(status) = cluster.administer(world, Call::DrainDisk(call)).await {
         violation("O7", format!("the drain of a disk is refused: {status}"));
     }

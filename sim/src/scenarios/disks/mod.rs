@@ -1,6 +1,8 @@
 //! Disks rot, hang, are slow, are lost, or move to other machines.
 
+mod bad_disks;
 mod drained_disk;
+mod duties;
 mod hung_disk;
 mod hung_disk_repaired;
 mod local_cache;
@@ -10,6 +12,8 @@ mod mutants;
 mod rotten_and_absent_shard;
 mod single_fault;
 mod slow_server_start;
+mod stage;
+mod tiers;
 mod too_many_disks_lost;
 mod unmounted_disks;
 
@@ -28,6 +32,9 @@ pub(super) static SUBJECT: Subject = Subject {
         master_disk_damage::SCENARIO,
         local_cache::SCENARIO,
         unmounted_disks::SCENARIO,
+        bad_disks::SCENARIO,
+        duties::SCENARIO,
+        tiers::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

@@ -27,7 +27,12 @@ const CALL_TIME: Duration = Duration::from_secs(8);
 /// A command about the snapshots or the trash of the volume with this path.
 pub fn about_history(volume: &str, kind: Kind) -> Call {
     let command = Some(pb::SnapshotCmd { volume: 0, kind: Some(kind) });
-    Call::Snapshot(pb::SnapshotRequest { command, path: volume.to_owned().into(), base: 0 })
+    Call::Snapshot(pb::SnapshotRequest {
+        command,
+        path: volume.to_owned().into(),
+        base: 0,
+        ..Default::default()
+    })
 }
 
 pub fn upkeep(kind: pb::upkeep_cmd::Kind) -> Call {
@@ -120,6 +125,8 @@ impl Stage {
                 ..Default::default()
             }))
             .await;
+        }
+        if has(Feature::Conversions) || has(Feature::Tiers) {
             self.insist(self.default_class(None)).await;
         }
         if has(Feature::Backups) {
@@ -140,11 +147,17 @@ impl Stage {
         let after = ages
             .then(|| pb::Aging { ms: rng.range(500, 6_000), layout: Some(self.other_layout()) });
         let layout = Some(pb::Layout { data: options.data, parity: options.parity });
+        let tiers = options.tiered.then(|| pb::Tiers {
+            kind: "ssd".into(),
+            later_kind: "hdd".into(),
+            strict: false,
+        });
         Call::CreateClass(pb::CreateClassRequest {
             name: DEFAULT_CLASS.to_owned(),
             layout,
-            after,
+            after: after.or(tiers.as_ref().map(|_| pb::Aging { ms: 4_000, layout })),
             policy,
+            tiers,
         })
     }
 

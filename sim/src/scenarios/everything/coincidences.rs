@@ -336,14 +336,14 @@ async fn quota_at_close(day: Day) {
     program.ends(CONVERGED, "clone does not end").await;
 }
 
-/// O23: `diff` finds an extended attribute by ctime, so that rises also while the clocks are behind.
+/// O23: `diff` finds an extended attribute by ctime, so that rises also while the clocks are too little behind to count as set back.
 async fn clock_behind(day: Day) {
     masters_know_rules(&day).await;
     let program = day.program(1, |machine: Machine| async move {
         let (mount, world) = (Mount::new(machine.mount().await, ""), machine.world());
         let ctime = async || calm(machine.mount().await.lookup(ROOT, b"f").await).ctime_ns;
         make_long(&mount.client, "f", 1).await;
-        world.all_names().iter().for_each(|name| world.step_clock(name, -3_600_000));
+        world.all_names().iter().for_each(|name| world.step_clock(name, -100_000));
         sleep(Duration::from_secs(30)).await;
         calm(mount.set_xattr("/f", "user.note", b"old").await);
         let before = ctime().await;

@@ -27,6 +27,8 @@ pub enum Feature {
     Rebalancing,
     Drains,
     MovedDisks,
+    /// Classes name kinds of disk.
+    Tiers,
     Regions,
     LocalCache,
     Backups,
@@ -54,7 +56,11 @@ impl Feature {
     fn sixths(self) -> u32 {
         match self {
             Feature::Regions => 1,
-            Feature::Exports | Feature::MovedDisks | Feature::Backups | Feature::Schedules => 2,
+            Feature::Exports
+            | Feature::Tiers
+            | Feature::MovedDisks
+            | Feature::Backups
+            | Feature::Schedules => 2,
             Feature::Volumes | Feature::Rebalancing | Feature::Drains | Feature::Quotas => 3,
             // These come with the features that they use.
             Feature::CloneCommand | Feature::UndoCommand | Feature::DiffCommand => 6,
@@ -90,6 +96,7 @@ pub fn count_effects() {
             Feature::Rebalancing => marked("replica moves to an emptier server"),
             Feature::Drains => stats::get("chunkservers emptied"),
             Feature::MovedDisks => marked("replicas moved with their disk"),
+            Feature::Tiers => marked("replica moves to its kind of disk"),
             Feature::Regions => stats::get("policies changed"),
             _ => 0,
         };

@@ -137,6 +137,7 @@ fn options(seed: u64, features: &Features) -> Options {
         racks: *rng.pick(&[0, 0, 0, 2, 3]),
         trash_s: if features.has(Feature::Trash) { rng.range(3, 9) } else { 0 },
         monitored: rng.chance(1, 4),
+        tiered: features.has(Feature::Tiers),
         tiny: true,
         damage,
         ..drawn
@@ -180,6 +181,9 @@ async fn run(seed: u64, changes_modes: bool) {
     cluster.empties(world).await;
     cluster.converge(world).await;
     stage.conversions_end().await;
+    if stage.features.has(Feature::Tiers) {
+        crate::oracles::kinds::check(world, cluster).await;
+    }
     stage.schedules_are_followed().await;
     stage.audit(Job::Compare).await;
     match backup {

@@ -57,7 +57,8 @@ fn crowded_chunks_are_spread(rng: &mut Rng) -> Result<(), String> {
     let members = |set: u32| (1..=8).filter(|id| set >> (id - 1) & 1 == 1).collect::<Vec<u64>>();
     let best: usize = sets.map(|set| shared(&members(set))).min().expect("eight servers suffice");
     let (policy, domains) = (pb::Policy::default(), Domains::of(&servers));
-    let regions = Regions { policy: &policy, servers: &servers, domains: &domains };
+    let regions =
+        Regions { policy: &policy, servers: &servers, domains: &domains, wish: Default::default() };
     let new = regions.choose(pb::Layout { data, parity }, "", &[], rng.u64());
     let new: Vec<u64> = new.map_err(|error| error.to_string())?.iter().map(|id| id.0).collect();
     if shared(&new) != best {
@@ -122,6 +123,7 @@ fn repaired_chunks_are_spread(rng: &mut Rng) -> Result<(), String> {
                 labels: vec![format!("rack={}", id / 3)],
                 free_bytes: rng.range(1 << 34, 1 << 36),
                 room_bytes: 1 << 34,
+                ..Default::default()
             };
             (ServerId(id + 1), view)
         })
@@ -165,6 +167,7 @@ fn servers(rng: &mut Rng) -> BTreeMap<ServerId, ServerView> {
         labels: vec![],
         free_bytes: 1 << 40,
         room_bytes: *rng.pick(&[1 << 34, 1 << 34, 1 << 34, 40 << 20]),
+        ..Default::default()
     };
     (1..=8).map(|id| (ServerId(id), view())).collect()
 }

@@ -3,7 +3,7 @@
 //!
 //! Checked (rule B3): a leader whose clock alone has jumped hands over to another master within ten seconds, and stays
 //! a follower. Leaders do not change again and again. The client sees no error, and waits at most two seconds (O7). The
-//! time of a new directory is within ten seconds of the highest median of the masters' clocks so far (O10). Not
+//! time of a new directory is within ten seconds of the median of the masters' clocks (O10). Not
 //! checked: clocks that differ while faults strike (`raft_chaos`, `frame_chaos`).
 
 use crate::failure::{stuck, violation};
@@ -64,7 +64,7 @@ struct Seen {
     /// When the last directory was made, and the longest time from one to the next.
     last_ns: u64,
     longest_ns: u64,
-    /// The highest median of the masters' clocks so far. Times in commands never run backwards (rule B3).
+    /// The highest median of the masters' clocks so far.
     latest_ms: i64,
     /// Until this time directories may have times that follow the median from before the jump.
     lenient_until_ns: u64,
@@ -75,7 +75,7 @@ impl Watch {
         self.seen.lock()
     }
 
-    /// Reads the masters' clocks, and returns the highest median so far.
+    /// Reads the masters' clocks, and returns their median.
     fn look(&self) -> i64 {
         let Some(world) = self.world.upgrade() else { return 0 };
         let names = world.names(Role::Master);
@@ -83,21 +83,22 @@ impl Watch {
         clocks.sort_unstable();
         let mut seen = self.seen();
         seen.latest_ms = seen.latest_ms.max(clocks[clocks.len() / 2]);
-        seen.latest_ms
+        clocks[clocks.len() / 2]
     }
 
-    /// O10: checks the time of a new directory. `began_ms` is the highest median when the call began.
+    /// O10: checks the time of a new directory. `began_ms` is the median when the call began.
     fn made(&self, began_ms: i64, time_ns: i64) {
         let (ended_ms, now, time_ms) = (self.look(), trace::now_ns(), time_ns / 1_000_000);
         let mut seen = self.seen();
         let gap = now.saturating_sub(seen.last_ns);
         (seen.longest_ns, seen.last_ns) = (seen.longest_ns.max(gap), now);
         let lenient = now < seen.lenient_until_ns;
+        let latest_ms = if lenient { seen.latest_ms } else { ended_ms };
         drop(seen);
         stats::count(stats::OPERATIONS);
         stats::count("times checked");
         let early = time_ms < began_ms - APART_MS_MAX && !lenient;
-        if early || time_ms > ended_ms + APART_MS_MAX {
+        if early || time_ms > latest_ms + APART_MS_MAX {
             violation(
                 "O10",
                 format!(

@@ -144,7 +144,8 @@ async fn strike(day: &Day, admin: &Administrator<'_>, fault: Fault, rng: &mut Rn
             let disks =
                 world.names(Role::Chunkserver).into_iter().flat_map(|name| world.disks(&name));
             disks.for_each(|disk| disk.set_faults(|faults| faults.full = true));
-            hears("disks_full", String::new(), &["space_low", "chunks_under_replicated"]).await;
+            let may_cause = &["space_low", "server_full", "chunks_under_replicated"];
+            hears("disks_full", String::new(), may_cause).await;
         }
         Fault::LostReplicas => {
             kill(&homes);
@@ -230,7 +231,8 @@ async fn drains(day: &Day, admin: &Administrator<'_>, server: u64) {
         day.world.names(Role::Chunkserver).into_iter().flat_map(|name| day.world.disks(&name));
     disks.for_each(|disk| disk.set_faults(|faults| faults.full = true));
     let drain = async |cancel| {
-        orders(day, Call::DrainServer(pb::DrainServerRequest { server, cancel })).await;
+        orders(day, Call::DrainServer(pb::DrainServerRequest { server, cancel, force: true }))
+            .await;
     };
     drain(false).await;
     sleep(Duration::from_secs(1)).await;

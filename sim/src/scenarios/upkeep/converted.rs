@@ -53,7 +53,13 @@ async fn run(seed: u64) {
         let (name, layout) = (name.to_owned(), Some(layout));
         insist(
             &day,
-            Call::CreateClass(pb::CreateClassRequest { name, layout, after, policy: None }),
+            Call::CreateClass(pb::CreateClassRequest {
+                name,
+                layout,
+                after,
+                policy: None,
+                ..Default::default()
+            }),
         )
         .await;
     }

@@ -3,6 +3,7 @@
 mod allowances;
 mod backup_mishaps;
 mod calendar;
+mod clock_jump;
 mod compacted;
 mod converted;
 mod delayed_freeing;
@@ -40,6 +41,7 @@ pub(super) static SUBJECT: Subject = Subject {
         mover_chaos::SCENARIO,
         mover_thrift::SCENARIO,
         calendar::SCENARIO,
+        clock_jump::SCENARIO,
         trashed::SCENARIO,
         history_gives_way::SCENARIO,
         quotas::SCENARIO,

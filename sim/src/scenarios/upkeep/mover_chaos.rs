@@ -47,6 +47,7 @@ async fn let_data_age(world: Arc<World>, cluster: Cluster, later: pb::Layout) {
         layout: Some(pb::Layout { data: world.options.data, parity: world.options.parity }),
         after: Some(pb::Aging { ms: world.rng("age").range(200, 2_000), layout: Some(later) }),
         policy: None,
+        ..Default::default()
     };
     while cluster.administer(&world, Call::CreateClass(request.clone())).await.is_err() {
         tokio::time::sleep(Duration::from_millis(100)).await;

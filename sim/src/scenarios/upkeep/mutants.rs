@@ -61,4 +61,9 @@ pub(super) const ALL: &[Planted] = planted! {
         "a new quota refuses what mounts have answered before they knew of it";
     DELETIONS_BOUND_FOR_CLUSTER in [hundred_servers 1]:
         "a hundred servers delete no more chunks in a second than eight";
+    TIME_STAYS_AHEAD in [clock_jump 2]: "commands keep a time from which the clock was set back";
+    CHANGED_FILE_STAYS_AHEAD in [clock_jump 2]: "an inode that was changed under a wrong clock keeps that time";
+    JUMP_COUNTS_AS_TIME in [clock_jump 2]: "a jump of the clock ends the delay of freeing";
+    NEXT_LEADER_TRUSTS_JUMP in [clock_jump 8]: "a new leader does not know that the clock has jumped just now";
+    JUMP_THINS_SNAPSHOTS in [clock_jump 2]: "a snapshot under a wrong clock displaces a scheduled one";
 };

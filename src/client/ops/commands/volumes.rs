@@ -50,7 +50,11 @@ impl Client {
                 .await;
         };
         let mut answer = self
-            .command(Call::Snapshot(pb::SnapshotRequest { base, ..Default::default() }))
+            .command(Call::Snapshot(pb::SnapshotRequest {
+                base,
+                with_sizes: true,
+                ..Default::default()
+            }))
             .await?;
         if let Some(Answer::Snapshots(reply)) = &mut answer.answer {
             // The other half is for the volume's path, and for the framing of the rows.

@@ -23,6 +23,7 @@ const COUNTED_AT_ONCE: usize = 10_000;
 const PAUSE_FACTOR: u32 = 9;
 
 type Servers = BTreeMap<ServerId, ServerView>;
+type Lost = BTreeMap<u64, BTreeSet<ReplicaKey>>;
 
 /// The numbers of chunks, which [`pb::StatusReply`] explains.
 #[derive(Clone, Default)]
@@ -37,6 +38,9 @@ pub(super) struct Census {
     pub deleting: u64,
     /// Bytes in the replicas of these, with their holes.
     pub deleting_bytes: u64,
+    /// Bytes in the replicas that readable chunks lack.
+    pub lacking_bytes: u64,
+    pub by_missing: Vec<u64>,
     pub policies: Findings,
 }
 
@@ -113,8 +117,9 @@ async fn count(
     let among =
         totals.map_or(Among::All, |_| Among::Doubtful(auditor.bad.keys().copied().collect(), away));
     let census = Census { at: seam::now(), is_informed, ..Census::default() };
-    let (mut census, auditor, _) =
-        fold_chunks(shared, (view, among), (census, auditor, returning), visit).await?;
+    let lost = shared.leader_state().bad.all_lost();
+    let (mut census, auditor, ..) =
+        fold_chunks(shared, (view, among), (census, auditor, returning, lost), visit).await?;
     let mut leader = shared.leader_state();
     census.policies = auditor.found;
     if let Some(pb::ChunkTotalsRow { chunks, deleting, deleting_bytes, .. }) = totals {
@@ -128,10 +133,27 @@ async fn count(
     Ok(census)
 }
 
-/// `returning` are the servers as they will be after their maintenance.
-fn visit((census, auditor, returning): &mut (Census, Auditor, Servers), chunk: &pb::Chunk) {
+/// `returning` are the servers as they will be after their maintenance. `lost` are the bad replicas that cannot be read.
+fn visit(
+    (census, auditor, returning, lost): &mut (Census, Auditor, Servers, Lost),
+    chunk: &pb::Chunk,
+) {
     let (regions, bad) = auditor.count(chunk);
-    let state = state_of(chunk, regions.servers, bad);
+    let mut state = state_of(chunk, regions.servers, bad);
+    let is_lost = |lost| state_of(chunk, regions.servers, lost) == State::Unreadable;
+    if state == State::Unreadable && !lost.get(&chunk.id).is_none_or(is_lost) {
+        state = State::UnderReplicated;
+    }
+    if matches!(state, State::UnderReplicated | State::Unreadable) {
+        let pb::Layout { data, parity } = chunk.layout.unwrap_or_default();
+        let good = chunk.replicas.iter().filter(|it| is_good(it, regions.servers, bad)).count();
+        let missing = ((data + parity) as usize).saturating_sub(good).max(1);
+        census.by_missing.resize(census.by_missing.len().max(missing), 0);
+        census.by_missing[missing - 1] += 1;
+        let due = placement::health(chunk, regions.servers, bad).missing;
+        census.lacking_bytes +=
+            if state == State::Unreadable { 0 } else { shard_len(chunk) * u64::from(due) };
+    }
     census.chunks += u64::from(state != State::Deleting);
     match state {
         State::Whole => {}
@@ -155,14 +177,15 @@ enum State {
     Deleting,
 }
 
+fn is_good(replica: &pb::Replica, servers: &Servers, bad: &BTreeSet<ReplicaKey>) -> bool {
+    let server = servers.get(&ServerId(replica.server));
+    server.is_some_and(|server| server.alive && server.counts()) && !bad.contains(&replica.key())
+}
+
 /// The state of a chunk by how many of its shards are on servers that answer.
 fn state_of(chunk: &pb::Chunk, servers: &Servers, bad: &BTreeSet<ReplicaKey>) -> State {
     let layout = chunk.layout.unwrap_or_default();
-    let is_good = |replica: &&pb::Replica| {
-        let server = servers.get(&ServerId(replica.server));
-        server.is_some_and(|server| server.alive && server.counts())
-            && !bad.contains(&replica.key())
-    };
+    let is_good = |replica: &&pb::Replica| is_good(replica, servers, bad);
     if chunk.state() == pb::ChunkState::Deleting {
         State::Deleting
     } else if placement::distinct(chunk, chunk.stored().filter(is_good)) < layout.data as usize {
@@ -196,13 +219,7 @@ mod tests {
 
     #[test]
     fn chunks_are_counted_by_their_good_shards() {
-        let view = |alive, state| ServerView {
-            state,
-            alive,
-            labels: vec![],
-            free_bytes: 1,
-            room_bytes: 1,
-        };
+        let view = |alive, state| ServerView { state, alive, ..Default::default() };
         let servers = BTreeMap::from([
             (ServerId(1), view(true, pb::ServerState::Active)),
             (ServerId(2), view(true, pb::ServerState::Draining)),

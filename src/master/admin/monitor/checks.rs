@@ -1,6 +1,7 @@
 //! The one list of what can be wrong with a cluster. `status`, `health`, events, metrics, alerts and the page all show its
 //! findings. Each check is a pure function of the status.
 
+use super::disk_checks::*;
 use crate::limits::Limits;
 use crate::pb::{self, ServerState, ServerStatus, Severity, StatusReply, region_of};
 use crate::placement::labels;
@@ -13,7 +14,7 @@ const BEHIND_ENTRIES: u64 = 10_000;
 const LOW_PERCENT: u128 = 10;
 
 /// The subject of a problem, what is wrong, and what to do.
-type Found = [String; 3];
+pub(super) type Found = [String; 3];
 
 /// Something that can be wrong.
 pub struct Check {
@@ -53,7 +54,12 @@ checks! {
     server_silent, Warning, "A chunkserver sends no heartbeats, and is not in maintenance.";
     server_dead, Warning, "A chunkserver was declared dead, and is not removed.";
     class_too_wide, Warning, "Too few chunkservers serve for new files of another class than the default.";
-    disk_failed, Warning, "A disk of a chunkserver has failed or does not answer.";
+    disk_failed, Warning, "A disk of a chunkserver has failed, is missing or does not answer.";
+    disk_out_of_inodes, Warning, "The file system of a disk has no inodes left for new replicas.";
+    server_full, Warning, "No disk of a chunkserver has room for new replicas.";
+    kind_full, Warning, "Too few chunkservers have room on the kind of disk that a class wants.";
+    drain_stuck, Warning, "A drain finds no room for its replicas.";
+    label_lost, Warning, "A chunkserver has restarted without a label that others still have.";
     server_slow, Warning, "A chunkserver makes most writes take twice as long as the others do.";
     wrong_clock, Warning, "The clock of a master or chunkserver is far from those of the others.";
     space_low, Warning, "Less than a tenth of the chunkservers' disks is free.";
@@ -69,6 +75,7 @@ checks! {
     backup_lacks_bytes, Warning, "Nearly full disks have freed bytes that the newest backup needs.";
     open_to_all, Warning, "The cluster answers processes that have no credential.";
     not_counted, Unknown, "A new leader does not know the state of all chunkservers and chunks yet.";
+    disk_unprobed, Note, "Chunkservers of an older version, or with probes turned off, do not probe their disks.";
     server_starting, Note, "A chunkserver is opening its disks.";
     server_draining, Note, "A chunkserver is being drained.";
     disk_draining, Note, "A disk of a chunkserver is being drained.";
@@ -95,7 +102,7 @@ pub(super) fn judge(status: &mut StatusReply, limits: &Limits) {
 }
 
 /// A finding about the whole cluster, if `is_found`.
-fn whole(is_found: bool, text: String, remedy: &str) -> Vec<Found> {
+pub(super) fn whole(is_found: bool, text: String, remedy: &str) -> Vec<Found> {
     Vec::from_iter(is_found.then(|| [String::new(), text, remedy.to_owned()]))
 }
 
@@ -112,7 +119,7 @@ fn of_masters(
 }
 
 /// The same for chunkservers.
-fn of_servers(
+pub(super) fn of_servers(
     status: &StatusReply,
     find: impl Fn(&ServerStatus) -> Option<(String, String)>,
 ) -> Vec<Found> {
@@ -121,24 +128,6 @@ fn of_servers(
         Some([format!("s{id}"), format!("chunkserver s{id} at {} {text}", server.address), remedy])
     };
     status.servers.iter().filter_map(found).collect()
-}
-
-/// The same for the disks of chunkservers that answer.
-fn of_disks(
-    status: &StatusReply,
-    find: impl Fn(&pb::DiskStatus) -> Option<(String, String)>,
-) -> Vec<Found> {
-    let found = |(server, disk): (u64, &pb::DiskStatus)| {
-        let (text, remedy) = find(disk)?;
-        let name = if disk.path.is_empty() { disk.id() } else { disk.path.clone() };
-        Some([
-            format!("s{server} {name}"),
-            format!("disk {name} of chunkserver s{server} {text}"),
-            remedy,
-        ])
-    };
-    let alive = status.servers.iter().filter(|server| server.alive);
-    alive.flat_map(|it| it.disks.iter().map(|disk| (it.server, disk))).filter_map(found).collect()
 }
 
 /// A time for people, from milliseconds.
@@ -279,11 +268,22 @@ fn is_missed(server: &ServerStatus) -> bool {
     server.silent_ms > 0 && server.maintenance_ms == 0 && server.state() != ServerState::Removed
 }
 
-/// Whether a maintenance may be all that keeps the checks from finding this earlier problem, which is not over then.
+/// Whether a maintenance, or the silence or death of its server, may be all that keeps the checks from finding this earlier
+/// problem, which is not over then.
 pub(super) fn is_excused(status: &StatusReply, problem: &pb::Problem) -> bool {
     let mut off = status.servers.iter().filter(|it| it.silent_ms > 0 && it.maintenance_ms > 0);
+    let is_subject =
+        |it: &&ServerStatus| problem.subject.split(' ').next() == Some(&format!("s{}", it.server));
+    let subject =
+        status.servers.iter().find(is_subject).filter(|it| it.state() != ServerState::Removed);
     match problem.check.as_str() {
-        "server_silent" => off.any(|server| problem.subject == format!("s{}", server.server)),
+        "server_silent" => {
+            let is_dead = subject.is_some_and(|it| it.state() == ServerState::Dead);
+            crate::guard!(DEATH_ENDS_SILENCE, is_dead) || off.any(|it| is_subject(&it))
+        }
+        "disk_failed" | "disk_out_of_inodes" | "server_full" | "server_slow" | "drain_stuck" => {
+            subject.is_some_and(|it| !it.alive)
+        }
         "rack_silent" | "region_silent" => off.next().is_some(),
         "chunks_under_replicated" => status.in_maintenance > 0,
         _ => false,
@@ -291,7 +291,7 @@ pub(super) fn is_excused(status: &StatusReply, problem: &pb::Problem) -> bool {
 }
 
 /// Whether the leader knows of each server that it serves or that it does not.
-fn has_heard_all(status: &StatusReply) -> bool {
+pub(super) fn has_heard_all(status: &StatusReply) -> bool {
     let is_known = |server: &ServerStatus| server.alive || server.starting || server.silent_ms > 0;
     status.leader != 0 && status.servers.iter().filter(|server| is_in_use(server)).all(is_known)
 }
@@ -412,16 +412,6 @@ fn label_misread(status: &StatusReply, _: &Limits) -> Vec<Found> {
     servers.chain(masters).filter_map(found).collect()
 }
 
-fn disk_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
-    of_disks(status, |disk| {
-        let remedy = format!(
-            "check the disk; if it is lost, restart the chunkserver without it and with --forget-disk {}",
-            disk.id()
-        );
-        disk.failed.then(|| ("has failed".to_owned(), remedy))
-    })
-}
-
 fn server_slow(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_servers(status, |server| {
         let remedy = format!(
@@ -438,33 +428,6 @@ fn server_starting(status: &StatusReply, _: &Limits) -> Vec<Found> {
         server
             .starting
             .then(|| ("is opening its disks".to_owned(), "that can take minutes".to_owned()))
-    })
-}
-
-fn server_draining(status: &StatusReply, _: &Limits) -> Vec<Found> {
-    of_servers(status, |server| {
-        let (text, remedy) = match server.replicas {
-            _ if !server.alive => ("is being drained".to_owned(), "its replicas are not known now"),
-            0 => ("is drained".to_owned(), "it can be stopped"),
-            left => (format!("is being drained, and has {left} replicas left"), "leave it running"),
-        };
-        (server.state() == ServerState::Draining).then(|| (text, remedy.to_owned()))
-    })
-}
-
-fn disk_draining(status: &StatusReply, _: &Limits) -> Vec<Found> {
-    of_disks(status, |disk| {
-        let (text, remedy) = match disk.replicas {
-            0 => (
-                "is drained".to_owned(),
-                format!("restart the chunkserver without it and with --forget-disk {}", disk.id()),
-            ),
-            left => (
-                format!("is being drained, and has {left} replicas left"),
-                "leave it in place; if the number does not fall, add space".to_owned(),
-            ),
-        };
-        (disk.draining && !disk.failed).then_some((text, remedy))
     })
 }
 

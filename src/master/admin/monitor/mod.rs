@@ -5,6 +5,7 @@
 
 pub(in crate::master) mod census;
 pub mod checks;
+mod disk_checks;
 pub(super) mod status;
 
 use super::access;
@@ -213,7 +214,8 @@ impl Watcher {
             }
             // If all masters have restarted, none remembers the outage.
             let counters = view.get::<Counters>(&0).map_err(shared.stops())?;
-            let sampled_ms = counters.unwrap_or_default().sampled_minute * 60_000;
+            let last = view.get::<Samples>(&counters.unwrap_or_default().sampled_minute);
+            let sampled_ms = last.map_err(shared.stops())?.map_or(0, |it| it.time_ns / 1_000_000);
             let gap_ms = (shared.raft.clock_ns() / 1_000_000).saturating_sub(sampled_ms);
             if sampled_ms > 0 && u128::from(gap_ms) > (SAMPLED_EVERY * 3).as_millis() {
                 let text = format!(
@@ -283,5 +285,9 @@ pub(super) fn events(shared: &Shared, view: &View) -> Result<pb::EventsReply, Fa
 
 /// The samples in the tables, the oldest first.
 pub(super) fn samples(shared: &Shared, view: &View) -> Result<pb::SamplesReply, Failure> {
-    Ok(pb::SamplesReply { samples: access::rows::<Samples>(shared, view, &0)? })
+    let mut samples = access::rows::<Samples>(shared, view, &0)?;
+    // Those that a wrong clock has dated ahead are left out.
+    let horizon_ns = shared.raft.clock_ns().saturating_add_signed(crate::posix::SET_BACK_NS);
+    samples.retain(|one| one.time_ns <= horizon_ns);
+    Ok(pb::SamplesReply { samples })
 }

@@ -43,11 +43,23 @@ pub(in crate::master::admin) async fn of_cluster(
     {
         census.policies.lag.of(&region).bytes_per_second = limit;
     }
-    status.upkeep = Some(upkeep::status(shared, census.deleting_bytes));
+    status.chunks_by_missing = census.by_missing;
     status.history = Some(crate::master::jobs::history::status(shared, &view).map_err(broken)?);
     status.quotas = quotas::all(&view).map_err(broken)?;
     status.regions = census.policies.lag.regions();
     status.servers = servers(shared, &view, true).map_err(broken)?;
+    let drained = |server: &pb::ServerStatus| -> u64 {
+        let is_whole = server.state() == pb::ServerState::Draining;
+        let moves = server.alive && server.drain_wait() != pb::DrainWait::Delay;
+        let disks =
+            server.disks.iter().filter(|it| moves && !it.failed && (is_whole || it.draining));
+        disks.map(pb::DiskStatus::replica_bytes).sum()
+    };
+    let repairing_bytes = census.lacking_bytes + status.servers.iter().map(drained).sum::<u64>();
+    let upkeep = upkeep::status(shared).map_err(broken)?;
+    status.upkeep =
+        Some(pb::UpkeepStatus { freeing_bytes: census.deleting_bytes, repairing_bytes, ..upkeep });
+    status.default_class = view.get::<Classes>(&0).map_err(broken)?.filter(|it| it.tiers.is_some());
     status.mounts = mounts(shared, &view).map_err(broken)?;
     status.classes = access::rows::<Classes>(shared, &view, &1)?;
     // A removed class keeps its row.
@@ -138,7 +150,7 @@ pub(crate) async fn ask_masters(shared: &Shared, masters: &mut [pb::MasterStatus
         let Some(answer) = answers.remove(&NodeId(master.node)) else { continue };
         (master.answers, master.disk_full) = (true, answer.disk_full);
         (master.region, master.last_index) = (answer.region, answer.last_index);
-        master.leaderless_ms = answer.leaderless_ms;
+        (master.leaderless_ms, master.host) = (answer.leaderless_ms, pb::clip(&answer.host, 64));
         master.version = pb::named_version(&answer.version);
         let nearest = answer.clock_ms.clamp(own_ms.saturating_sub(took_ms), own_ms);
         master.clock_ahead_ms =
@@ -148,13 +160,20 @@ pub(crate) async fn ask_masters(shared: &Shared, masters: &mut [pb::MasterStatus
 
 /// The chunkservers. Only a master that `leads` hears from them.
 fn servers(shared: &Shared, view: &View, leads: bool) -> Result<Vec<pb::ServerStatus>, TableError> {
-    let (rows, now_ns) = (chunkservers::rows(shared)?, shared.raft.clock_ns());
+    let (rows, now_ns) = (chunkservers::rows(shared)?, shared.raft.steady_ns());
+    let is_delayed = crate::master::leadership::upkeep(shared).keep_ms() > 0;
     let leader = &mut *shared.leader_state();
     let is_current = leads && leader.term == shared.raft.term();
     let server = |row: pb::ServerRow| {
         let id = ServerId(row.id);
         let beat = leader.beats.get(id).filter(|_| leads);
-        let disks = beat.map(|beat| beat.disks().to_vec()).unwrap_or_default();
+        let mut disks = beat.map(|beat| beat.disks().to_vec()).unwrap_or_default();
+        for disk in &mut disks {
+            (disk.total_bytes, disk.free_bytes) =
+                (disk.share_of(disk.total_bytes), disk.share_of(disk.free_bytes));
+        }
+        let drains = disks.iter().any(|disk| (row.draining || disk.draining) && disk.replicas > 0);
+        let drain_wait = drains.then(|| leader.repair.drain_wait(id, is_delayed, &shared.limits));
         let (silence, (version, clock_ahead_ms)) =
             (leader.beats.silence(id), leader.beats.about(id));
         let is_silent = is_current && silence >= shared.limits.server_suspect;
@@ -182,6 +201,9 @@ fn servers(shared: &Shared, view: &View, leads: bool) -> Result<Vec<pb::ServerSt
             state: row.state,
             address: row.address,
             labels: row.labels,
+            lost_labels: row.lost_labels,
+            host: beat.map(|beat| beat.host.clone()).unwrap_or_default(),
+            drain_wait: drain_wait.unwrap_or_default().into(),
             disks,
         }
     };

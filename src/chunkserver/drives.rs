@@ -1,0 +1,249 @@
+//! The disks of a running chunkserver, and which of them gets a new replica.
+
+use super::Shared;
+use super::spreading::Giving;
+use crate::ids::Uuid;
+use crate::pb::{self, DiskWish};
+use crate::placement::Fill;
+use crate::seam::{self, Mutex, rng};
+use crate::store::{MissingDisk, ReplicaId, Store, StoreError, Writer};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::{Notify, watch};
+
+/// An open disk.
+pub(super) struct Drive {
+    pub writer: Arc<Writer>,
+    /// See [`seam::Device::filesystem`].
+    pub filesystem: u64,
+    pub state: Mutex<State>,
+    /// Begins a scrub.
+    pub scrub_now: Notify,
+    /// Ends the disk's tasks.
+    pub stop: watch::Sender<bool>,
+    /// The disk is being removed.
+    pub is_leaving: AtomicBool,
+}
+
+/// What the server knows of a disk besides its replicas.
+#[derive(Default)]
+pub(super) struct State {
+    pub kind: String,
+    /// Its `errors` are those from before the start.
+    pub record: pb::DiskRecord,
+    pub is_scrubbing: bool,
+    /// These are from the last probe.
+    pub latency_us: Option<u64>,
+    pub errors: u64,
+    pub stored_bytes: u64,
+    /// While the disk is being drained: the last replica that a heartbeat has named.
+    pub draining: Option<Option<ReplicaId>>,
+    pub giving: Giving,
+}
+
+impl Drive {
+    pub fn store(&self) -> &Arc<Store> {
+        self.writer.store()
+    }
+
+    pub fn kind(&self) -> String {
+        self.state.lock().kind.clone()
+    }
+
+    /// Bytes that new replicas may take.
+    pub fn free(&self) -> u64 {
+        let is_closed =
+            self.is_leaving.load(Ordering::Acquire) || self.state.lock().draining.is_some();
+        if is_closed { 0 } else { self.store().load().free }
+    }
+
+    /// How full the disk will be when the replicas are deleted that have moved to its neighbours.
+    pub fn fill(&self) -> Fill {
+        let (load, moved) = (self.store().load(), self.state.lock().giving.moved_bytes());
+        Fill { used: load.total.saturating_sub(load.free + moved), total: load.total }
+    }
+
+    pub fn status(&self) -> pb::DiskStatus {
+        let (load, state) = (self.store().load(), self.state.lock());
+        let ended_ns = Some(state.record.scrub_ended_ns).filter(|ns| *ns > 0);
+        pb::DiskStatus {
+            disk: load.disk.bytes(),
+            total_bytes: load.total,
+            free_bytes: load.free,
+            free_inodes: load.free_inodes,
+            failed: load.failed,
+            fault: self.store().fault().to_owned(),
+            replicas: load.replicas,
+            path: self.store().describe(),
+            draining: state.draining.is_some(),
+            scrubbed: state.record.scrubbed,
+            scrubbing: state.is_scrubbing,
+            scrub_age_ms: ended_ns.map(|ns| seam::wall_ns().saturating_sub(ns) / 1_000_000),
+            kind: state.kind.clone(),
+            latency_us: state.latency_us,
+            errors: state.errors,
+            stored_bytes: state.stored_bytes,
+            filesystem: self.filesystem,
+            ..Default::default()
+        }
+    }
+}
+
+/// All registered disks at one moment.
+#[derive(Clone, Default)]
+pub(super) struct Drives {
+    pub open: Vec<Arc<Drive>>,
+    pub missing: Vec<MissingDisk>,
+    /// Number of changes since the start.
+    pub version: u64,
+}
+
+impl Drives {
+    pub fn stores(&self) -> impl Iterator<Item = &Arc<Store>> {
+        self.open.iter().map(|drive| drive.store())
+    }
+
+    pub fn ids(&self) -> Vec<Uuid> {
+        self.stores().map(|store| store.uuid()).chain(self.missing.iter().map(|it| it.id)).collect()
+    }
+
+    pub fn statuses(&self) -> Vec<pb::DiskStatus> {
+        let missing = self.missing.iter().map(|disk| pb::DiskStatus {
+            disk: disk.id.bytes(),
+            path: disk.path.clone(),
+            fault: disk.why.clone(),
+            failed: true,
+            is_missing: true,
+            ..Default::default()
+        });
+        self.open.iter().map(|drive| drive.status()).chain(missing).collect()
+    }
+
+    /// The disk that has this replica.
+    pub fn of(&self, id: ReplicaId) -> Option<&Arc<Drive>> {
+        self.open.iter().find(|drive| drive.store().status(id).is_some())
+    }
+
+    /// A disk for a new replica, chosen at random, weighted by free space. The choice is among the disks of the kind that
+    /// answer promptly and have `wanted` bytes free. Failing that it is among those with that much room, then among other kinds
+    /// unless the wish is strict, and then in the same order among those with any room.
+    ///
+    /// A replica that leaves the disk `from` goes to the emptiest one instead.
+    fn with_room(
+        &self,
+        wanted: u64,
+        wish: &DiskWish,
+        from: Option<&Arc<Drive>>,
+    ) -> Result<&Arc<Drive>, StoreError> {
+        let others = self.open.iter().filter(|it| from.is_none_or(|from| !Arc::ptr_eq(from, it)));
+        let all = Vec::from_iter(others.map(|it| (it, it.free())).filter(|(_, free)| *free > 0));
+        let is_kind = |drive: &Drive| {
+            !crate::guard!(REPLICA_ON_ANY_KIND, !wish.kind.is_empty())
+                || drive.state.lock().kind == wish.kind
+        };
+        let choices = [
+            (true, true, wanted),
+            (true, false, wanted),
+            (wish.strict, false, wanted),
+            (true, false, 0),
+            (wish.strict, false, 0),
+        ];
+        for (needs_kind, needs_prompt, bytes) in choices {
+            let mut some = all.clone();
+            some.retain(|(it, free)| {
+                *free >= bytes
+                    && (!needs_kind || is_kind(it))
+                    && !(needs_prompt && it.store().lags())
+            });
+            // In units of 1 MiB, so that the sum cannot overflow.
+            let sum: u64 = some.iter().map(|(_, free)| free.div_ceil(1 << 20)).sum();
+            if sum == 0 {
+                continue;
+            }
+            if from.is_some() {
+                some.sort_by_cached_key(|(it, _)| it.fill().ppm());
+                return Ok(some[0].0);
+            }
+            let mut at = if self.open.len() > 1 { rng::random_range(0, sum) } else { 0 };
+            for (drive, free) in some {
+                match at.checked_sub(free.div_ceil(1 << 20)) {
+                    Some(rest) => at = rest,
+                    None => return Ok(drive),
+                }
+            }
+        }
+        Err(match self.stores().find(|store| !store.failed()) {
+            Some(store) => StoreError::NoSpace(store.describe()),
+            None => StoreError::DiskFailed(self.statuses().pop().unwrap_or_default().path),
+        })
+    }
+}
+
+/// The disks of the replicas whose first append or rebuild is beginning.
+pub(super) type Placing = BTreeMap<ReplicaId, Arc<Drive>>;
+
+/// A replica that needs a disk.
+pub(super) struct New<'a> {
+    /// The most bytes that it will have.
+    pub bytes: u64,
+    pub wish: DiskWish,
+    /// The disk of the replica that it replaces, if this server has that one.
+    pub from: Option<&'a Arc<Drive>>,
+}
+
+/// Keeps the disk of a new replica in [`Placing`] until that disk knows it, or the request is dropped.
+pub(super) struct Placed<'a> {
+    shared: &'a Shared,
+    id: ReplicaId,
+}
+
+impl Drop for Placed<'_> {
+    fn drop(&mut self) {
+        self.shared.placing.lock().remove(&self.id);
+    }
+}
+
+impl Shared {
+    pub(super) fn drives(&self) -> Arc<Drives> {
+        self.drives.lock().clone()
+    }
+
+    /// The disk that has this replica.
+    pub(super) fn writer_of(&self, id: ReplicaId) -> Option<Arc<Writer>> {
+        self.drives().of(id).map(|drive| drive.writer.clone())
+    }
+
+    pub(super) fn found(&self, id: ReplicaId) -> Result<Arc<Writer>, StoreError> {
+        self.writer_of(id).ok_or(StoreError::NoSuchReplica(id))
+    }
+
+    /// The disk that has the replica or is getting it, so that a repeated request puts none on a second disk. Otherwise a disk
+    /// for the `new` one, which counts as getting the replica while the [`Placed`] lives.
+    pub(super) fn place(
+        &self,
+        id: ReplicaId,
+        new: Option<New<'_>>,
+    ) -> Result<(Arc<Writer>, Option<Placed<'_>>), StoreError> {
+        let (mut placing, drives) = (self.placing.lock(), self.drives());
+        // A build ends only after its replica is listed, so the builds are searched first.
+        let builds = drives.open.iter().find(|drive| drive.store().is_building(id));
+        let coming = placing.get(&id).or(builds);
+        let coming = coming.filter(|_| crate::guard!(REPEAT_TAKES_SECOND_DISK, true));
+        if let Some(drive) = coming.or_else(|| drives.of(id)) {
+            return Ok((drive.writer.clone(), None));
+        }
+        let New { bytes, mut wish, from } = new.ok_or(StoreError::NoSuchReplica(id))?;
+        if let Some(from) = from.filter(|_| wish.kind.is_empty() && self.has_tiers()) {
+            wish.kind = from.kind();
+        }
+        let drive = drives.with_room(bytes, &wish, from)?;
+        placing.insert(id, drive.clone());
+        Ok((drive.writer.clone(), Some(Placed { shared: self, id })))
+    }
+
+    /// Whether a class names a kind of disk. Otherwise the kinds make no difference.
+    pub(super) fn has_tiers(&self) -> bool {
+        self.has_tiers.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,77 @@
+//! Opens a disk for a chunkserver, and probes it regularly (rule D2).
+
+use super::drives::{Drive, State};
+use crate::limits::Limits;
+use crate::pb;
+use crate::seam::{self, Mutex};
+use crate::store::{Claimed, DiskError, ReplicaId, Store, Writer};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Each probe of a disk with fewer replicas adds up their lengths. Larger disks do that less often.
+const SUMMED_EACH_TIME: u64 = 16 << 10;
+
+impl Drive {
+    /// Recovers a disk and probes it, so that no heartbeat calls it fine before that. `kind` is empty for the kind of its
+    /// device. Blocks.
+    pub fn open(
+        disk: Claimed,
+        kind: String,
+        limits: &Arc<Limits>,
+    ) -> Result<Arc<Drive>, DiskError> {
+        let device = disk.disk().device();
+        let store = Arc::new(Store::open(disk, limits.clone())?);
+        let kind = if kind.is_empty() { device.kind } else { kind };
+        let drive = Drive {
+            writer: Writer::new(store.clone()),
+            filesystem: device.filesystem,
+            state: Mutex::new(State { kind, ..State::default() }),
+            scrub_now: Default::default(),
+            stop: watch::Sender::new(false),
+            is_leaving: false.into(),
+        };
+        if !limits.probe_period.is_zero() {
+            drive.state.lock().record = store.last_record();
+            let call = store.begin_call();
+            drive.probe(None, 0);
+            drop(call);
+            drive.note_probe();
+        }
+        Ok(Arc::new(drive))
+    }
+
+    /// Returns the replica after which the next probe goes on. Blocks.
+    pub fn probe(&self, after: Option<ReplicaId>, number: u64) -> Option<ReplicaId> {
+        let (store, record) = (self.store(), self.state.lock().record);
+        let errors = record.errors + store.errors();
+        let next = store.probe(&pb::DiskRecord { errors, ..record }, after);
+        if number.is_multiple_of(1 + store.load().replicas / SUMMED_EACH_TIME) {
+            let (mut last, mut bytes) = (None, 0);
+            while let page @ [.., end] = &store.list(last, 1024)[..] {
+                (last, bytes) =
+                    (Some(end.id), bytes + page.iter().map(|it| it.length).sum::<u64>());
+            }
+            self.state.lock().stored_bytes = bytes;
+        }
+        next
+    }
+
+    fn note_probe(&self) {
+        let state = &mut self.state.lock();
+        state.latency_us = Some(self.store().take_latency().as_micros() as u64);
+        state.errors = state.record.errors + self.store().errors();
+    }
+}
+
+/// Probes the disk once in each period. A probe that does not end makes the disk count as hanging.
+pub(super) async fn run(drive: Arc<Drive>, period: Duration) {
+    let mut after = None;
+    for number in 1.. {
+        tokio::time::sleep(period).await;
+        let probed = drive.clone();
+        let probe = move || (probed.store().begin_call(), probed.probe(after, number));
+        after = seam::blocking(probe).await.1;
+        drive.note_probe();
+    }
+}

@@ -1,0 +1,181 @@
+//! The checks about disks, their kinds and their drains. `checks` has their list.
+
+use super::checks::{Found, has_heard_all, of_servers, span, whole};
+use crate::limits::Limits;
+use crate::pb::{self, DiskStatus, DrainWait, ServerState, ServerStatus, StatusReply};
+use crate::placement;
+
+/// The findings about the disks of chunkservers that answer. `find` returns the end of a sentence that begins with the disk, and
+/// the remedy.
+fn of_disks(
+    status: &StatusReply,
+    find: impl Fn(&ServerStatus, &DiskStatus) -> Option<(String, String)>,
+) -> Vec<Found> {
+    let found = |(server, disk): (&ServerStatus, &DiskStatus)| {
+        let ((text, remedy), id) = (find(server, disk)?, server.server);
+        let name = if disk.path.is_empty() { disk.id() } else { disk.path.clone() };
+        Some([format!("s{id} {name}"), format!("disk {name} of chunkserver s{id} {text}"), remedy])
+    };
+    let alive = status.servers.iter().filter(|server| server.alive);
+    alive.flat_map(|it| it.disks.iter().map(move |disk| (it, disk))).filter_map(found).collect()
+}
+
+/// How the disk leaves its server. A server that does not probe its disks may be too old for the command.
+fn removal(server: &ServerStatus, disk: &DiskStatus) -> String {
+    if disk.is_missing || disk.latency_us.is_some() {
+        return format!("run `mooseng chunkserver remove-disk s{} {}`", server.server, disk.id());
+    }
+    format!("restart the chunkserver without it and with --forget-disk {}", disk.id())
+}
+
+/// Whether the disk gets new replicas now. The status has only its share of its file system.
+fn has_room(disk: &DiskStatus) -> bool {
+    disk.takes_replicas()
+        && placement::has_room(disk.free_bytes.saturating_mul(u64::from(disk.sharers) + 1))
+}
+
+fn is_active(server: &ServerStatus) -> bool {
+    server.alive && server.state() == ServerState::Active
+}
+
+pub(super) fn disk_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_disks(status, |server, disk| {
+        let why = if disk.fault.is_empty() { String::new() } else { format!(" ({})", disk.fault) };
+        let (text, remedy) = match (disk.is_missing, disk.replicas) {
+            (true, _) => {
+                ("is missing", "mount it, and the server takes it back; if it is lost,".to_owned())
+            }
+            (false, 0) => ("has failed", "the cluster needs nothing of it any more:".to_owned()),
+            (false, _) if disk.fault == pb::HANGS => {
+                let remedy = "it cannot delete its replicas meanwhile; if it does not recover, wait until no chunk is under-replicated or unreadable, and";
+                let text = format!("has failed{why}");
+                return Some((text, format!("{remedy} {} --force", removal(server, disk))));
+            }
+            (false, left) => (
+                "has failed",
+                format!("leave it in place until repair has replaced its replicas ({left}); then"),
+            ),
+        };
+        disk.failed.then(|| (format!("{text}{why}"), format!("{remedy} {}", removal(server, disk))))
+    })
+}
+
+pub(super) fn disk_out_of_inodes(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_disks(status, |_, disk| {
+        let remedy =
+            "remove other files from its file system, or drain it and make one with more inodes";
+        (disk.is_out_of_inodes() && !disk.failed)
+            .then(|| ("has no inodes left".to_owned(), remedy.to_owned()))
+    })
+}
+
+pub(super) fn disk_unprobed(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let is_unprobed = |it: &&ServerStatus| {
+        it.alive && it.disks.iter().any(|it| !it.failed && it.latency_us.is_none())
+    };
+    let count = status.servers.iter().filter(is_unprobed).count();
+    let text = format!(
+        "{count} chunkservers do not probe their disks, so a fault shows only when a client meets it"
+    );
+    whole(count > 0, text, "upgrade them, and leave probe_period_ms above 0")
+}
+
+/// While new files find no room at all, `disks_full` says so.
+pub(super) fn server_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_servers(status, |server| {
+        let is_full = server.disks.iter().any(DiskStatus::takes_replicas)
+            && !server.disks.iter().any(has_room);
+        let remedy = "remove other files from its disks, or add a disk".to_owned();
+        crate::guard!(FULL_SERVER_NOT_NAMED, is_active(server) && is_full && status.free_bytes > 0)
+            .then(|| ("has no room for new replicas".to_owned(), remedy))
+    })
+}
+
+pub(super) fn kind_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let found = |(class, kind, layout): (&pb::StorageClass, &String, Option<pb::Layout>)| {
+        let has_kind = |it: &&ServerStatus| {
+            is_active(it) && it.disks.iter().any(|it| it.kind == *kind && has_room(it))
+        };
+        let (have, needed) =
+            (status.servers.iter().filter(has_kind).count(), layout?.data + layout?.parity);
+        let meanwhile = match class.tiers.as_ref()?.strict {
+            true => "its bytes go nowhere else, so writes may fail",
+            false => "its bytes lie on other disks meanwhile",
+        };
+        let name = &class.name;
+        let text = format!(
+            "class {name} needs {needed} chunkservers with room on {kind}, and {have} have some: {meanwhile}"
+        );
+        let remedy = format!(
+            "add disks of the kind {kind}, or remove files; `mooseng chunkserver disks` shows the kinds"
+        );
+        (!kind.is_empty() && have < needed as usize)
+            .then(|| [format!("{name} {kind}"), text, remedy])
+    };
+    let classes =
+        status.default_class.iter().chain(&status.classes).filter(|_| has_heard_all(status));
+    let wanted = classes.filter_map(|class| {
+        let (tiers, later) = (class.tiers.as_ref()?, class.after.and_then(|after| after.layout));
+        Some([(class, &tiers.kind, class.layout), (class, &tiers.later_kind, later)])
+    });
+    let mut all = Vec::from_iter(wanted.flatten().filter_map(found));
+    all.dedup_by(|one, other| one[0] == other[0]);
+    all
+}
+
+pub(super) fn label_lost(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let in_use = || status.servers.iter().filter(|server| server.state() != ServerState::Removed);
+    of_servers(status, |server| {
+        let is_missed = |lost: &&String| {
+            in_use()
+                .flat_map(|other| &other.labels)
+                .any(|label| pb::label_name(label) == pb::label_name(lost))
+        };
+        let lost = Vec::from_iter(server.lost_labels.iter().filter(is_missed).map(String::as_str));
+        let name = pb::label_name(lost.first().filter(|_| server.state() != ServerState::Removed)?);
+        let remedy =
+            format!("restart it with its labels, or with `{name}=` if it is meant to have none");
+        Some((format!("has restarted without its labels {}", lost.join(",")), remedy))
+    })
+}
+
+pub(super) fn drain_stuck(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_servers(status, |server| {
+        let remedy = "add disks or chunkservers, or remove files and empty the trash; a drain leaves a twentieth of each disk to users";
+        (server.alive && server.drain_wait() == DrainWait::Room)
+            .then(|| ("has a drain that waits for room".to_owned(), remedy.to_owned()))
+    })
+}
+
+/// The state of a drain that has replicas left, and the remedy.
+fn draining(status: &StatusReply, server: &ServerStatus, left: u64) -> (String, String) {
+    let keep = span(status.upkeep.as_ref().map_or(0, |upkeep| upkeep.keep_ms));
+    let remedy = match server.drain_wait() {
+        DrainWait::Delay => format!(
+            "these have moved or are not needed, and wait for the backups' delay of {keep}; see `mooseng backup keep`"
+        ),
+        DrainWait::Room | DrainWait::None => "leave it running".to_owned(),
+    };
+    (format!("is being drained, and has {left} replicas left"), remedy)
+}
+
+pub(super) fn server_draining(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_servers(status, |server| {
+        (server.state() == ServerState::Draining).then(|| match server.replicas {
+            _ if !server.alive => {
+                ("is being drained".to_owned(), "its replicas are not known now".to_owned())
+            }
+            0 => ("is drained".to_owned(), "it can be stopped".to_owned()),
+            left => draining(status, server, left),
+        })
+    })
+}
+
+pub(super) fn disk_draining(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_disks(status, |server, disk| {
+        (disk.draining && !disk.failed).then(|| match disk.replicas {
+            0 => ("is drained".to_owned(), removal(server, disk)),
+            left => draining(status, server, left),
+        })
+    })
+}
