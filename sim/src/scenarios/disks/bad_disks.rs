@@ -1,5 +1,5 @@
 //! One of a chunkserver's two disks goes read-only, is wiped, runs out of inodes, or is absent or hangs at a boot. An administrator
-//! mends that, or replaces the disk while the server runs; also a disk that works. A mount writes meanwhile, except where the
+//! mends that, or replaces the disk while the server runs; also a disk that works. The machine may lose power in that. A mount writes meanwhile, except where the
 //! cluster must notice the fault while it is idle.
 //!
 //! Checked: the status names the fault, and is clear afterwards (O21); no call fails (O7); all files hold what was written, also
@@ -178,9 +178,9 @@ async fn replace(day: &Day, victim: &Victim) {
         victim.now(status).filter(|disk| disk.replicas == 0).map(drop)
     })
     .await;
-    order(day, victim.change(Change::Remove(victim.disk.disk.clone()), false)).await;
+    change(day, victim, Change::Remove(victim.disk.disk.clone()), "removal").await;
     day.world.swap_disk(&victim.machine, victim.index, SimDisk::new("new", DISK_BYTES, 1));
-    order(day, victim.change(Change::Add(victim.disk.path.clone()), false)).await;
+    change(day, victim, Change::Add(victim.disk.path.clone()), "addition").await;
     until(day, "evenly full disks", |status| {
         let disks = &status.servers.iter().find(|it| it.server == victim.server)?.disks;
         let [one, other] = &disks[..] else { return None };
@@ -188,6 +188,26 @@ async fn replace(day: &Day, victim: &Victim) {
     })
     .await;
     stats::count("disks replaced while their server ran");
+}
+
+/// Repeats a change until it succeeds. Where chunks have redundancy, the machine may lose power between two disk calls of it.
+async fn change(day: &Day, victim: &Victim, change: Change, what: &str) {
+    let (world, mut rng) = (&day.world, day.world.rng(what));
+    let disk = rng.pick(&world.disks(&victim.machine)).clone();
+    let crash = async {
+        if world.options.parity == 0 || rng.chance(1, 3) {
+            return;
+        }
+        disk.die_after(rng.below(12));
+        for _ in (0..100).take_while(|_| !disk.is_dead()) {
+            sleep(Duration::from_millis(1)).await;
+        }
+        world.power_loss(&victim.machine);
+        disk.revive();
+        world.restart(&victim.machine).await;
+        stats::count("fault: power loss in a change of disks");
+    };
+    tokio::join!(biased; crash, order(day, victim.change(change, false)));
 }
 
 /// Makes, reads and removes files until the scenario is over.
