@@ -58,6 +58,7 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_lost_piece_of_a_snapshot_keeps_no_leader_waiting", "everything", 1, Mark("raft: snapshot piece sent again")),
     ("a_quota_spares_closed_bytes_beside_later_ones", "everything", 11, Mark("write waits for promised bytes")),
     ("a_new_leader_doubts_a_clock_that_has_jumped_under_the_last_one", "clock_jump", 7, Bug("NEXT_LEADER_TRUSTS_JUMP")),
+    ("a_disk_that_a_start_could_not_open_returns", "everything", 43, Mark("missing disk has returned")),
     ("the_model_knows_that_times_were_set", "changed_modes", 1, Mark("snapshot lacks only the times of a file")),
     ("the_last_server_of_a_region_drains_without_its_copies", "everything", 3893, Mark("last chunkserver of a region drained")),
     ("a_late_answer_to_a_chmod_hides_no_growth", "coincidences", 9, Bug("CHMOD_SHOWS_OLD_SIZE")),

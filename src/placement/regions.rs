@@ -190,20 +190,30 @@ impl Regions<'_> {
 
     /// The move that spreads a crowded chunk best, of those that servers can take now.
     fn spread(&self, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Option<Repair> {
+        self.wish.kinds().find_map(|kind| self.spread_on(kind, chunk, bad, seed))
+    }
+
+    /// The same with disks of this kind. No replica leaves the wished kind for that, because it would be moved back.
+    fn spread_on(&self, kind: &str, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Option<Repair> {
         if chunk.state() == pb::ChunkState::Deleting {
             return None;
         }
         let length = Layout::try_from(&chunk.layout?).ok()?.shard_len(chunk.committed_len);
         let can_take = |server| {
-            let offer = self.servers.get(&server).map(|it| it.offer(server, self.wish.kind, false));
+            let offer = self.servers.get(&server).map(|it| it.offer(server, kind, false));
             offer.is_some_and(|it| it.can_take(length))
         };
         let moved = self.domains.crowded(chunk, can_take)?;
+        let mut own =
+            self.servers.get(&ServerId(moved.server)).into_iter().flat_map(|it| &*it.kinds);
+        if kind != self.wish.kind && own.any(|it| it.kind == self.wish.kind) {
+            return None;
+        }
         let others = self.shards(chunk, bad).others(moved.shard);
         let (from, taken) = (ServerId(moved.server), servers_of(chunk.stored()));
         // A shard that shares its server may leave its region, if no server there can take it.
         let target = [false, true].into_iter().find_map(|anywhere| {
-            let candidates = self.candidates((self.wish.kind, false), |server| {
+            let candidates = self.candidates((kind, false), |server| {
                 (anywhere || self.region(server) == self.region(from)) && !taken.contains(&server)
             });
             choose_one(&candidates, &others, length, seed).ok()

@@ -6,6 +6,7 @@ use crate::disk::rated::Speed;
 use crate::disk::{DISK_BYTES, SimDisk};
 use crate::world::{NodeContext, NodeSpec, Role, World};
 use mooseng::chunkserver::{Chunkserver, ChunkserverConfig, Opener};
+use mooseng::seam::Disk;
 use std::future::{Future, pending};
 use std::path::Path;
 use std::pin::Pin;
@@ -36,6 +37,14 @@ fn by_mount_points(context: &NodeContext, config: &mut ChunkserverConfig) {
             .ok_or("no such directory; create it")?;
         Ok(disk.handle_at(incarnation, mount_point(index)))
     })));
+}
+
+/// Lets a chunkserver find a disk again that has failed at its start, as the daemon does.
+fn by_names(disks: Vec<Arc<dyn Disk>>) -> Opener {
+    Opener(Arc::new(move |dir: &Path| {
+        let found = disks.iter().find(|disk| Path::new(&disk.describe()) == dir);
+        found.cloned().ok_or("no such directory; create it".to_owned())
+    }))
 }
 
 impl Cluster {
@@ -71,6 +80,8 @@ impl Cluster {
                 by_mount_points(&context, &mut config);
                 settings(&context.name, &mut config);
                 disks.clear();
+            } else {
+                config.opener = Some(by_names(disks.clone()));
             }
             let ends_if_refused = roaming.is_on();
             let main = async move {

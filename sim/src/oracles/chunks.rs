@@ -104,7 +104,7 @@ fn look(world: &World, leader: &RaftNode) -> Result<(), Broken> {
         }
     }
     check_holes(&view)?;
-    super::domains::crowded(&view).pop().map_or(Ok(()), |why| Err(Broken::Degraded(why)))?;
+    super::domains::crowded(world, &view).pop().map_or(Ok(()), |why| Err(Broken::Degraded(why)))?;
     garbage::look(&view, &working).map_err(Broken::Degraded)?;
     for row in view.range::<Extents>(&(InodeId(0), 0), None) {
         let ((inode, at), extent) = row.expect("tables");

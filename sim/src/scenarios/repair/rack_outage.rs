@@ -102,7 +102,7 @@ async fn run(seed: u64) {
 async fn spreads(day: &Day) {
     let Day { world, cluster, .. } = day;
     cluster.converge(world).await;
-    let crowded = || cluster.leader_view(world).map(|view| domains::crowded(&view));
+    let crowded = || cluster.leader_view(world).map(|view| domains::crowded(world, &view));
     stats::add("chunks crowded at the return", crowded().map_or(0, |all| all.len() as u64));
     let mut rng = world.rng("leader");
     if rng.chance(1, 2) {
