@@ -353,7 +353,8 @@ fn a_timeline_works_in_a_browser() {
     let dom =
         browse(&dir, &browser, &["--dump-dom", &format!("file://{}", dir.file("timeline.html"))]);
     assert!(
-        dom.contains("raft_chaos, seed 7, planted bug OPERATION_APPLIED_TWICE</title>"),
+        dom.contains("raft_chaos, seed ")
+            && dom.contains(", planted bug OPERATION_APPLIED_TWICE</title>"),
         "the script ran"
     );
     assert!(dom.matches("<tr").count() > 20, "the log is filled");

@@ -26,11 +26,12 @@ fn a_failed_sync_takes_the_disk_out_of_use() {
     assert!(matches!(sync(&store, id), Err(StoreError::DiskFailed(_))), "a retry does not help");
     assert!(matches!(put(&store, other, 0, 1), Err(StoreError::DiskFailed(_))));
     assert!(matches!(store.seal(id, BLOCK), Err(StoreError::DiskFailed(_))));
-    assert!(matches!(store.delete(&[id]), Err(StoreError::DiskFailed(_))));
     assert!(matches!(store.build(other, BLOCK).err(), Some(StoreError::DiskFailed(_))));
     check_bytes(&store, id, BLOCK);
     assert_eq!(store.take_bad(), [id], "all replicas of the disk are reported");
     assert!(store.list(None, 9).iter().all(|status| status.corrupt));
+    assert!(matches!(store.delete(&[id]), Err(StoreError::DiskFailed(_))));
+    assert_eq!(store.load().replicas, 0, "the disk can be removed although the file stays");
 }
 
 #[test]
@@ -348,7 +349,7 @@ fn disks_of_another_server_or_cluster_are_refused() {
 }
 
 #[test]
-fn a_missing_disk_is_missed_until_it_is_given_up() {
+fn a_missing_disk_is_an_error_until_it_is_given_up() {
     let _turn = alone();
     let names = ["disk-a", "disk-b", "disk-c"];
     let [a, b, c] = names.map(|name| SimDisk::new(name, 1 << 20, 1));
@@ -356,10 +357,7 @@ fn a_missing_disk_is_missed_until_it_is_given_up() {
     let lost = both.disks.into_iter().map(|disk| Store::open(disk, limits()).expect("ok").uuid());
     let lost = lost.last().expect("two");
     refused(claim(&[&a], None), "disk-a", &lost.to_string());
-    let without = claim(&[&a, &c], None).expect("c may be the mount point of b");
-    assert_eq!((without.disks.len(), without.missing[0].id), (1, lost));
-    assert!(!c.paths().contains(&"superblock".to_owned()));
-    drop(without);
+    refused(claim(&[&a, &c], None), "disk-a", "is missing");
     assert!(claim_without(&[&a, &c], None, &[lost]).is_ok(), "b is given up, c is new");
     refused(claim(&[&a], None), "disk-a", "is missing");
     assert!(claim(&[&c, &a], None).is_ok());
