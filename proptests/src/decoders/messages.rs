@@ -69,6 +69,7 @@ of_calls!(
     Stat,
     Punch,
     CopyRuns,
+    ChangeDisk,
 );
 
 /// Messages that belong to no call: the first one of a connection, entries of the log, and records on disks.
