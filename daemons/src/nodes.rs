@@ -150,15 +150,9 @@ pub async fn start_chunkserver(
 fn unfit(dir: &Path) -> Option<String> {
     let real = std::fs::canonicalize(dir).ok()?;
     let is_data = |outer: &&Path| ["superblock", "LOCK"].iter().all(|it| outer.join(it).is_file());
-    let device = rustix::fs::stat(&real).ok()?.st_dev;
-    let number = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
-    let is_ours = |line: &str| {
-        line.split(' ').nth(2) == Some(&number)
-            && line.contains(&format!(" - {} ", mooseng_fuse::KIND))
-    };
     let place = match real.ancestors().skip(1).find(is_data) {
         Some(outer) => format!("inside the data directory {}", outer.display()),
-        None if std::fs::read_to_string("/proc/self/mountinfo").ok()?.lines().any(is_ours) => {
+        None if mooseng_fuse::mountinfo::containing(&real).ok()??.kind == mooseng_fuse::KIND => {
             "on a MooseNG mount".to_owned()
         }
         None => return None,

@@ -104,7 +104,7 @@ pub(super) async fn open(
 ) -> Result<(Vec<Arc<Drive>>, Vec<(MissingDisk, Opening)>), DiskError> {
     let order = Vec::from_iter(disks.iter().map(Claimed::uuid));
     let mut waiting = Vec::from_iter(disks.iter().map(|disk| {
-        let why = "it does not answer".to_owned();
+        let why = crate::pb::HANGS.to_owned();
         (MissingDisk { id: disk.uuid(), path: disk.describe(), why }, disk.pulse().clone())
     }));
     let mut all = Vec::from_iter(disks.into_iter().map(|disk| opening(config, list, disk)));

@@ -83,12 +83,6 @@ impl Masters {
         force: bool,
     ) -> Result<ChangedServer, Fail> {
         let disk = self.disk(server, name).await?;
-        // The server knows what its other disks hold, but not what a missing one does.
-        if disk.missing && !force && self.status().await?.unreadable > 0 {
-            return Err(Fail::new(format!(
-                "chunks are unreadable, and the missing disk {name} may have their only replicas: mount it; --force gives it up"
-            )));
-        }
         let change = Some(Change::Remove(id_of(&disk)));
         self.change_disk(pb::ChangeDiskRequest { server, change, force, ..Default::default() })
             .await

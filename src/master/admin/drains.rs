@@ -235,6 +235,25 @@ pub(super) fn describe(request: &pb::ChangeDiskRequest) -> Option<String> {
     })
 }
 
+/// Refuses to give up a missing disk while chunks are unreadable. The server knows what its other disks hold, but not what a
+/// missing one does.
+async fn vet_removal(shared: &Shared, request: &pb::ChangeDiskRequest) -> Result<(), Failure> {
+    let (Some(Change::Remove(disk)), false) = (&request.change, request.force) else {
+        return Ok(());
+    };
+    let path = shared.leader_state().beats.get(ServerId(request.server)).and_then(|beat| {
+        beat.disks().iter().find(|it| it.disk == disk && it.is_missing).map(|it| it.path.clone())
+    });
+    match path {
+        Some(path) if super::status::of_cluster(shared).await?.unreadable > 0 => {
+            Err(Failure::not_now(format!(
+                "chunks are unreadable, and the missing disk {path} may have their only replicas: mount it; --force gives it up"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Has a chunkserver add, remove or scrub a disk. Returns when its heartbeats show that, or after a few of them.
 pub(super) async fn change_disk(
     shared: &Shared,
@@ -242,6 +261,7 @@ pub(super) async fn change_disk(
 ) -> Result<u64, Failure> {
     let server = ServerId(request.server);
     linearizable_view(shared).await?;
+    vet_removal(shared, &request).await?;
     if !request.kind.is_empty() {
         request.kind = super::classes::vet_kind(&request.kind)?;
     }
