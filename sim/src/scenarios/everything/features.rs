@@ -27,6 +27,8 @@ pub enum Feature {
     Rebalancing,
     Drains,
     MovedDisks,
+    /// A disk fails, and is replaced while its server runs.
+    ReplacedDisks,
     /// Classes name kinds of disk.
     Tiers,
     Regions,
@@ -42,6 +44,11 @@ pub enum Feature {
     Library,
 }
 
+/// The seeds up to this one catch planted bugs, and would lose them with each new feature.
+const HUNTED_SEEDS: u64 = 100;
+/// The features that these seeds lack. The scenario `later_features` always has them.
+pub const LATER: &[Feature] = &[Feature::ReplacedDisks];
+
 impl Feature {
     fn counter(self) -> String {
         format!("{FEATURE}{}", self.to_possible_value().expect("no variant is skipped").get_name())
@@ -55,7 +62,7 @@ impl Feature {
     /// In how many of six runs the feature is on. Those that cost much time are rarer.
     fn sixths(self) -> u32 {
         match self {
-            Feature::Regions => 1,
+            Feature::Regions | Feature::ReplacedDisks => 1,
             Feature::Exports
             | Feature::Tiers
             | Feature::MovedDisks
@@ -76,7 +83,10 @@ pub struct Features(pub(super) BTreeSet<Feature>);
 impl Features {
     /// Each feature has random numbers of its own, so a new one does not change which others a seed has.
     pub fn draw(seed: u64) -> Features {
-        let is_on = |it: &Feature| Rng::new(seed).fork(&it.counter()).chance(it.sixths(), 6);
+        let is_on = |it: &Feature| {
+            (seed > HUNTED_SEEDS || !LATER.contains(it))
+                && Rng::new(seed).fork(&it.counter()).chance(it.sixths(), 6)
+        };
         Features(Feature::value_variants().iter().copied().filter(is_on).collect())
     }
 

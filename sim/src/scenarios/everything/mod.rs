@@ -19,6 +19,7 @@ mod mount;
 mod mutants;
 mod neighbours;
 mod own_files;
+mod replaced_disk;
 mod restore;
 mod tenant;
 mod visits;
@@ -65,7 +66,7 @@ pub const SCENARIO: Scenario = Scenario {
         "names that have expired in the trash",
         "O6 chunks checked",
     ],
-    run: |seed| Box::pin(run(seed, false)),
+    run: |seed| Box::pin(run(seed, &[], false)),
 };
 
 const CHANGED_MODES: Scenario = Scenario {
@@ -73,12 +74,21 @@ const CHANGED_MODES: Scenario = Scenario {
     about: "the same with snapshots, and tenants change modes before each diff",
     seeds: 1,
     must_count: &[stats::FSYNCS],
-    run: |seed| Box::pin(run(seed, true)),
+    run: |seed| Box::pin(run(seed, &[Feature::Snapshots], true)),
+    ..SCENARIO
+};
+
+const LATER_FEATURES: Scenario = Scenario {
+    name: "later_features",
+    about: "the same with the features that the first hundred seeds of `everything` lack",
+    seeds: 3,
+    must_count: &[stats::FSYNCS],
+    run: |seed| Box::pin(run(seed, features::LATER, false)),
     ..SCENARIO
 };
 
 pub(super) static SUBJECT: Subject = Subject {
-    scenarios: &[SCENARIO, CHANGED_MODES, coincidences::SCENARIO],
+    scenarios: &[SCENARIO, CHANGED_MODES, LATER_FEATURES, coincidences::SCENARIO],
     planted: mutants::ALL,
     shares: &[],
 };
@@ -127,12 +137,17 @@ fn options(seed: u64, features: &Features) -> Options {
     damage.kinds.retain(|kind| *kind != DamageKind::Drain && !is_spared);
     damage.kinds.extend(features.has(Feature::Drains).then_some(DamageKind::Drain));
     damage.pause_ms *= 2;
+    let replaces = features.has(Feature::ReplacedDisks);
+    // The administrator could not replace one disk of a machine that gets others for all.
+    damage
+        .kinds
+        .retain(|it| !replaces || !matches!(it, DamageKind::LoseDisk | DamageKind::OldDisk));
     let mut options = Options {
         data,
         parity,
         // One server more than the wider layout needs can take the shards of a lost one.
         chunkservers: drawn.chunkservers.min(6).max(data.max(2) + parity + 1),
-        server_disks: if features.has(Feature::MovedDisks) { 2 } else { 1 },
+        server_disks: if replaces || features.has(Feature::MovedDisks) { 2 } else { 1 },
         clients: rng.range(2, 4) as u32,
         racks: *rng.pick(&[0, 0, 0, 2, 3]),
         trash_s: if features.has(Feature::Trash) { rng.range(3, 9) } else { 0 },
@@ -151,9 +166,9 @@ fn options(seed: u64, features: &Features) -> Options {
     Options { chaos_ms: if is_long { 100_000 } else { rng.range(12_000, 25_000) }, ..options }
 }
 
-async fn run(seed: u64, changes_modes: bool) {
+async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     let mut features = Features::draw(seed);
-    features.0.extend(changes_modes.then_some(Feature::Snapshots));
+    features.0.extend(certain);
     let day = CalmDay::of(options(seed, &features)).prepare();
     trace::line("world", &format!("{features:?}"));
     let (stage, log) = begin(&day, features, changes_modes).await;
@@ -161,6 +176,10 @@ async fn run(seed: u64, changes_modes: bool) {
     (1..=world.options.clients).for_each(|number| tenant::add(&stage, number));
     let backup = stage.features.has(Feature::Backups).then(|| seam::spawn(stage.clone().back_up()));
     let administrator = seam::spawn(stage.clone().administer());
+    let replacing = stage
+        .features
+        .has(Feature::ReplacedDisks)
+        .then(|| seam::spawn(stage.clone().replace_disk()));
     if stage.hurries {
         seam::spawn(stage.clone().hurry_clocks());
     }
@@ -174,6 +193,9 @@ async fn run(seed: u64, changes_modes: bool) {
     healed.is_led(|| cluster.leader(world).is_some()).await;
     stop_tenants(&stage).await;
     administrator.await.expect("the administrator ends");
+    if let Some(replacing) = replacing {
+        replacing.await.expect("the disk is replaced");
+    }
     if plan::struck().contains_key(&FaultClass::DiskLost) {
         stage.after_lost_disk().await;
     }
@@ -218,6 +240,10 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
     }
     if rng.chance(1, 2) {
         plan::shrink_sizes();
+    }
+    if features.has(Feature::ReplacedDisks) {
+        // With settings the servers know their disks by mount points.
+        _ = cluster.server_settings.set(Arc::new(|_, _| {}));
     }
     cluster.add(&world);
     world.frames.watch(PersistChunks::new(&world));

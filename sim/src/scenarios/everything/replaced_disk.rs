@@ -1,0 +1,63 @@
+//! A disk goes read-only or is wiped, and the administrator replaces it while its server runs and other faults strike.
+
+use super::Stage;
+use super::features::Feature;
+use crate::cluster::is_chunkserver;
+use crate::cluster::servers::mount_point;
+use crate::disk::{DISK_BYTES, SimDisk};
+use crate::trace;
+use crate::world::absence::Why;
+use crate::world::damage::victims;
+use bytes::Bytes;
+use mooseng::pb::{self, admin_answer::Answer, admin_call::Call, change_disk_request::Change};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+impl Stage {
+    /// Strikes the second disk of the chunkserver that may lose data. Returns when the server has a new one.
+    pub async fn replace_disk(self: Arc<Stage>) {
+        let (world, mut rng) = (&self.world, self.world.rng("replaced disk"));
+        let name = &victims(world)[0];
+        sleep(Duration::from_millis(rng.below(world.options.chaos_ms / 2))).await;
+        let (server, id) = self.second_disk(name).await;
+        world.absences.begin(name, Why::Replaced);
+        if rng.chance(1, 2) {
+            trace::say(trace::Kind::Disk, name, "its second disk is wiped");
+            world.disks(name)[1].wipe();
+        } else {
+            trace::say(trace::Kind::Disk, name, "its second disk goes read-only");
+            world.disks(name)[1].set_faults(|faults| faults.read_only = true);
+        }
+        sleep(Duration::from_millis(rng.below(6_000))).await;
+        let call = |change| {
+            let change = Some(change);
+            Call::ChangeDisk(pb::ChangeDiskRequest {
+                server,
+                change,
+                force: true,
+                ..Default::default()
+            })
+        };
+        self.insist(call(Change::Remove(id))).await;
+        world.swap_disk(name, 1, SimDisk::new("new", DISK_BYTES, world.options.seed));
+        self.insist(call(Change::Add(mount_point(1)))).await;
+        world.absences.end(name, &Why::Replaced);
+        Feature::ReplacedDisks.took_effect();
+    }
+
+    /// The ids of the machine's chunkserver and of its second disk.
+    async fn second_disk(&self, machine: &str) -> (u64, Bytes) {
+        let number = machine[1..].parse().expect("a machine has a number");
+        loop {
+            if let Ok(Answer::Status(status)) = self.ask(Call::Status(Default::default())).await
+                && let Some(server) =
+                    status.servers.iter().find(|it| is_chunkserver(&it.address, number))
+                && let Some(disk) = server.disks.iter().find(|it| it.path == mount_point(1))
+            {
+                return (server.server, disk.disk.clone());
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
+    }
+}
