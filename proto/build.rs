@@ -4,7 +4,8 @@
 use prost::Message;
 use std::path::PathBuf;
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
+    "proto/objects.proto",
     "proto/usage.proto",
     "proto/history.proto",
     "proto/upkeep.proto",
@@ -32,6 +33,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(["."])
         // Few queries have a viewer, and a request may have many queries.
         .boxed(".mooseng.v1.Query.viewer")
+        .boxed(".mooseng.v1.Query.query.keys")
+        .boxed(".mooseng.v1.QueryResult.result.object")
         .file_descriptor_set_path(&path)
         .skip_protoc_run()
         .emit_rerun_if_changed(false)

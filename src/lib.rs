@@ -1,6 +1,9 @@
 //! MooseNG is a POSIX filesystem over many machines. Its master, Raft, chunkserver and client code runs
 //! unchanged in real daemons and in a deterministic simulation.
 //!
+//! Programs use a cluster through the module `fs`. The other modules are internal, except for the released methods of
+//! `client::Client`.
+//!
 //! Modules are stacked in floors (docs/internals/architecture.md). Each imports from the floors below its own, and on
 //! its own floor only from modules that stand before it.
 
@@ -61,3 +64,8 @@ pub mod master;
 pub mod mover;
 #[cfg(not(all(test, feature = "sim")))]
 pub mod trees;
+
+#[cfg(not(all(test, feature = "sim")))]
+pub mod fs;
+#[cfg(not(all(test, feature = "sim")))]
+pub mod objects;

@@ -77,7 +77,7 @@ impl ReplicaId {
 
 impl From<query::Query> for Query {
     fn from(query: query::Query) -> Query {
-        Query { query: Some(query), by_root: false, snapshot: None, viewer: None }
+        Query { query: Some(query), ..Default::default() }
     }
 }
 

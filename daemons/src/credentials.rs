@@ -4,7 +4,6 @@ use crate::config::{Config, address};
 use crate::fail::Fail;
 use mooseng::admission::{Admission, Shelf, waiting_line};
 use mooseng::pb::{Credential, JoinToken, NodeRole};
-use mooseng::seam::real::RealDisk;
 use mooseng::trust::credential::Place;
 use mooseng::trust::token::is_token;
 use std::path::Path;
@@ -49,14 +48,7 @@ pub fn joining(
 /// The place of a credential file, which need not exist. Symbolic links are followed.
 pub fn place(path: &Path) -> Result<Place, Fail> {
     let failed = |error| Fail::new(format!("{}: {error}; name a credential file", path.display()));
-    let real =
-        std::fs::canonicalize(path).or_else(|_| std::path::absolute(path)).map_err(failed)?;
-    let name = real.file_name().and_then(|name| name.to_str());
-    let (dir, name) = real
-        .parent()
-        .zip(name)
-        .ok_or_else(|| failed(std::io::ErrorKind::InvalidFilename.into()))?;
-    Ok(Place { disk: RealDisk::open(dir).map_err(failed)?, name: name.to_owned() })
+    Place::at(path).map_err(failed)
 }
 
 /// Reads a credential file that must exist.

@@ -3,6 +3,8 @@
 //! Every node has its own thread and runtime, and talks to the others on loopback, as separate daemons do. A
 //! later start with the same data directory continues the same cluster on the same ports.
 
+mod gateway;
+
 use crate::api::{Locator, Masters};
 use crate::fail::Fail;
 use crate::nodes::{self, MasterPlan, RunningMaster};
@@ -12,14 +14,16 @@ use crate::{config, files, logging};
 use clap::Args;
 use mooseng::admission::Admission;
 use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
-use mooseng::client::ClientConfig;
+use mooseng::client::{ClientConfig, SetAttr};
 use mooseng::erasure::Layout;
 use mooseng::ids::Uuid;
 use mooseng::limits::Limits;
 use mooseng::master::MasterConfig;
 use mooseng::seam;
 use mooseng_fuse::{MountConfig, Mounted};
-use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
+use rustix::process::{
+    Pid, Resource, Rlimit, Signal, getegid, geteuid, getrlimit, kill_process, setrlimit,
+};
 use serde::{Deserialize, Serialize};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -32,6 +36,9 @@ use tokio::sync::{mpsc, oneshot};
 const FILE: &str = "dev.json";
 /// Longest wait for the chunkservers at the start, and at the end for the command, for open files and for each node.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The name and the value of a variable of the environment.
+type Variable = (&'static str, String);
 
 #[derive(Args)]
 pub(crate) struct DevArgs {
@@ -54,6 +61,9 @@ pub(crate) struct DevArgs {
     /// First port of the nodes on 127.0.0.1; the others follow it [default: 9420]
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
+    /// Serve S3 too, at the port after those of the nodes; the command gets the variables AWS_*
+    #[arg(long)]
+    s3: bool,
     /// Run this command when the mount is up, stop when it ends, and return its exit code; it gets SIGTERM when `dev`
     /// is told to stop
     #[arg(last = true, value_name = "COMMAND")]
@@ -240,12 +250,19 @@ async fn serve(
             locator.at_root(Path::new("/"))?.snapshots(Some(all)).await?;
         }
         save(&Plan { ready: true, ..plan.clone() }, data)?;
+        let gateway =
+            if args.s3 { Some(gateway::start(&plan, data, &locator).await?) } else { None };
+        let variables = gateway.as_ref().map_or(&[][..], |it| &it.variables);
         let (mut mounted, client) = mount_cluster(&plan, mount).await?;
         let pages = Pages::open(&locator, 0).await?;
-        print_summary(&plan, data, mounted.dir(), &pages.url);
+        print_summary(&plan, data, mounted.dir(), &pages.url, variables);
         tokio::spawn(pages.serve());
         nodes::warn_if_open(client.trust());
-        let outcome = serve_mount(args, open_files, &mut mounted, &mut stop, &mut failed).await;
+        let outcome =
+            serve_mount(args, (open_files, variables), &mut mounted, &mut stop, &mut failed).await;
+        if let Some(gateway) = gateway {
+            gateway.stop().await;
+        }
         if let Err(error) = mounted.unmount(PATIENCE).await {
             tracing::warn!(%error, "the unmount is not complete: the process ends all the same");
         }
@@ -264,7 +281,7 @@ async fn serve(
 /// Serves the mount until a signal, the end of the command, an umount(8) or the failure of a master.
 async fn serve_mount(
     args: &DevArgs,
-    open_files: Rlimit,
+    environment: (Rlimit, &[Variable]),
     mounted: &mut Mounted,
     stop: &mut Stop,
     failed: &mut mpsc::Receiver<String>,
@@ -275,7 +292,7 @@ async fn serve_mount(
             stop.wait().await;
             return Ok(None);
         }
-        command(&args.command, open_files, &dir, stop).await.map(Some)
+        command(&args.command, environment, &dir, stop).await.map(Some)
     };
     tokio::select! {
         biased;
@@ -292,13 +309,13 @@ async fn serve_mount(
 /// gets SIGTERM.
 async fn command(
     words: &[String],
-    open_files: Rlimit,
+    (open_files, variables): (Rlimit, &[Variable]),
     mount: &Path,
     stop: &mut Stop,
 ) -> Result<ExitStatus, Fail> {
     let failed = |e: &dyn std::fmt::Display| Fail::new(format!("{}: {e}", words[0]));
     let mut command = Command::new(&words[0]);
-    command.args(&words[1..]).env("MOOSENG_MOUNT", mount);
+    command.args(&words[1..]).env("MOOSENG_MOUNT", mount).envs(variables.iter().cloned());
     let mut child = spawn(&mut command, open_files).map_err(|e| failed(&e))?;
     let pid = Pid::from_child(&child);
     let mut run = tokio::task::spawn_blocking(move || child.wait());
@@ -415,6 +432,14 @@ async fn mount_cluster(
         limits: limits.clone(),
     });
     let client = client.await.map_err(Fail::new)?;
+    if !plan.ready && !geteuid().is_root() {
+        // The root of a new cluster belongs to root, so its user could make nothing there.
+        let (uid, gid) = (Some(geteuid().as_raw()), Some(getegid().as_raw()));
+        let given = client.setattr(client.root(), SetAttr { uid, gid, ..SetAttr::default() }).await;
+        given.map_err(|errno| {
+            Fail::new(format!("cannot give the filesystem to this user: {errno}"))
+        })?;
+    }
     let mount = MountConfig {
         dir,
         masters,
@@ -427,7 +452,7 @@ async fn mount_cluster(
     Ok((mounted.map_err(Fail::new)?, client))
 }
 
-fn print_summary(plan: &Plan, data: &Path, mount: &Path, url: &str) {
+fn print_summary(plan: &Plan, data: &Path, mount: &Path, url: &str, for_s3: &[Variable]) {
     let plural = |n: u16, one: &str, many: &str| format!("{n} {}", if n == 1 { one } else { many });
     println!(
         "MooseNG: {}, {}, {}",
@@ -442,6 +467,9 @@ fn print_summary(plan: &Plan, data: &Path, mount: &Path, url: &str) {
     println!("  chunks      {}", servers.collect::<Vec<_>>().join(" "));
     println!("  look at it  mooseng --masters {} status", plan.master(0));
     println!("  or open     {url}");
+    for (nth, (name, value)) in for_s3.iter().enumerate() {
+        println!("  {:12}export {name}={value}", if nth == 0 { "for S3" } else { "" });
+    }
     println!("  stop it     Ctrl-C, or kill {}", std::process::id());
 }
 
@@ -538,6 +566,7 @@ mod tests {
             chunkservers: None,
             copies: None,
             port,
+            s3: false,
             command: Vec::new(),
         };
         assert_eq!(load_or_make(&args(None), &data).unwrap().port, 9420);

@@ -16,18 +16,24 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(60);
 /// Longest head of a request, bytes.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
+/// The next connection.
+pub(crate) async fn accept(listener: &TcpListener) -> tokio::net::TcpStream {
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => return stream,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept an HTTP connection, trying again in 5 s")
+            }
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+    }
+}
+
 /// Answers requests until the future is dropped.
 pub(crate) async fn serve(listener: TcpListener, router: axum::Router) -> Infallible {
     let (mut tasks, mut open) = (JoinSet::new(), VecDeque::<tokio::task::AbortHandle>::new());
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept an HTTP connection, trying again in 5 s");
-                tokio::time::sleep(Duration::from_secs(5)).await;
-                continue;
-            }
-        };
+        let stream = accept(&listener).await;
         while tasks.try_join_next().is_some() {}
         open.retain(|task| !task.is_finished());
         if open.len() >= CONNECTIONS_MAX {

@@ -23,6 +23,7 @@ pub mod mount;
 pub mod nodes;
 #[cfg(test)]
 mod reference;
+mod s3;
 pub mod signals;
 mod ui;
 mod units;

@@ -10,7 +10,7 @@ use mooseng::client::{NewNode, with_umask};
 use mooseng::errno::Errno;
 use mooseng::ids::InodeId;
 use mooseng::pb::FileKind;
-use mooseng::posix::{HISTORY_DIR, SNAPSHOTS_DIR};
+use mooseng::posix::{PAST_DIRS, SNAPSHOTS_DIR};
 use mooseng::seam;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -112,7 +112,7 @@ fn ends_in_past(path: &Path) -> bool {
             other => names.push(other.as_os_str()),
         }
     }
-    names.iter().any(|name| *name == SNAPSHOTS_DIR || *name == HISTORY_DIR)
+    names.iter().any(|name| PAST_DIRS.iter().any(|dir| name == dir))
 }
 
 impl Shared {

@@ -193,8 +193,7 @@ impl Machine {
     }
 
     fn query(&self, query: Query) -> Result<pb::QueryResult, Errno> {
-        let query =
-            pb::Query { query: Some(query), by_root: false, snapshot: self.snapshot, viewer: None };
+        let query = pb::Query { query: Some(query), snapshot: self.snapshot, ..Default::default() };
         let result = self.answer(&query).expect("tables");
         Errno::check(result.errno).map(|()| result)
     }

@@ -25,6 +25,7 @@ mod writeback;
 
 pub use attempts::{Attempt, Way};
 pub(crate) use chunks::copier::copy;
+pub(crate) use masters::caller::Caller;
 pub use masters::caller::as_user;
 pub use ops::commands::volumes::{QUOTA, SNAPSHOTS_AFTER, VolumeQuestion};
 pub use ops::listing::{ListedEntry, OpenDir};
@@ -89,6 +90,8 @@ pub struct Client {
     sync_close: AtomicBool,
     /// Where the client is mounted.
     dir: OnceLock<String>,
+    /// Whether it serves S3 instead.
+    is_gateway: AtomicBool,
     /// The directory that takes the place of the export's root.
     subdir: OnceLock<crate::ids::InodeId>,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
@@ -221,6 +224,7 @@ impl Client {
             last_loaded: AtomicU64::new(0),
             sync_close: AtomicBool::new(false),
             dir: OnceLock::new(),
+            is_gateway: AtomicBool::new(false),
             subdir: OnceLock::new(),
             tasks: Mutex::default(),
             keeping: Mutex::new(keeping),
@@ -350,6 +354,7 @@ impl Client {
         crate::pb::MountReport {
             version: crate::limits::VERSION.to_owned(),
             dir: self.dir.get().cloned().unwrap_or_default(),
+            is_gateway: self.is_gateway.load(Ordering::Relaxed),
             open_files: self.open_files() as u64,
             dirty_bytes,
             lost_bytes,

@@ -35,6 +35,8 @@ impl State<'_> {
             Kind::Token(cmd) => self.add_token(cmd),
             Kind::PutExport(cmd) => self.put_export(cmd),
             Kind::RemoveExport(name) => self.remove_export(name),
+            Kind::AddAccessKey(key) => self.add_access_key(key),
+            Kind::RevokeAccessKey(id) => self.revoke_access_key(id),
             Kind::Promote(node) => {
                 let row = self.db.get::<Masters>(&NodeId(*node))?.ok_or(Errno::ENOENT)?;
                 Ok(self
@@ -234,6 +236,7 @@ impl State<'_> {
                 self.revoke(&party.key)?;
             }
         }
+        self.revoke_access_keys_of(name)?;
         self.db.delete::<Exports>(&key)?;
         self.end_sessions(|session| session.export == name)
     }

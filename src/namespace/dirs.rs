@@ -160,6 +160,11 @@ impl State<'_> {
     ) -> Outcome<Attr> {
         self.name_lost(&mut inode, (dir.id(), name))?;
         self.trash(&mut inode, (dir, name), writer)?;
+        self.forget_name(pin, inode)
+    }
+
+    /// The part of [`State::lose_name`] after the name has left the sums and entered the trash.
+    pub fn forget_name(&mut self, pin: Option<SessionId>, mut inode: Inode) -> Outcome<Attr> {
         effects::name_removed(&mut inode.attr, self.at);
         // Only directories have a parent, and only one name.
         inode.row.parent = 0;

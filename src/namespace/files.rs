@@ -285,6 +285,7 @@ impl State<'_> {
     /// Saves a file whose extents have changed, with the size, times and privileges that this commit gives it.
     pub fn save_content(&mut self, mut inode: Inode, op: &CommitOp) -> Outcome<OpResult> {
         self.content_changed(&mut inode);
+        self.redated(&mut inode, op.keep_mtime);
         if effects::commit(&mut inode.attr, op, self.at) {
             self.drop_capabilities(&mut inode)?;
         }
@@ -304,6 +305,7 @@ impl State<'_> {
             self.cut(&mut inode, size, old)?;
             self.content_changed(&mut inode);
         }
+        self.redated(&mut inode, op.mtime_ns.is_some() || op.mtime_now);
         if op.class.is_some() {
             inode.row.converts = op.converts;
             self.counters.conversions += u64::from(op.converts);
@@ -318,6 +320,9 @@ impl State<'_> {
     }
 
     fn content_changed(&self, inode: &mut Inode) {
+        if guard!(ETAG_OUTLIVES_CONTENT, true) {
+            inode.row.etag.clear();
+        }
         if self.squashed {
             inode.attr.mode = effects::without_privileges(inode.attr.mode);
         }

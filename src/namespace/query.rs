@@ -3,6 +3,7 @@
 use super::extents::live_extents;
 use super::leases::{is_held, vet_holder};
 use super::locks::conflicting;
+use super::objects::Seeker;
 use super::state::{Fault, Inode, Outcome, dir, inode};
 use super::tables::{
     Chunks, Classes, Cluster, Cookies, Counters, Dentries, Inodes, Servers, Xattrs,
@@ -16,7 +17,7 @@ use crate::pb::{
     NamesResult, QueryResult, ReaddirResult, ServerAddr, ServerState, extent::Source, query,
     query_result,
 };
-use crate::posix::{Feature, SUMS, acl};
+use crate::posix::{Feature, SUMS, acl, rights::User};
 use crate::tables::{Read, TableError};
 use std::collections::BTreeMap;
 
@@ -25,14 +26,14 @@ const ROWS_MAX: usize = 4096;
 
 /// Who asks. An administrator is answered also about held inodes.
 #[derive(Clone, Copy)]
-enum Asker {
+pub(super) enum Asker {
     Administrator,
     Session(SessionId),
 }
 
 impl Asker {
     /// Refuses an inode that another session than the asker holds (rule G1).
-    fn vet(self, read: &impl Read, inode: &Inode) -> Outcome<()> {
+    pub fn vet(self, read: &impl Read, inode: &Inode) -> Outcome<()> {
         match self {
             Asker::Administrator => Ok(()),
             Asker::Session(session) => vet_holder(read, inode, session),
@@ -40,7 +41,7 @@ impl Asker {
     }
 
     /// The inode, if the asker may see its content and attributes.
-    fn inode(self, read: &impl Read, id: InodeId) -> Outcome<Inode> {
+    pub fn inode(self, read: &impl Read, id: InodeId) -> Outcome<Inode> {
         let inode = inode(read, id)?;
         self.vet(read, &inode)?;
         Ok(inode)
@@ -50,12 +51,12 @@ impl Asker {
 /// Answers one query of an administrator from the view. Two things that the tables do not know are left to the master:
 /// which chunkservers are alive (here all that are not dead or removed), and the free bytes of statfs.
 pub fn query(read: &impl Read, query: &pb::Query) -> Result<QueryResult, TableError> {
-    answer_to(Asker::Administrator, read, query)
+    answer_to(Asker::Administrator, None, read, query)
 }
 
 /// As [`query`], but the answer names an inode that a session holds: its latest changes may still be on their way.
 pub fn query_settled(read: &impl Read, query: &pb::Query) -> Result<QueryResult, TableError> {
-    answer_to(Asker::Session(SessionId(0)), read, query)
+    answer_to(Asker::Session(SessionId(0)), None, read, query)
 }
 
 /// As [`query`], but for the client of this session. The answer names an inode that the client needs and that another
@@ -66,14 +67,29 @@ pub fn query_by(
     read: &impl Read,
     query: &pb::Query,
 ) -> Result<QueryResult, TableError> {
-    let is_named = session != SessionId(0);
-    let asker = if is_named { Asker::Session(session) } else { Asker::Administrator };
-    answer_to(asker, read, query)
+    query_as(session, None, read, query)
 }
 
-fn answer_to(asker: Asker, read: &impl Read, query: &pb::Query) -> Result<QueryResult, TableError> {
+/// As [`query_by`], for a user who needs permissions at the inodes that a query about objects passes.
+pub(super) fn query_as(
+    session: SessionId,
+    user: Option<User>,
+    read: &impl Read,
+    query: &pb::Query,
+) -> Result<QueryResult, TableError> {
+    let is_named = session != SessionId(0);
+    let asker = if is_named { Asker::Session(session) } else { Asker::Administrator };
+    answer_to(asker, user, read, query)
+}
+
+fn answer_to(
+    asker: Asker,
+    user: Option<User>,
+    read: &impl Read,
+    query: &pb::Query,
+) -> Result<QueryResult, TableError> {
     let mut result = QueryResult::default();
-    match answer(asker, read, query, &mut result) {
+    match answer(asker, user, read, query, &mut result) {
         Ok(answer) => result.result = Some(answer),
         Err(Fault::Errno(errno)) => result.errno = errno.get(),
         Err(Fault::Held(inode)) => {
@@ -119,6 +135,7 @@ pub fn chunk_info(read: &impl Read, id: ChunkId) -> Result<Option<ChunkInfo>, Ta
 
 fn answer(
     asker: Asker,
+    user: Option<User>,
     read: &impl Read,
     query: &pb::Query,
     result: &mut QueryResult,
@@ -141,6 +158,16 @@ fn answer(
         Query::Chunks(q) => Answer::Chunks(chunks(read, q)?),
         Query::Classes(_) => Answer::Classes(classes(read)?),
         Query::Lock(q) => Answer::Lock(lock(asker, read, q)?),
+        Query::Object(q) => {
+            let seeker = Seeker { read, asker, user, is_anonymous: q.is_anonymous };
+            Answer::Object(Box::new(seeker.find(q)?))
+        }
+        Query::Keys(q) => {
+            let seeker = Seeker { read, asker, user, is_anonymous: q.is_anonymous };
+            Answer::Keys(seeker.list(q, &mut result.also_held)?)
+        }
+        // Only the master knows the caller's export.
+        Query::AccessKey(_) => return Err(Errno::ENOENT.into()),
     })
 }
 

@@ -3,7 +3,7 @@
 mod acls;
 
 use super::leases::is_held;
-use super::query_by;
+use super::query::{query_as, query_by};
 use super::state::{Outcome, State, inode, settle};
 use super::tables::Refs;
 use crate::errno::{Errno, refuse_if};
@@ -94,6 +94,13 @@ impl State<'_> {
                 refuse_if(self.inode(op.inode)?.attr.uid == 0, Errno::EBUSY)
             }
             (Op::Link(op), _) => user.may_link(&attr(op.inode)?),
+            (Op::Object(op), _) => {
+                match (op.action(), self.dentry(&self.inode(op.parent)?, &op.name)?) {
+                    (pb::ObjectAction::Put, _) => user.may_link(&attr(op.inode)?),
+                    (pb::ObjectAction::PutFolder, Some(dir)) => user.may(&attr(dir.inode)?, WRITE),
+                    _ => Ok(()),
+                }
+            }
             (Op::Setattr(op), _) => user.may_set(&attr(op.inode)?, op),
             (Op::Commit(op), _) => user.may_use(&attr(op.inode)?, WRITE),
             (Op::Rewrite(op), _) => user.may_use(&attr(op.inode)?, WRITE),
@@ -144,7 +151,7 @@ pub fn query_within(
             asked.inode = grant.volume;
         }
     }
-    let mut result = query_by(session, read, &query)?;
+    let mut result = query_as(session, grant.caller(query.by_root), read, &query)?;
     match &mut result.result {
         Some(query_result::Result::Readdir(listing)) if at_root => listing.parent = grant.volume,
         Some(query_result::Result::Extents(found)) => {

@@ -292,6 +292,7 @@ impl State<'_> {
         match &*super::older::operation(kind, self.rules)? {
             op::Op::Create(op) => self.create(session, op),
             op::Op::Link(op) => self.link(op),
+            op::Op::Object(op) => self.object(op),
             op::Op::Unlink(op) => self.unlink(id, op),
             op::Op::Rmdir(op) => self.rmdir(op),
             op::Op::Rename(op) => self.rename(session, op),

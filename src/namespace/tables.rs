@@ -150,4 +150,6 @@ tables! {
     ChunkTotals = 61: u64 => pb::ChunkTotalsRow;
     /// (level, server, range of chunk ids) -> the digest of the server's replicas there, unless it is 0.
     Digests = 62: (u64, ServerId, u64) => pb::DigestRow;
+    /// The keys of access for S3, by their ids.
+    AccessKeys = 63: Vec<u8> => pb::AccessKeyRow;
 }

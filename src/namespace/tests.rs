@@ -220,7 +220,7 @@ impl Rig {
     }
 
     pub fn query(&self, query: Query) -> QueryResult {
-        let query = pb::Query { query: Some(query), by_root: false, snapshot: None, viewer: None };
+        let query = pb::Query { query: Some(query), ..Default::default() };
         super::query(self.ns.db(), &query).unwrap()
     }
 

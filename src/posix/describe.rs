@@ -4,7 +4,9 @@
 use super::Feature;
 use crate::ids::InodeId;
 use crate::pb::op::Op;
-use crate::pb::{CreateOp, FileKind, RenameOp, RmdirOp, SetattrOp, UnlinkOp};
+use crate::pb::{
+    CreateOp, FileKind, ObjectAction, ObjectOp, RenameOp, RmdirOp, SetattrOp, UnlinkOp,
+};
 
 /// What an operation does to an inode, ordered from the weakest effect to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,12 +90,11 @@ pub fn describe(op: &Op) -> Description<'_> {
     let one = |id, touch| [inode(id, touch), None, None, None];
     let named = |dir, other| [inode(dir, Touch::Names), other, None, None];
     let (touches, space, privilege, needs) = match op {
-        Op::Create(op) if op.nameless => {
-            let touches =
-                [inode(op.parent, Touch::Uses), inode(op.inode, Touch::Creates), None, None];
-            (touches, Grows, to_create(op), Some(Feature::Moves))
+        Op::Create(op) => {
+            let needs = (op.origin != 0).then_some(Feature::Objects);
+            (created(op), Grows, to_create(op), needs.or(op.nameless.then_some(Feature::Moves)))
         }
-        Op::Create(op) => (created(op), Grows, to_create(op), ALWAYS),
+        Op::Object(op) => (of_object(op), grows_if(op.puts()), free, Some(Feature::Objects)),
         Op::Link(op) => (named(op.parent, inode(op.inode, Touch::Name)), Grows, free, ALWAYS),
         Op::Unlink(UnlinkOp { parent, name, .. }) | Op::Rmdir(RmdirOp { parent, name, .. }) => {
             (named(*parent, entry(*parent, name, Touch::Name)), Keeps, free, ALWAYS)
@@ -169,9 +170,24 @@ pub fn touched(op: &Op) -> impl Iterator<Item = Touched<'_>> {
 }
 
 fn created(op: &CreateOp) -> [Option<Touched<'_>>; 4] {
+    if op.nameless {
+        return [inode(op.parent, Touch::Uses), inode(op.inode, Touch::Creates), None, None];
+    }
     // If the name exists, the answer has the attributes of its inode.
     let existing = entry(op.parent, &op.name, Touch::Uses);
     [inode(op.parent, Touch::Names), inode(op.inode, Touch::Creates), existing, None]
+}
+
+impl ObjectOp {
+    /// Whether it makes an object.
+    pub fn puts(&self) -> bool {
+        matches!(self.action(), ObjectAction::Put | ObjectAction::PutFolder)
+    }
+}
+
+fn of_object(op: &ObjectOp) -> [Option<Touched<'_>>; 4] {
+    let new = inode(op.inode, Touch::Name).filter(|_| op.action() == ObjectAction::Put);
+    [inode(op.parent, Touch::Names), entry(op.parent, &op.name, Touch::Name), new, None]
 }
 
 fn renamed(op: &RenameOp) -> [Option<Touched<'_>>; 4] {

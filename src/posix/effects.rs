@@ -137,6 +137,7 @@ pub(crate) fn new_inode(dir: &Attr, op: &CreateOp, at: Moment) -> Result<InodeRo
         attr: Some(attr),
         parent: if is_dir { op.parent } else { 0 },
         target,
+        origin: op.origin,
         next_cookie: if is_dir { FIRST_COOKIE } else { 0 },
         ..InodeRow::default()
     })

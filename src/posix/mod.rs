@@ -7,6 +7,7 @@ mod describe;
 pub(crate) mod effects;
 pub(crate) mod locks;
 pub(crate) mod notices;
+pub mod objects;
 pub(crate) mod rewrites;
 pub mod rights;
 mod rules;
@@ -28,6 +29,10 @@ pub const SET_BACK_NS: i64 = 120_000_000_000;
 pub const SNAPSHOTS_DIR: &str = ".snapshots";
 /// A second name of the same, which a real entry [`SNAPSHOTS_DIR`] does not hide. Only here can the trash be purged.
 pub const HISTORY_DIR: &str = ".mooseng-snapshots";
+/// A third name, under which each snapshot is named after its time, as Samba wants it for previous versions.
+pub const BY_TIME_DIR: &str = ".snapshots-by-time";
+/// All three names.
+pub const PAST_DIRS: [&str; 3] = [SNAPSHOTS_DIR, HISTORY_DIR, BY_TIME_DIR];
 /// The link count of that directory while it has no entries.
 pub(crate) const NLINK_OF_EMPTY: u32 = 2;
 /// With a time in nanoseconds since 1970: the extended attribute of that directory that names the newest snapshot up to then.

@@ -242,7 +242,11 @@ pub fn subject(query: &Query) -> Option<InodeId> {
         Query::Getxattr(query) => query.inode,
         Query::Listxattr(query) => query.inode,
         Query::Lock(query) => query.lock?.inode,
-        Query::Statfs(_) | Query::Chunks(_) | Query::Classes(_) => return None,
+        Query::Object(query) => query.inode,
+        Query::Keys(query) => query.inode,
+        Query::Statfs(_) | Query::Chunks(_) | Query::Classes(_) | Query::AccessKey(_) => {
+            return None;
+        }
     };
     Some(InodeId(id))
 }

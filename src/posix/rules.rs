@@ -81,6 +81,8 @@ pub enum Feature {
     Disks,
     /// The time of commands follows a clock that is set back, and delays count in steady time.
     Clocks,
+    /// Files are objects with ETags, exports have keys of access, and snapshots can be listed by their times.
+    Objects,
 }
 
 impl Feature {
@@ -94,7 +96,7 @@ impl Feature {
                 RULES_0_3
             }
             PrivateTrash | Room | RisingCtime | LateConversion | Digests | CookieTargets
-            | DefaultMoveLimit | Disks | Clocks => RULES_0_4,
+            | DefaultMoveLimit | Disks | Clocks | Objects => RULES_0_4,
         }
     }
 

@@ -117,6 +117,15 @@ pub fn allow_readable() {
 }
 
 impl Place {
+    /// The place of a file of this machine, which need not exist. Symbolic links are followed.
+    #[cfg(not(feature = "sim"))]
+    pub fn at(path: &std::path::Path) -> io::Result<Place> {
+        let real = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+        let name = real.file_name().and_then(|name| name.to_str());
+        let (dir, name) = real.parent().zip(name).ok_or(io::ErrorKind::InvalidFilename)?;
+        Ok(Place { disk: crate::seam::real::RealDisk::open(dir)?, name: name.to_owned() })
+    }
+
     /// The file of the daemon that owns this data directory.
     pub fn on(disk: &Arc<dyn Disk>) -> Place {
         Place { disk: disk.clone(), name: FILE.to_owned() }

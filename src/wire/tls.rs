@@ -41,7 +41,8 @@ const WRITE_BYTES: usize = 256 << 10;
 /// The first byte of every TLS connection.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+/// The ciphers and key exchanges of all connections.
+pub static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     #[expect(
         deprecated,
         reason = "ring has no post-quantum key exchange, and the next line adds one"

@@ -98,7 +98,7 @@ pub(crate) struct ExportCopy {
 
 /// An export as it was read. The masters refuse to change it if it has changed since.
 pub(crate) struct FoundExport {
-    row: pb::ExportRow,
+    pub(super) row: pb::ExportRow,
     all: pb::AccessReply,
 }
 

@@ -10,6 +10,7 @@ macro_rules! method {
     };
 }
 
+pub(crate) mod access_keys;
 pub(crate) mod backups;
 mod channel;
 pub(crate) mod classes;

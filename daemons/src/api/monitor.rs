@@ -17,6 +17,8 @@ pub(crate) struct Mount {
     pub locked_files: u64,
     pub silent_seconds: u64,
     pub dir: Option<String>,
+    /// It serves S3, and `dir` is its URL.
+    pub gateway: bool,
     pub version: Option<String>,
     pub open_files: Option<u64>,
     pub dirty_bytes: Option<u64>,
@@ -58,6 +60,7 @@ impl From<pb::MountStatus> for Mount {
             locked_files: mount.locked_files,
             silent_seconds: if is_heard { 0 } else { mount.silent_ms / 1000 },
             dir: report.map(|report| report.dir.clone()).filter(|dir| !dir.is_empty()),
+            gateway: report.is_some_and(|report| report.is_gateway),
             version: report.map(|report| report.version.clone()),
             open_files: report.map(|report| report.open_files),
             dirty_bytes: report.map(|report| report.dirty_bytes),

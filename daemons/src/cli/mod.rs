@@ -15,6 +15,7 @@ mod mounts;
 pub(crate) mod out;
 mod region;
 mod restore;
+mod s3;
 mod snapshot;
 mod status;
 mod trees;
@@ -194,6 +195,9 @@ enum Command {
     /// Say which machines may mount which volume, and with which rights
     #[command(subcommand)]
     Export(export::ExportCommand),
+    /// Serve the files of exports as the objects of S3, and manage the keys for that
+    #[command(subcommand)]
+    S3(s3::S3Command),
     /// Measure how fast a directory is, on a mount or anywhere else
     Bench(bench::BenchArgs),
     /// Unmount a directory, also after its mount process was killed
@@ -235,6 +239,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
     match cli.command {
         Command::Init(args) => init::run(&common, &args),
         Command::Dev(args) => dev::run(&args),
+        Command::S3(command) => s3::run(&common, command),
         Command::Bench(args) => bench::run(common.json, &args),
         Command::Umount(args) => umount::run(&common, &args),
         Command::Status => wait(status::run(&common)),

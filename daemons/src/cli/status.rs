@@ -48,6 +48,18 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
         let [free, total] = [kind.free_bytes, kind.total_bytes].map(out::size);
         say!("{}: {free} of {total} are free on {} disks", plain(name), kind.disks);
     }
+    for it in status.mounts.iter().filter(|mount| mount.gateway) {
+        let state = if it.silent_seconds == 0 { "serves" } else { "is silent, and has served" };
+        say!(
+            "{}",
+            plain(&format!(
+                "the S3 gateway {} {state} export {} at {}",
+                it.host,
+                it.export,
+                known(it.dir.as_ref())
+            ))
+        );
+    }
     say!("");
     masters_table(&status);
     say!("");

@@ -17,6 +17,10 @@ pub const METRICS_PORT: u16 = 9423;
 pub const CHUNKSERVER_METRICS_PORT: u16 = 9424;
 /// Default port of a mount's metrics.
 pub const MOUNT_METRICS_PORT: u16 = 9425;
+/// Default port of a gateway of S3.
+pub const S3_PORT: u16 = 9426;
+/// Default port of its metrics.
+pub const S3_METRICS_PORT: u16 = 9427;
 
 /// Longest name in the domain name system, bytes.
 const HOST_BYTES_MAX: usize = 253;

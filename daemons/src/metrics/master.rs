@@ -150,4 +150,6 @@ pub(crate) const METRICS: &[Metric<Sample>] = metrics! {
     Gauge cluster_quota_used [volume, unit] "Bytes or inodes that a volume with a quota uses." |now| now.led(|it| quotas(it, |it| it.used));
     Gauge cluster_quota_limit [volume, unit] "Bytes or inodes that it may use." |now| now.led(|it| quotas(it, |it| it.limit));
     Gauge cluster_sessions [] "Sessions of mounts." |now| now.led(|it| one(it.sessions));
+    Gauge cluster_gateways [] "Those of them that belong to gateways of S3, one for each export that a gateway serves."
+        |now| now.led(|it| one(it.mounts.iter().flat_map(|mount| &mount.report).filter(|report| report.is_gateway).count() as u64));
 };

@@ -3,6 +3,7 @@
 pub(crate) mod chunkserver;
 pub(crate) mod master;
 pub(crate) mod mount;
+pub(crate) mod s3;
 
 use crate::fail::Fail;
 use crate::http;

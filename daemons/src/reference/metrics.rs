@@ -2,7 +2,7 @@
 
 use super::Page;
 use crate::api::status::severity_name;
-use crate::metrics::{Kind, Metric, chunkserver, master, mount};
+use crate::metrics::{Kind, Metric, chunkserver, master, mount, s3};
 use mooseng::master::admin::CHECKS;
 
 fn item<T>(metric: &Metric<T>) -> String {
@@ -43,6 +43,8 @@ fn the_page_lists_the_checks_and_the_metrics_of_the_daemons() {
     page.list(chunkserver::METRICS.iter().map(item));
     page.heading(2, "Mount");
     page.list(mount::METRICS.iter().map(item));
+    page.heading(2, "Gateway");
+    page.list(s3::METRICS.iter().map(item));
     page.compare("docs/reference/metrics.md");
 }
 

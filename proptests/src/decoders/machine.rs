@@ -89,6 +89,14 @@ pub(super) fn queries() -> pb::QueryRequest {
         Query::Extents(pb::ExtentsQuery { inode: 2, from: 0, to: 9_000, limit: 5 }),
         Query::Getxattr(pb::GetxattrQuery { inode: 2, name: "user.a".into() }),
         Query::Listxattr(pb::ListxattrQuery { inode: 2 }),
+        Query::Object(pb::ObjectQuery { inode: 1, path: "a/b".into(), is_anonymous: true }),
+        Query::Keys(Box::new(pb::KeysQuery {
+            inode: 1,
+            delimiter: "/".into(),
+            from: "a-".into(),
+            limit: 9,
+            ..Default::default()
+        })),
         Query::Statfs(pb::StatfsQuery::default()),
         Query::Chunks(pb::ChunksQuery { chunks: vec![1, 2, 3] }),
         Query::Classes(pb::ClassesQuery {}),
@@ -100,7 +108,7 @@ pub(super) fn queries() -> pb::QueryRequest {
     ];
     let queries = all
         .into_iter()
-        .map(|query| pb::Query { query: Some(query), by_root: false, snapshot: None, viewer: None })
+        .map(|query| pb::Query { query: Some(query), ..Default::default() })
         .collect();
     pb::QueryRequest { queries, ..Default::default() }
 }

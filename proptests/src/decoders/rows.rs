@@ -85,6 +85,7 @@ tables!(
     Census,
     ChunkTotals,
     Digests,
+    AccessKeys,
 );
 
 /// The input has a byte that chooses the table, a byte with the length of the key, the key, and the row.

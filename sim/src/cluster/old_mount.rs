@@ -137,12 +137,8 @@ impl OldMount {
     /// Finds a name in the root.
     pub async fn lookup(&self, name: &str) -> Result<pb::Attr, Errno> {
         let query = pb::LookupQuery { parent: ROOT.get(), name: name.to_owned().into() };
-        let queries = vec![pb::Query {
-            query: Some(Question::Lookup(query)),
-            by_root: false,
-            snapshot: None,
-            viewer: None,
-        }];
+        let queries =
+            vec![pb::Query { query: Some(Question::Lookup(query)), ..Default::default() }];
         // Mounts of this version send no session id with a query.
         let request = pb::QueryRequest { session: 0, queries, ..Default::default() };
         let result = self.masters.call::<Query>(&request).await.results.into_iter().next();

@@ -25,6 +25,7 @@
 //! | O20 | a call sees every change whose call returned before it began | `exact` |
 //! | O21 | the masters name each lasting fault, and nothing in a healthy cluster | `health` |
 //! | O22, O23 | files, snapshots, the trash and quotas hold what follows from the log | `truth` |
+//! | O25 | each call of a gateway takes effect at one moment, and an ETag names one content | `truth/objects` |
 //!
 //! `log` combines the oracles of the masters' log (O5, O13).
 //!

@@ -25,6 +25,7 @@ mod everything;
 mod full_disks;
 mod models;
 mod networks;
+mod objects;
 mod raft;
 mod regions;
 mod repair;
@@ -64,6 +65,7 @@ static SUBJECTS: &[&Subject] = &[
     &regions::SUBJECT,
     &upkeep::SUBJECT,
     &scale::SUBJECT,
+    &objects::SUBJECT,
 ];
 
 /// Every scenario.

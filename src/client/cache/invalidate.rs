@@ -24,6 +24,10 @@ impl Cache {
                 self.forget_dir(InodeId(op.parent));
                 self.forget(InodeId(op.inode));
             }
+            Object(op) => {
+                self.forget_name(InodeId(op.parent), &op.name);
+                self.forget(InodeId(op.inode));
+            }
             Unlink(op) => self.forget_name(InodeId(op.parent), &op.name),
             Rmdir(op) => self.forget_name(InodeId(op.parent), &op.name),
             Rename(op) => {

@@ -373,6 +373,7 @@ impl Cache {
             Create(op) if op.nameless => {}
             Create(op) => self.own_change(parent, &[(&op.name, target)], basis),
             Link(op) => self.own_change(parent, &[(&op.name, target)], basis),
+            Object(op) => self.own_change(parent, &[(&op.name, target)], basis),
             Unlink(op) => self.own_change(parent, &[(&op.name, None)], basis),
             Rmdir(op) => self.own_change(parent, &[(&op.name, None)], basis),
             Rename(op) => self.renamed(op, result, target, basis),
@@ -476,9 +477,10 @@ impl Cache {
                 }
             }
             Setattr(_) | Link(_) | Setxattr(_) | Removexattr(_) | SetAcl(_) => {}
-            Create(_) | Clone(_) | Unlink(_) | Rmdir(_) | Rename(_) | Pin(_) | Unpin(_)
-            | AllocInodes(_) | Reserve(_) | Discard(_) | SealOwn(_) | Rewrite(_) | Refused(_)
-            | Lock(_) | Unlock(_) | SetLocks(_) | Hold(_) | Release(_) | MakeVolume(_) => return,
+            Create(_) | Object(_) | Clone(_) | Unlink(_) | Rmdir(_) | Rename(_) | Pin(_)
+            | Unpin(_) | AllocInodes(_) | Reserve(_) | Discard(_) | SealOwn(_) | Rewrite(_)
+            | Refused(_) | Lock(_) | Unlock(_) | SetLocks(_) | Hold(_) | Release(_)
+            | MakeVolume(_) => return,
         }
         file.extents.change = attr.change;
     }

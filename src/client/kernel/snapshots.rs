@@ -86,7 +86,8 @@ impl Frontend {
     /// The directory whose virtual `.snapshots` has this number.
     pub fn holder_of(&self, ino: InodeId) -> Option<InodeId> {
         let past = ino.is_past().then(|| self.client.queries.views.past(ino).ok())??;
-        (past.snapshot == 0 && !past.by_second_name).then_some(InodeId(past.inode))
+        (past.snapshot == 0 && past.door == crate::posix::SNAPSHOTS_DIR)
+            .then_some(InodeId(past.inode))
     }
 
     pub(super) fn is_virtual(&self, attr: &Attr) -> bool {

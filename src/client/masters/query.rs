@@ -183,8 +183,14 @@ impl Queries {
         let (by_root, snapshot) = (self.masters.is_squashed_root(), past.map(|past| past.snapshot));
         let viewer = past.and_then(|past| self.views.viewer(past));
         let demanded = viewer.as_ref().and_then(demanded_group);
-        let query =
-            pb::Query { query: Some(query), by_root, snapshot, viewer: viewer.map(Box::new) };
+        let by_time = past.is_some_and(|past| past.door == crate::posix::BY_TIME_DIR);
+        let query = pb::Query {
+            query: Some(query),
+            by_root,
+            snapshot,
+            by_time,
+            viewer: viewer.map(Box::new),
+        };
         let begin = {
             let mut state = self.state(to);
             state.waiting.push_back(Waiting { query, age, done, _place: place });

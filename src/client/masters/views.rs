@@ -32,8 +32,8 @@ pub struct Past {
     top: u64,
     /// The masters' id.
     pub inode: u64,
-    /// Whether the way has led through [`HISTORY_DIR`](crate::posix::HISTORY_DIR) in place of `.snapshots`.
-    pub by_second_name: bool,
+    /// The one of [`PAST_DIRS`](crate::posix::PAST_DIRS) through which the way has led.
+    pub door: &'static str,
     /// The number of the user who has entered the trash; 0 for root, and in snapshots.
     user: usize,
 }
@@ -63,8 +63,8 @@ impl Views {
     }
 
     /// The number of the directory's `.snapshots`.
-    pub fn snapshots_in(&self, dir: u64, by_second_name: bool) -> Result<u64, Errno> {
-        self.number(Past { snapshot: 0, top: 0, inode: dir, by_second_name, user: 0 })
+    pub fn snapshots_in(&self, dir: u64, door: &'static str) -> Result<u64, Errno> {
+        self.number(Past { snapshot: 0, top: 0, inode: dir, door, user: 0 })
     }
 
     /// The number of the top of a trash for this user.
@@ -130,7 +130,13 @@ impl Views {
             Query::Extents(query) => &mut query.inode,
             Query::Getxattr(query) => &mut query.inode,
             Query::Listxattr(query) => &mut query.inode,
-            Query::Lock(_) | Query::Statfs(_) | Query::Chunks(_) | Query::Classes(_) => {
+            Query::Object(query) => &mut query.inode,
+            Query::Keys(query) => &mut query.inode,
+            Query::AccessKey(_)
+            | Query::Lock(_)
+            | Query::Statfs(_)
+            | Query::Chunks(_)
+            | Query::Classes(_) => {
                 return Ok(None);
             }
         };
@@ -168,6 +174,9 @@ impl Views {
             Some(Found::Extents(extents)) => {
                 extents.attr.iter_mut().try_for_each(|attr| renumbered(0, attr))?
             }
+            Some(Found::Object(found)) => {
+                found.attr.iter_mut().try_for_each(|attr| renumbered(0, attr))?
+            }
             Some(Found::Readdir(page)) => {
                 for entry in &mut page.entries {
                     entry.inode = below(entry.cookie.saturating_sub(2), entry.inode)?;
@@ -175,9 +184,7 @@ impl Views {
                 }
                 page.parent = match asked.snapshot {
                     0 => asked.inode,
-                    _ if asked.inode == asked.top => {
-                        self.snapshots_in(asked.top, asked.by_second_name)?
-                    }
+                    _ if asked.inode == asked.top => self.snapshots_in(asked.top, asked.door)?,
                     _ => below(0, page.parent)?,
                 };
             }
@@ -195,7 +202,7 @@ mod tests {
     fn numbers_are_exact_as_floats_and_differ_from_the_ids_of_all_epochs() {
         let views = Views::default();
         for dir in (0..2_000).map(|nth| (nth << 40) + LOW - nth) {
-            let id = InodeId(views.snapshots_in(dir, false).unwrap());
+            let id = InodeId(views.snapshots_in(dir, "").unwrap());
             assert!(id.is_past() && id.get() < 1 << 53);
             assert_eq!(views.past(id).unwrap().inode, dir);
         }

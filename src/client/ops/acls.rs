@@ -39,7 +39,7 @@ impl Client {
     }
 
     /// These attributes with the inode's ACL.
-    pub(super) async fn guarded(&self, attr: Attr) -> Result<Guarded, Errno> {
+    pub(crate) async fn guarded(&self, attr: Attr) -> Result<Guarded, Errno> {
         if !attr.has_acl() {
             return Ok(Guarded { attr, acl: Bytes::new() });
         }

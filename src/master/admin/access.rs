@@ -1,7 +1,7 @@
 //! The administrator's calls about the cluster's identity: its root, tokens and admitted keys.
 
 use super::failure::Failure;
-use super::{admission, exports, linearizable_view};
+use super::{access_keys, admission, exports, linearizable_view};
 use crate::ids::SessionId;
 use crate::master::Shared;
 use crate::master::access::authority::{self, Change};
@@ -50,6 +50,9 @@ pub(super) async fn carry_out(
         }
         Kind::SetExport(command) => return exports::set(shared, &view, command).await,
         Kind::RemoveExport(request) => return exports::remove(shared, &view, request).await,
+        Kind::ListAccessKeys(_) => return access_keys::list(shared, &view),
+        Kind::AddAccessKey(key) => access_keys::add(shared, key).await?,
+        Kind::RevokeAccessKey(id) => access_keys::revoke(shared, id).await?,
         Kind::Enforce(_) if is_enforced => {}
         Kind::Enforce(_) => enforce(shared).await?,
         Kind::Rotate(_) => settle_roster(shared, Change::Rotate).await?,

@@ -4,6 +4,7 @@
 //! Writes are idempotent, so the administrator may repeat a write whose outcome is unknown.
 
 mod access;
+mod access_keys;
 mod admission;
 mod callers;
 mod chunkservers;

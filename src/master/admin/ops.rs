@@ -67,7 +67,9 @@ fn describe(call: &Call) -> Option<String> {
             }
             Kind::SetExport(it) => format!("changed export {}", export(&it.export)),
             Kind::RemoveExport(it) => format!("removed export {}", it.name),
-            Kind::List(_) | Kind::Token(_) => return None,
+            Kind::AddAccessKey(it) => format!("made the S3 key {} for export {}", it.id, it.export),
+            Kind::RevokeAccessKey(id) => format!("revoked the S3 key {id}"),
+            Kind::List(_) | Kind::Token(_) | Kind::ListAccessKeys(_) => return None,
         },
         Call::DrainDisk(it) => {
             let (verb, disk) =

@@ -228,8 +228,7 @@ async fn space(leader: &str) -> pb::StatfsResult {
     let me = Identity { cluster: None, role: Role::Client, node: 0, incarnation: 1 };
     let pool = Pool::new(me, Arc::new(Limits::production()));
     let statfs = pb::query::Query::Statfs(pb::StatfsQuery::default());
-    let queries =
-        vec![pb::Query { query: Some(statfs), by_root: false, snapshot: None, viewer: None }];
+    let queries = vec![pb::Query { query: Some(statfs), ..Default::default() }];
     let request = pb::QueryRequest { queries, ..Default::default() };
     let wait = Duration::from_secs(9);
     let (reply, _) = pool.call::<calls::Query>(leader, &request, vec![], wait).await.unwrap();

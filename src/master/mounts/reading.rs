@@ -86,9 +86,12 @@ fn read(
             crate::mark!("not all queries of a call answered");
             return None;
         }
-        let result = match query.snapshot {
-            Some(_) => namespace::query_past(grant, view, query),
-            None => namespace::rights::query_within(grant, asked.session, view, query),
+        let result = match (query.snapshot, &query.query) {
+            (Some(_), _) => namespace::query_past(grant, view, query),
+            (None, Some(pb::query::Query::AccessKey(id))) => {
+                namespace::secret_of(view, id, &asked.pass.export)
+            }
+            (None, _) => namespace::rights::query_within(grant, asked.session, view, query),
         };
         Some(result.inspect(|result| bytes += result.encoded_len()))
     });

@@ -159,7 +159,7 @@ fn removes(op: &op::Op) -> bool {
     matches!(
         op,
         op::Op::Unlink(_) | op::Op::Rmdir(_) | op::Op::Setattr(pb::SetattrOp { size: Some(_), .. })
-    )
+    ) || matches!(op, op::Op::Object(op) if !op.puts())
 }
 
 /// Whether all snapshots give way to a removal (rule X9).

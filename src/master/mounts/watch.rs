@@ -593,12 +593,7 @@ mod lock_tests {
             let (session, inode) = (self.session, ROOT.get());
             let lock = Some(pb::Lock { inode, owner: 1, ..Default::default() });
             let query = pb::query::Query::Lock(pb::LockQuery { lock, session, request });
-            let queries = vec![pb::Query {
-                query: Some(query),
-                by_root: false,
-                snapshot: None,
-                viewer: None,
-            }];
+            let queries = vec![pb::Query { query: Some(query), ..Default::default() }];
             let request = pb::QueryRequest { session, queries, ..Default::default() };
             self.call::<calls::Query>(&request).await.results[0].errno
         }

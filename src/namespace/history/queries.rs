@@ -17,6 +17,7 @@ use crate::posix::rights::{is_searchable, subject};
 use crate::posix::{NLINK_OF_EMPTY, SNAPSHOT_BEFORE, trash};
 use crate::tables::{Read, TableError};
 use std::collections::BTreeSet;
+use time::UtcDateTime;
 
 /// Most entries of `.snapshots` in one answer.
 const ENTRIES_MAX: usize = 1024;
@@ -43,6 +44,7 @@ fn in_snapshot(grant: &Grant, then: &Then<'_>, query: &pb::Query) -> Outcome<Que
         // The directory above may lie outside of the snapshot.
         Query::Lookup(lookup) if lookup.name == ".." => return Err(Errno::ESTALE.into()),
         Query::Lock(_) => None,
+        Query::Object(_) | Query::Keys(_) if query.snapshot() == trash::SNAPSHOT => None,
         other => subject(other),
     };
     let (inode, _) = inode_then(then, id.ok_or(Errno::EINVAL)?)?;
@@ -80,7 +82,10 @@ fn of_snapshots(grant: &Grant, read: &impl Read, query: &pb::Query) -> Outcome<Q
         ..Default::default()
     });
     let attr = attributes(grant, read, &present, &volumes, trash.as_ref())?;
-    let visible = |trash| visible(read, &volumes, trash);
+    let visible = |trash| match query.by_time {
+        true => visible(read, &volumes, None).map(by_time),
+        false => visible(read, &volumes, trash),
+    };
     let (mut result, dir) = (QueryResult::default(), Some(attr));
     result.result = Some(match kind {
         Query::Getattr(_) => Found::Attr(attr),
@@ -175,6 +180,19 @@ fn visible(
     all.extend(trash.filter(|it| !names.contains(&it.name)));
     all.sort_by_key(|one| one.id);
     Ok(all)
+}
+
+/// These snapshots with names such as `@GMT-2026.12.31-23.59.00`. Of those of one second the first one stays.
+fn by_time(mut all: Vec<SnapshotRow>) -> Vec<SnapshotRow> {
+    let mut names = BTreeSet::new();
+    all.retain_mut(|one| {
+        let at = UtcDateTime::from_unix_timestamp_nanos(one.time_ns.into())
+            .unwrap_or(UtcDateTime::UNIX_EPOCH);
+        let (date, (hour, minute, second)) = (at.date().to_string().replace('-', "."), at.as_hms());
+        one.name = format!("@GMT-{date}-{hour:02}.{minute:02}.{second:02}").into();
+        names.insert(one.name.clone())
+    });
+    all
 }
 
 fn list(

@@ -4,7 +4,7 @@
 
 use super::tables::Counters;
 use crate::errno::{Errno, refuse_if};
-use crate::pb::{self, op::Op, proposal::Kind, usage_cmd};
+use crate::pb::{self, access_cmd, op::Op, proposal::Kind, usage_cmd};
 use crate::posix::{Feature, describe, vet_released};
 use crate::tables::{Table, TableError, decode_row, rows_of};
 use std::borrow::Cow;
@@ -40,6 +40,9 @@ fn needed_by(kind: &Kind) -> Option<Feature> {
         AllocReplica(_) | ReplaceReplica(_) | DropReplica(_) | ForgetReplicas(_) => return None,
         DeleteChunk(_) | PunchChunk(_) | Punched(_) | PurgeInode(_) => return None,
         PutClass(_) | InitCluster(_) => return None,
+        Access(pb::AccessCmd {
+            kind: Some(access_cmd::Kind::AddAccessKey(_) | access_cmd::Kind::RevokeAccessKey(_)),
+        }) => Feature::Objects,
         Access(_) => Feature::Access,
         Regions(_) | BeginEpoch(_) | PromoteCopy(_) => Feature::Regions,
         Monitor(_) | Maintain(_) | DrainDisk(_) | RemoveClass(_) => Feature::Monitor,

@@ -57,7 +57,7 @@ impl Rig {
 
     /// The answer that the rig's mount gets.
     fn ask_as_mount(&self, query: Query) -> QueryResult {
-        let query = pb::Query { query: Some(query), by_root: false, snapshot: None, viewer: None };
+        let query = pb::Query { query: Some(query), ..Default::default() };
         query_by(SessionId(self.session), self.ns.db(), &query).unwrap()
     }
 

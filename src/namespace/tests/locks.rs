@@ -599,7 +599,7 @@ fn others_neither_lock_nor_test_a_held_file() {
         m.hold(0).unwrap();
         let (lock, session) = (Some(m.claim(B, Shared, WHOLE)), m.sessions[1].0);
         let test = Some(Query::Lock(pb::LockQuery { lock, session, request: 0 }));
-        let test = pb::Query { query: test, by_root: false, snapshot: None, viewer: None };
+        let test = pb::Query { query: test, ..Default::default() };
         let found =
             crate::namespace::query_by(crate::ids::SessionId(session), m.rig.ns.db(), &test)
                 .unwrap();

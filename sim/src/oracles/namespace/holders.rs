@@ -184,7 +184,7 @@ pub fn needed(fs: &ModelFs, op: &Op) -> Vec<u64> {
         Op::Hold(op) => [Some(op.inode), None, None, None],
         Op::MakeVolume(op) => [Some(op.inode), None, None, None],
         Op::Pin(_) | Op::Unpin(_) | Op::Lock(_) | Op::Unlock(_) | Op::Release(_) => [None; 4],
-        Op::Rewrite(_) | Op::Discard(_) => [None; 4],
+        Op::Rewrite(_) | Op::Discard(_) | Op::Object(_) => [None; 4],
         Op::Reserve(_) | Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_) => [None; 4],
     };
     all.into_iter().flatten().collect()
@@ -220,5 +220,6 @@ fn needed_by_query(fs: &ModelFs, query: &Query) -> Vec<u64> {
             q.lock.iter().map(|lock| lock.inode).collect()
         }
         Query::Statfs(_) | Query::Chunks(_) | Query::Classes(_) | Query::Lock(_) => vec![],
+        Query::Object(_) | Query::Keys(_) | Query::AccessKey(_) => vec![],
     }
 }

@@ -284,6 +284,7 @@ impl Replay {
                 unreachable!("scenarios with clones or ACLs have models of their own")
             }
             Op::Discard(_) => unreachable!("scenarios with a trash have a model of their own"),
+            Op::Object(_) => unreachable!("scenarios with objects are judged by O25"),
             Op::MakeVolume(_) => unreachable!("scenarios with volumes are judged by O17"),
             Op::Reserve(_) => unreachable!("scenarios with quotas are judged by O22"),
             Op::AllocInodes(_) | Op::SealOwn(_) | Op::Rewrite(_) => Err(Errno::EINVAL),
@@ -495,6 +496,9 @@ impl Replay {
             }
             Query::Listxattr(q) => self.fs.apply(&FsOp::Listxattr { ino: q.inode }),
             Query::Extents(q) => self.regular(q.inode),
+            Query::Object(_) | Query::Keys(_) | Query::AccessKey(_) => {
+                unreachable!("scenarios with objects are judged by O25")
+            }
             Query::Statfs(_) | Query::Chunks(_) | Query::Classes(_) | Query::Lock(_) => {
                 return Ok(());
             }

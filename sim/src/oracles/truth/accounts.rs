@@ -156,6 +156,9 @@ impl Moment {
             Some(Op::Commit(op)) => (op.inode, [bytes(&op.extents), 0]),
             Some(Op::Clone(op)) if op.source != 0 => (op.inode, [op.len, 0]),
             Some(Op::Setxattr(op)) => (op.inode, [(op.name.len() + op.value.len()) as u64, 0]),
+            Some(Op::Object(op)) => {
+                (op.parent, [(super::objects::ABOUT.len() + op.about.len()) as u64, 0])
+            }
             other => violation("O22", format!("a quota refuses {other:?}, which adds nothing")),
         };
         if op.early {

@@ -28,6 +28,7 @@ impl Model {
             Op::Create(op) => (op.inode, self.create(session, op)),
             Op::Link(op) => (op.inode, self.add_name(op.parent, &op.name, op.inode)),
             Op::Unlink(op) => self.remove_name(op.parent, &op.name, op.pin.then_some(session)),
+            Op::Object(op) => self.object(session, op),
             Op::Rmdir(op) => self.remove_name(op.parent, &op.name, None),
             Op::Rename(op) => self.rename(session, op)?,
             Op::Setattr(op) if op.size.is_none() && op.class.is_none() => {
@@ -86,7 +87,10 @@ impl Model {
     fn create(&mut self, session: u64, op: &pb::CreateOp) -> String {
         let (is_dir, volume) =
             (op.kind() == pb::FileKind::Directory, self.now.tree.node(op.parent).volume);
-        self.now.tree.nodes.insert(op.inode, Arc::new(Node { is_dir, volume, ..Node::default() }));
+        self.now.tree.nodes.insert(
+            op.inode,
+            Arc::new(Node { is_dir, volume, origin: op.origin(), ..Node::default() }),
+        );
         self.now.pins.extend(op.pin.then_some((session, op.inode)));
         self.now.accounts.donors.extend(op.donor.then_some(op.inode));
         let name =
@@ -94,14 +98,14 @@ impl Model {
         format!("creates; {name}; {}", self.commit(op.inode, &op.extents, 0, op.size))
     }
 
-    fn add_name(&mut self, dir: u64, name: &[u8], ino: u64) -> String {
+    pub(super) fn add_name(&mut self, dir: u64, name: &[u8], ino: u64) -> String {
         self.now.tree.change(dir).entries.insert(text(name), ino);
         self.now.tree.change(ino).names += 1;
         self.renamed_ns.insert(ino, trace::now_ns());
         format!("names it {} in {dir}", text(name))
     }
 
-    fn take_name(&mut self, dir: u64, name: &[u8]) -> u64 {
+    pub(super) fn take_name(&mut self, dir: u64, name: &[u8]) -> u64 {
         let ino = self.now.tree.change(dir).entries.remove(&text(name));
         let ino = ino.unwrap_or_else(|| {
             self.wrong(dir, &format!("the masters remove {name:?}, which does not exist"))
@@ -111,7 +115,12 @@ impl Model {
         ino
     }
 
-    fn remove_name(&mut self, dir: u64, name: &[u8], pinned_by: Option<u64>) -> (u64, String) {
+    pub(super) fn remove_name(
+        &mut self,
+        dir: u64,
+        name: &[u8],
+        pinned_by: Option<u64>,
+    ) -> (u64, String) {
         let ino = self.take_name(dir, name);
         self.now.pins.extend(pinned_by.map(|session| (session, ino)));
         self.now.history.removed(&self.now.tree, (dir, text(name)), ino);
@@ -201,7 +210,7 @@ impl Model {
         self.set_xattr(ino, ACLS[0].to_owned(), Some(acl.into()));
     }
 
-    fn set_xattr(&mut self, ino: u64, name: String, value: Option<Bytes>) -> String {
+    pub(super) fn set_xattr(&mut self, ino: u64, name: String, value: Option<Bytes>) -> String {
         let what = format!("gives {name} {:?} bytes", value.as_ref().map(Bytes::len));
         let all = &mut self.now.tree.change(ino).xattrs;
         match value {

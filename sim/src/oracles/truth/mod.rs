@@ -14,6 +14,7 @@ mod accounts;
 mod content;
 mod files;
 mod history;
+pub mod objects;
 mod tree;
 
 pub use content::Content;
@@ -85,6 +86,8 @@ pub struct Model {
     pub kept: Option<BTreeMap<u64, Moment>>,
     /// Programs have begun, so a new quota may come after their early answers.
     pub is_in_use: bool,
+    /// What the bucket has held.
+    pub objects: objects::Objects,
     index: u64,
     chunks: BTreeMap<u64, Chunk>,
     /// The chunk of each inode's last commit.
@@ -353,6 +356,7 @@ impl Model {
         let before = self.now.accounts.has_quotas().then(|| self.now.used());
         let Some((ino, what)) = self.operate(session, kind, result) else { return };
         self.record(ino, session, &what);
+        self.objects.follow(&self.now.tree);
         before.iter().for_each(|before| self.now.vet_growth(before, op));
         let (node, cut) = (self.now.tree.node(ino), self.now.accounts.cut.get(&ino).unwrap_or(&0));
         let (size, stored) = (node.content.size(), node.content.stored());

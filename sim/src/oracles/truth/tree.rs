@@ -12,6 +12,9 @@ pub const ROOT: u64 = 1;
 #[derive(Clone, Debug, Default)]
 pub struct Node {
     pub is_dir: bool,
+    /// Whether a gateway has made it for keys or for an upload, and whether a directory was put as an object.
+    pub origin: mooseng::pb::Origin,
+    pub is_folder: bool,
     /// The root directory of its volume; 0 outside of all volumes.
     pub volume: u64,
     /// How many names it has.

@@ -142,12 +142,8 @@ fn check(world: &World, masters: &Masters, ledger: &Ledger) {
         }
         for (file, exists) in ledger.lock().iter() {
             let lookup = pb::LookupQuery { parent: ROOT.0, name: file.clone().into() };
-            let query = pb::Query {
-                query: Some(query::Query::Lookup(lookup)),
-                by_root: false,
-                snapshot: None,
-                viewer: None,
-            };
+            let query =
+                pb::Query { query: Some(query::Query::Lookup(lookup)), ..Default::default() };
             let found = namespace::query(&view, &query).expect("tables");
             let found = found.errno == 0;
             if exists.is_some_and(|exists| exists != found) {

@@ -34,6 +34,8 @@ pub enum Feature {
     Regions,
     LocalCache,
     Backups,
+    /// A gateway of S3, and a program that uses its bucket through `mooseng::fs`.
+    Buckets,
     /// These three commands need a kernel.
     CloneCommand,
     UndoCommand,
@@ -47,7 +49,7 @@ pub enum Feature {
 /// The seeds up to this one catch planted bugs, and would lose them with each new feature.
 const HUNTED_SEEDS: u64 = 100;
 /// The features that these seeds lack. The scenario `later_features` always has them.
-pub const LATER: &[Feature] = &[Feature::ReplacedDisks];
+pub const LATER: &[Feature] = &[Feature::ReplacedDisks, Feature::Buckets];
 
 impl Feature {
     fn counter(self) -> String {
@@ -62,7 +64,7 @@ impl Feature {
     /// In how many of six runs the feature is on. Those that cost much time are rarer.
     fn sixths(self) -> u32 {
         match self {
-            Feature::Regions | Feature::ReplacedDisks => 1,
+            Feature::Regions | Feature::ReplacedDisks | Feature::Buckets => 1,
             Feature::Exports
             | Feature::Tiers
             | Feature::MovedDisks
@@ -104,6 +106,7 @@ pub fn count_effects() {
             Feature::Conversions => stats::get(truth::CONVERTED),
             Feature::Compaction => stats::get(truth::COMPACTED),
             Feature::Rebalancing => marked("replica moves to an emptier server"),
+            Feature::Buckets => stats::get(crate::scenarios::objects::STORED),
             Feature::Drains => stats::get("chunkservers emptied"),
             Feature::MovedDisks => marked("replicas moved with their disk"),
             Feature::Tiers => marked("replica moves to its kind of disk"),

@@ -25,6 +25,7 @@ mod tenant;
 mod visits;
 
 use super::Subject;
+use super::objects::Users;
 use super::regions::region_chaos;
 use super::support::calm_day::CalmDay;
 use super::support::calm_day::Day;
@@ -174,6 +175,10 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     let (stage, log) = begin(&day, features, changes_modes).await;
     let (world, cluster) = (&stage.world, &stage.cluster);
     (1..=world.options.clients).for_each(|number| tenant::add(&stage, number));
+    let users = Users::new(world, &stage.truth);
+    if stage.features.has(Feature::Buckets) {
+        (1..=2).for_each(|more| users.add(world.options.clients + more));
+    }
     let backup = stage.features.has(Feature::Backups).then(|| seam::spawn(stage.clone().back_up()));
     let administrator = seam::spawn(stage.clone().administer());
     let replacing = stage
@@ -191,7 +196,7 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     chaos(world.clone(), Budget::of(world), time).await;
     let healed = world.heal().await;
     healed.is_led(|| cluster.leader(world).is_some()).await;
-    stop_tenants(&stage).await;
+    stop_tenants(&stage, &users).await;
     administrator.await.expect("the administrator ends");
     if let Some(replacing) = replacing {
         replacing.await.expect("the disk is replaced");
@@ -271,12 +276,13 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
 }
 
 /// Lets the tenants work a little without faults. Then each compares its home with the log, and unmounts.
-async fn stop_tenants(stage: &Stage) {
+async fn stop_tenants(stage: &Stage, users: &Users) {
     tokio::time::sleep(Duration::from_secs(1)).await;
     stage.stops.store(true, Ordering::Relaxed);
+    users.stops.store(true, Ordering::Relaxed);
     let tenants = stage.world.names(Role::Client);
     within("ms until the tenants had stopped", CONVERGED, trace::now_ns(), || {
-        let stopped = stage.stopped.lock();
+        let stopped = &*stage.stopped.lock() | &*users.stopped.lock();
         tenants
             .iter()
             .find(|name| !stopped.contains(*name))

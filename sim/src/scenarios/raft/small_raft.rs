@@ -213,12 +213,8 @@ fn check(world: &World, masters: &Masters, done: &Done) {
         }
         for name in &answered {
             let lookup = pb::LookupQuery { parent: ROOT.0, name: name.clone().into() };
-            let query = pb::Query {
-                query: Some(query::Query::Lookup(lookup)),
-                by_root: false,
-                snapshot: None,
-                viewer: None,
-            };
+            let query =
+                pb::Query { query: Some(query::Query::Lookup(lookup)), ..Default::default() };
             let found = namespace::query(&view, &query).expect("tables");
             if found.errno != 0 {
                 violation("O3", format!("{master}: {name} was created, but does not exist"));

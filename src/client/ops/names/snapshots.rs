@@ -5,13 +5,15 @@ use crate::errno::{Errno, refuse_if};
 use crate::ids::InodeId;
 use crate::pb::{self, Attr, op::Op};
 use crate::posix::rights::WRITE;
-use crate::posix::{Feature, HISTORY_DIR, NLINK_OF_EMPTY, SNAPSHOTS_DIR, trash};
+use crate::posix::{
+    BY_TIME_DIR, Feature, HISTORY_DIR, NLINK_OF_EMPTY, PAST_DIRS, SNAPSHOTS_DIR, trash,
+};
 use std::time::Duration;
 
 impl Client {
     /// Whether a lookup of this name leads into snapshots, at least if the directory has no such entry.
     pub(super) fn enters_snapshots(&self, dir: InodeId, name: &[u8]) -> bool {
-        ([SNAPSHOTS_DIR, HISTORY_DIR].map(str::as_bytes).contains(&name) && !dir.is_past())
+        (PAST_DIRS.map(str::as_bytes).contains(&name) && !dir.is_past())
             || self.queries.views.lists_snapshots(dir)
     }
 
@@ -28,12 +30,17 @@ impl Client {
         if real != Err(Errno::ENOENT) {
             return real;
         }
-        let by_second_name = name == HISTORY_DIR.as_bytes();
-        let id = InodeId(self.queries.views.snapshots_in(dir.get(), by_second_name)?);
+        let door =
+            PAST_DIRS.into_iter().find(|door| door.as_bytes() == name).ok_or(Errno::ENOENT)?;
+        refuse_if(
+            door == BY_TIME_DIR && !self.session.masters_have(Feature::Objects),
+            Errno::ENOENT,
+        )?;
+        let id = InodeId(self.queries.views.snapshots_in(dir.get(), door)?);
         // The cache keeps the attributes of a directory that has gone, with its last snapshot in this case. An empty
         // `.snapshots` would only be in the way of a real one.
         let exists =
-            |attr: &Attr| attr.nlink > 0 && (by_second_name || attr.nlink != NLINK_OF_EMPTY);
+            |attr: &Attr| attr.nlink > 0 && (door != SNAPSHOTS_DIR || attr.nlink != NLINK_OF_EMPTY);
         let mut listing = self.getattr(id).await;
         if !listing.as_ref().is_ok_and(exists) {
             self.session.early_applied().await?;
@@ -77,7 +84,7 @@ impl Client {
     /// name: a script that removes a `.snapshots` of its own must not empty the trash.
     pub(super) async fn discard(&self, dir: InodeId, name: &[u8]) -> Result<(), Errno> {
         let past = self.queries.views.past(dir)?;
-        let is_purged = past.snapshot == trash::SNAPSHOT && past.by_second_name;
+        let is_purged = past.snapshot == trash::SNAPSHOT && past.door == HISTORY_DIR;
         refuse_if(!is_purged || !self.session.masters_have(Feature::PrivateTrash), Errno::EROFS)?;
         let Attr { uid: owner, inode, .. } = self.lookup_now(dir, name).await?;
         refuse_if(self.masters.ordinary_caller().is_some_and(|it| it.uid != owner), Errno::EPERM)?;

@@ -183,7 +183,7 @@ impl Intruder {
             || (by_root && subject == volume.private);
         let (since, queries) = (
             trace::now_ns(),
-            vec![pb::Query { query: Some(query), by_root, snapshot: None, viewer: None }],
+            vec![pb::Query { query: Some(query), by_root, snapshot: None, ..Default::default() }],
         );
         let Some(mut reply) = self
             .call::<calls::Query>(&pb::QueryRequest { session: 0, queries, ..Default::default() })

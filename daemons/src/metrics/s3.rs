@@ -1,0 +1,41 @@
+//! The metrics of a gateway of S3.
+
+use super::{Metric, Series, Value, by, metrics, one};
+use mooseng::latency::Latency;
+use mooseng::limits::VERSION;
+use mooseng::seam::{Mono, Mutex};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// What a gateway has done.
+#[derive(Default)]
+pub(crate) struct Counts {
+    pub connections: AtomicU64,
+    pub refused: AtomicU64,
+    /// By operation and status.
+    requests: Mutex<BTreeMap<(String, u16), Latency>>,
+}
+
+impl Counts {
+    /// Counts a request that began at this time.
+    pub(crate) fn answered(&self, operation: String, status: u16, began: Mono) {
+        self.requests.lock().entry((operation, status)).or_default().ended(began);
+    }
+
+    fn requests(&self) -> Vec<Series> {
+        let all = self.requests.lock();
+        all.iter()
+            .map(|((name, status), times)| {
+                (vec![name.clone(), status.to_string()], Value::Times(times.histogram()))
+            })
+            .collect()
+    }
+}
+
+pub(crate) const METRICS: &[Metric<Arc<Counts>>] = metrics! {
+    Gauge s3_info [version] "Always 1." |_| vec![by(VERSION, 1)];
+    Histogram s3_request_seconds [operation, status] "Time until the response begins." |now| now.requests();
+    Gauge s3_connections [] "Open connections." |now| one(now.connections.load(Relaxed));
+    Counter s3_refused_connections [] "Connections beyond the limit." |now| one(now.refused.load(Relaxed));
+};

@@ -1,0 +1,134 @@
+//! The errors of S3, and the last touches to each response.
+
+use hyper::StatusCode;
+use hyper::header::{CONTENT_RANGE, HeaderName, HeaderValue};
+use mooseng::errno::Errno;
+use mooseng::objects::Error;
+use s3s::dto::{ETag, Owner, Timestamp};
+use s3s::{HttpResponse, S3Error, S3ErrorCode, S3Result};
+use std::fmt::Write;
+
+/// An error with any code.
+pub fn custom(status: u16, code: &'static str, message: impl ToString) -> S3Error {
+    let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message.to_string());
+    error.set_status_code(StatusCode::from_u16(status).unwrap_or_default());
+    error
+}
+
+/// SDKs repeat a request after a 5xx, so only those errors get one that may pass by themselves.
+pub fn refusal(error: Error) -> S3Error {
+    let (status, code) = match error {
+        Error::NoSuchBucket => (404, "NoSuchBucket"),
+        Error::NoSuchKey => (404, "NoSuchKey"),
+        Error::NoSuchUpload => (404, "NoSuchUpload"),
+        Error::BucketNotEmpty => (409, "BucketNotEmpty"),
+        Error::PreconditionFailed => (412, "PreconditionFailed"),
+        Error::KeyTooLong => (400, "KeyTooLongError"),
+        Error::BadKey(_) => (400, "InvalidArgument"),
+        Error::Conflict => (409, "KeyConflict"),
+        Error::BadDigest => (400, "BadDigest"),
+        Error::InvalidPart => (400, "InvalidPart"),
+        Error::InvalidPartOrder => (400, "InvalidPartOrder"),
+        Error::PartTooSmall => (400, "EntityTooSmall"),
+        Error::Changed => (503, "SlowDown"),
+        Error::Failed(errno) => return failure(errno),
+    };
+    custom(status, code, error)
+}
+
+fn failure(errno: Errno) -> S3Error {
+    match errno {
+        Errno::EACCES | Errno::EPERM => custom(
+            403,
+            "AccessDenied",
+            "the modes of the files deny this to the user of the key's export",
+        ),
+        Errno::EROFS => {
+            custom(403, "AccessDenied", "snapshots and read-only exports cannot be changed")
+        }
+        Errno::EDQUOT => custom(403, "QuotaExceeded", "the quota of the volume is used up"),
+        Errno::ENOSPC => {
+            custom(507, "InsufficientStorage", "the cluster is full, or has too few chunkservers")
+        }
+        Errno::EMLINK => custom(
+            400,
+            "InvalidArgument",
+            "a directory has at most 64,998 directories: use one more level of prefixes",
+        ),
+        Errno::EBUSY => custom(
+            409,
+            "OperationAborted",
+            "the directory is a volume, which `mooseng volume remove` removes",
+        ),
+        Errno::EFBIG | Errno::E2BIG => custom(400, "EntityTooLarge", errno),
+        _ => custom(503, "ServiceUnavailable", format!("the cluster has failed: {errno}")),
+    }
+}
+
+/// Turns the outcome of an operation on objects into one for s3s.
+pub trait Answer<T> {
+    fn answer(self) -> S3Result<T>;
+}
+
+impl<T> Answer<T> for Result<T, Error> {
+    fn answer(self) -> S3Result<T> {
+        self.map_err(refusal)
+    }
+}
+
+/// Headers have whole seconds, and programs compare their times with those of listings.
+pub fn time(ns: i64) -> Option<Timestamp> {
+    time::OffsetDateTime::from_unix_timestamp(ns.div_euclid(1_000_000_000))
+        .ok()
+        .map(Timestamp::from)
+}
+
+pub fn etag(etag: String) -> Option<ETag> {
+    Some(ETag::Strong(etag))
+}
+
+pub fn owner(uid: u32) -> Option<Owner> {
+    Some(Owner { id: Some(uid.to_string()), display_name: Some(uid.to_string()) })
+}
+
+/// The only storage class that clients see. Directories choose those of the cluster.
+pub fn standard<T: From<String>>() -> Option<T> {
+    Some("STANDARD".to_owned().into())
+}
+
+/// Gives a response its id, logs it, and mends what s3s writes in another way than S3.
+pub fn polish(response: &mut HttpResponse, operation: &str, path: &str) {
+    let (id, status) =
+        (format!("{:016X}", mooseng::seam::rng::random_u64()), response.status().as_u16());
+    if status == 200 && response.headers().contains_key(CONTENT_RANGE) {
+        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+    }
+    // The bytes of an object are a stream, so this is XML.
+    if let Some(xml) = response.body().bytes().filter(|xml| !xml.is_empty()) {
+        let mut xml = String::from_utf8(xml.into()).unwrap_or_default();
+        if status >= 500 && status != 501 {
+            tracing::warn!(id, operation, path, answer = xml, "a request has failed");
+        }
+        if status >= 400 {
+            xml = xml.replace("</Error>", &format!("<RequestId>{id}</RequestId></Error>"));
+        } else if operation == "GetObjectAttributes" {
+            xml = xml.replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
+        }
+        *response.body_mut() = escaped(xml).into();
+    }
+    tracing::debug!(id, operation, path, status, "a request was answered");
+    response.headers_mut().extend(
+        HeaderValue::try_from(id).map(|id| (HeaderName::from_static("x-amz-request-id"), id)),
+    );
+}
+
+/// s3s leaves control characters in keys as they are, and a parser would turn a carriage return into a line feed.
+fn escaped(xml: String) -> String {
+    if xml.bytes().min() >= Some(b' ') {
+        return xml;
+    }
+    xml.chars().fold(String::new(), |mut all, c| {
+        let _ = if c < ' ' { write!(all, "&#{};", u32::from(c)) } else { all.write_char(c) };
+        all
+    })
+}

@@ -1,0 +1,194 @@
+//! `mooseng s3 serve`: the gateway of S3. The crate s3s parses requests and checks their signatures, and
+//! [`mooseng::objects`] gives them their meaning. The files here translate between the two.
+
+mod answers;
+mod bodies;
+mod buckets;
+mod chunked;
+mod gate;
+mod headers;
+mod listings;
+mod reads;
+mod server;
+mod service;
+mod uploads;
+mod writes;
+
+use crate::config::{Config, address};
+use crate::fail::Fail;
+use crate::metrics::s3::{Counts, METRICS};
+use crate::signals::{self, Stop};
+use crate::{files, logging, metrics, nodes, units};
+use clap::Args;
+use mooseng::limits::Limits;
+use mooseng::objects::{Store, Sweeper};
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+
+/// Time between two searches for abandoned uploads, unless these expire sooner.
+const SWEPT_EVERY: Duration = Duration::from_secs(3600);
+
+#[derive(Args, Default)]
+pub(crate) struct ServeArgs {
+    /// The credential file of each export to serve
+    #[arg(required = true, value_name = "FILE")]
+    pub exports: Vec<PathBuf>,
+    /// Address to listen on, HOST or HOST:PORT; 0.0.0.0 serves other machines too
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9426")]
+    pub listen: String,
+    /// Serve HTTPS with this chain of certificates in PEM; SIGHUP reads it again
+    #[arg(long, value_name = "FILE", requires = "key")]
+    pub cert: Option<PathBuf>,
+    /// The private key of the certificate, in PEM
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub key: Option<PathBuf>,
+    /// Names of this gateway, so that the host BUCKET.NAME stands for a bucket; localhost always is one
+    #[arg(long, value_delimiter = ',', value_name = "NAME")]
+    pub domain: Vec<String>,
+    /// Remove an unfinished upload that has got no part for this time [default: 7d]
+    #[arg(long, value_name = "TIME")]
+    pub upload_expiry: Option<String>,
+    /// Address for metrics in Prometheus' format; the default port is 9427
+    #[arg(long, value_name = "ADDR")]
+    pub metrics: Option<String>,
+}
+
+/// A gateway that listens, and is connected to its exports.
+pub(crate) struct Gateway {
+    pub url: String,
+    server: server::Server,
+    stores: Vec<Store>,
+    upload_expiry: Duration,
+    metrics: Option<TcpListener>,
+}
+
+/// Serves until a signal.
+pub(crate) fn run(config_file: Option<&Path>, args: &ServeArgs) -> Result<(), Fail> {
+    let config = Config::load(config_file)?;
+    logging::start(&config.log)?;
+    files::raise_limit(2 * server::CONNECTIONS_MAX);
+    mooseng::seam::reuse_buffers();
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    runtime.map_err(Fail::runtime)?.block_on(async {
+        let gateway = Gateway::open(args, &config.limits.limits()?).await?;
+        let mut stop = Stop::catch()?;
+        signals::reopen_log_at_hangup(config_file, config.log.clone())?;
+        tracing::info!("the gateway serves {}", gateway.url);
+        signals::notify_ready();
+        let stop = async {
+            let signal = stop.wait().await;
+            tracing::info!(signal, "signal received: the gateway finishes its requests and ends");
+        };
+        gateway.serve(stop).await;
+        Ok(())
+    })
+}
+
+/// A domain as people write it, without scheme, port and wildcard.
+fn domain(typed: &str) -> Result<String, Fail> {
+    let name = typed
+        .trim()
+        .rsplit("://")
+        .next()
+        .unwrap_or_default()
+        .split([':', '/'])
+        .next()
+        .unwrap_or_default();
+    let name = name.trim_matches(['*', '.']).to_ascii_lowercase();
+    match name.is_empty()
+        || name.contains(|c: char| !c.is_ascii_alphanumeric() && !"-._".contains(c))
+    {
+        true => Err(Fail::usage(format!("--domain {typed:?}: name a host such as s3.example.com"))),
+        false => Ok(name),
+    }
+}
+
+impl Gateway {
+    /// Checks the arguments, listens and connects.
+    pub(crate) async fn open(args: &ServeArgs, limits: &Limits) -> Result<Gateway, Fail> {
+        let typed = args.upload_expiry.as_deref().unwrap_or("7d");
+        let expiry_ms = units::time_ms(typed).filter(|ms| *ms >= 1000);
+        let expiry_ms = expiry_ms.ok_or_else(|| {
+            Fail::usage(format!(
+                "--upload-expiry {typed:?}: name a time of at least 1s, such as 7d"
+            ))
+        })?;
+        let domains = args
+            .domain
+            .iter()
+            .map(String::as_str)
+            .chain(["localhost"])
+            .map(domain)
+            .collect::<Result<_, _>>()?;
+        let tls =
+            args.cert.as_deref().zip(args.key.as_deref()).map(server::Tls::load).transpose()?;
+        let listen = address::parse(&args.listen, address::S3_PORT)?;
+        let metrics = nodes::metrics_address(args.metrics.as_deref(), address::S3_METRICS_PORT)?;
+        let failed = |error| {
+            Fail::new(format!("cannot listen on {listen} for S3: {error}; choose another address"))
+        };
+        let listener = TcpListener::bind(&listen).await.map_err(failed)?;
+        rustix::net::listen(&listener, server::CONNECTIONS_MAX as i32)
+            .map_err(|errno| failed(errno.into()))?;
+        let url = format!(
+            "http{}://{}",
+            if tls.is_some() { "s" } else { "" },
+            listener.local_addr().map_err(failed)?
+        );
+        let (metrics, mut stores) =
+            (metrics::listen(metrics.as_deref(), "--metrics").await?, Vec::new());
+        for file in &args.exports {
+            let role = crate::credentials::load(file)?.1.role();
+            if role != mooseng::pb::NodeRole::Client {
+                return Err(Fail::at(
+                    file,
+                    "this is no credential of an export; `mooseng export create` writes one",
+                ));
+            }
+            stores.push(Store::connect(file, limits, &url).await.map_err(Fail::new)?);
+        }
+        let (service, counts) = (gate::service(&stores, domains), Arc::<Counts>::default());
+        let server = server::Server { listener, tls, service, counts };
+        Ok(Gateway {
+            url,
+            server,
+            stores,
+            upload_expiry: Duration::from_millis(expiry_ms),
+            metrics,
+        })
+    }
+
+    /// Serves until `stop` ends, finishes the requests under way, and ends the sessions.
+    pub(crate) async fn serve(self, stop: impl Future<Output = ()>) {
+        let counts = self.server.counts.clone();
+        tokio::select! {
+            () = self.server.serve(stop) => {}
+            never = metrics::serve(self.metrics, METRICS, || counts.clone()) => match never {},
+            never = sweep(&self.stores, self.upload_expiry) => match never {},
+        }
+        for store in &self.stores {
+            // All that was acknowledged is durable, so only the bytes of unfinished requests can fail here.
+            let _ = tokio::time::timeout(Duration::from_secs(10), store.client().shutdown()).await;
+        }
+    }
+}
+
+/// Removes abandoned uploads.
+async fn sweep(stores: &[Store], expiry: Duration) -> Infallible {
+    let mut sweepers = Vec::from_iter(stores.iter().map(|store| (store, Sweeper::default())));
+    loop {
+        for (store, sweeper) in &mut sweepers {
+            match sweeper.sweep(store, expiry).await {
+                Ok(0) => {}
+                Ok(count) => tracing::info!(count, "abandoned uploads have expired"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot search an export for abandoned uploads; they stay until the next search")
+                }
+            }
+        }
+        tokio::time::sleep(SWEPT_EVERY.min(expiry / 2)).await;
+    }
+}

@@ -1,0 +1,181 @@
+//! The connections of a gateway: their number, their TLS and their deadlines.
+
+use super::bodies::Exchange;
+use super::{answers, gate};
+use crate::fail::Fail;
+use crate::metrics::s3::Counts;
+use hyper::body::Incoming;
+use hyper::header::{CONNECTION, EXPECT, HeaderValue};
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use s3s::service::S3Service;
+use s3s::{HttpRequest, HttpResponse, s3_error};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+/// Most connections at once. Further ones are refused.
+pub const CONNECTIONS_MAX: usize = 1024;
+/// A connection ends when its client has neither sent nor taken a byte for so long, or needs longer for a request's head.
+pub const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// The buffer of a connection, bytes.
+const BUFFER_BYTES: usize = 256 << 10;
+/// At its end the gateway waits so long for the requests under way.
+const PATIENCE: Duration = Duration::from_secs(30);
+const TOO_MANY: &[u8] = b"HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+
+/// A certificate with its key, and their files.
+pub struct Tls(TlsAcceptor, [PathBuf; 2]);
+
+impl Tls {
+    pub fn load((cert, key): (&Path, &Path)) -> Result<Tls, Fail> {
+        let wrong = |flag, file: &Path, why: &dyn std::fmt::Display| {
+            Fail::usage(format!(
+                "{flag} {}: {why}; name a certificate and its key in PEM",
+                file.display()
+            ))
+        };
+        let chain = CertificateDer::pem_file_iter(cert)
+            .and_then(Iterator::collect)
+            .map_err(|why| wrong("--cert", cert, &why))?;
+        let secret = PrivateKeyDer::from_pem_file(key).map_err(|why| wrong("--key", key, &why))?;
+        let builder =
+            rustls::ServerConfig::builder_with_provider(mooseng::wire::tls::PROVIDER.clone());
+        let config = builder
+            .with_safe_default_protocol_versions()
+            .and_then(|it| it.with_no_client_auth().with_single_cert(chain, secret));
+        Ok(Tls(
+            Arc::new(config.map_err(|why| wrong("--cert", cert, &why))?).into(),
+            [cert.into(), key.into()],
+        ))
+    }
+
+    fn reload(&mut self) {
+        match Tls::load((&self.1[0], &self.1[1])) {
+            Ok(new) => *self = new,
+            Err(why) => tracing::warn!("the gateway keeps its certificate: {why}"),
+        }
+    }
+}
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+pub struct Server {
+    pub listener: TcpListener,
+    pub tls: Option<Tls>,
+    pub service: S3Service,
+    pub counts: Arc<Counts>,
+}
+
+/// A connection. It counts as open until its last request has ended too.
+struct Connection {
+    service: S3Service,
+    counts: Arc<Counts>,
+    stops: watch::Receiver<()>,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.counts.connections.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Server {
+    /// Accepts connections until `stop` ends, and then waits for their requests.
+    pub async fn serve(mut self, stop: impl Future<Output = ()>) {
+        let (stopping, mut stop) = (watch::Sender::new(()), std::pin::pin!(stop));
+        let mut hangups = self.tls.as_ref().and_then(|_| signal(SignalKind::hangup()).ok());
+        loop {
+            tokio::select! {
+                () = &mut stop => break,
+                Some(()) = async { hangups.as_mut()?.recv().await } => self.tls.iter_mut().for_each(Tls::reload),
+                stream = crate::http::accept(&self.listener) => self.admit(stream, stopping.subscribe()),
+            }
+        }
+        drop(self.listener);
+        stopping.send_replace(());
+        let _ = timeout(PATIENCE, stopping.closed()).await;
+    }
+
+    fn admit(&self, stream: TcpStream, stops: watch::Receiver<()>) {
+        let connection =
+            Connection { service: self.service.clone(), counts: self.counts.clone(), stops };
+        if self.counts.connections.fetch_add(1, Relaxed) < CONNECTIONS_MAX as u64 {
+            mooseng::seam::spawn(
+                Arc::new(connection).serve(stream, self.tls.as_ref().map(|tls| tls.0.clone())),
+            );
+            return;
+        }
+        self.counts.refused.fetch_add(1, Relaxed);
+        if self.tls.is_none() {
+            let _ = stream.into_std().and_then(|mut stream| stream.write(TOO_MANY));
+        }
+    }
+}
+
+impl Connection {
+    async fn serve(
+        self: Arc<Connection>,
+        stream: TcpStream,
+        tls: Option<TlsAcceptor>,
+    ) -> Option<()> {
+        stream.set_nodelay(true).ok()?;
+        // The kernel ends a connection whose client takes no bytes.
+        rustix::net::sockopt::set_tcp_user_timeout(&stream, SILENCE_MAX.as_millis() as u32).ok()?;
+        let stream: Box<dyn Stream> = match tls {
+            Some(tls) => Box::new(timeout(SILENCE_MAX, tls.accept(stream)).await.ok()?.ok()?),
+            None => Box::new(stream),
+        };
+        let (mut http, mut stops) = (http1::Builder::new(), self.stops.clone());
+        // With half_close a request goes on when its client leaves, so that no change stops between two steps.
+        http.timer(TokioTimer::new())
+            .header_read_timeout(SILENCE_MAX)
+            .max_buf_size(BUFFER_BYTES)
+            .half_close(true);
+        let service = hyper::service::service_fn(|request| Box::pin(self.clone().answer(request)));
+        let mut served = std::pin::pin!(http.serve_connection(TokioIo::new(stream), service));
+        tokio::select! {
+            ended = &mut served => return ended.ok(),
+            _ = stops.changed() => served.as_mut().graceful_shutdown(),
+        }
+        served.await.ok()
+    }
+
+    async fn answer(
+        self: Arc<Connection>,
+        request: HttpRequest<Incoming>,
+    ) -> s3s::S3Result<HttpResponse> {
+        let (began, (mut head, body)) = (mooseng::seam::now(), request.into_parts());
+        let (uri, waits) = (head.uri.clone(), head.headers.contains_key(EXPECT));
+        let exchange = Exchange::new(&head.headers, body);
+        head.extensions.insert(exchange.clone());
+        let mut response = match gate::vet_head(&head) {
+            Ok(()) => match self.service.call(HttpRequest::from_parts(head, exchange.body())).await
+            {
+                Ok(response) => response,
+                Err(error) => s3_error!(InternalError, "{error:?}").to_http_response()?,
+            },
+            Err(refusal) => refusal.to_http_response()?,
+        };
+        let operation = exchange.operation();
+        answers::polish(&mut response, &operation, uri.path());
+        if waits && !exchange.has_begun() {
+            // The client has not been told to send its body, so the next bytes could be that or a request.
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        } else {
+            exchange.drain();
+        }
+        self.counts.answered(operation, response.status().as_u16(), began);
+        Ok(response)
+    }
+}

@@ -1,0 +1,198 @@
+//! The operations that make, change and delete whole objects.
+
+use super::answers::{Answer, etag, time};
+use super::bodies::Receiver;
+use super::buckets::vet_acl;
+use super::gate::{Caller, vet_version};
+use super::headers::{self, text, with_checksum};
+use super::service::{Reply, reply};
+use futures_util::future::join_all;
+use hyper::HeaderMap;
+use mooseng::objects::{self, checksums::Hasher};
+use mooseng::pb::{About, Condition};
+use s3s::dto::*;
+use s3s::{S3Request, S3Response, S3Result, s3_error};
+
+/// Most keys of one deletion, and how many of them go at once.
+const DELETED_MAX: usize = 1000;
+const DELETED_AT_ONCE: usize = 128;
+
+pub async fn put_object(
+    caller: Caller,
+    mut request: S3Request<PutObjectInput>,
+) -> Reply<PutObjectOutput> {
+    let (bucket, body) = (caller.bucket(&request.input.bucket).await?, request.input.body.take());
+    let (about, receiver) =
+        (headers::about(&request.headers)?, Receiver::of(&request, body, None)?);
+    vet_acl(&bucket, &request.headers, None).await?;
+    let mut writer = bucket
+        .begin(&request.input.key, headers::condition(&request.headers, ""))
+        .await
+        .answer()?;
+    let (md5, checksum) = receiver.write(&mut writer).await?;
+    let stored = writer.finish(About { etag: md5, checksum, ..about }).await.answer()?;
+    let output = PutObjectOutput { e_tag: etag(stored.etag), ..Default::default() };
+    Ok(S3Response::with_headers(output, headers::of_checksum(stored.about.checksum.as_ref(), 0)))
+}
+
+/// Opens the source of a copy, if it meets the request's conditions.
+pub async fn source(
+    caller: &Caller,
+    named: &CopySource,
+    headers: &HeaderMap,
+) -> S3Result<objects::Object> {
+    let CopySource::Bucket { bucket, key, version_id } = named else {
+        return Err(s3_error!(NotImplemented, "the source of a copy is BUCKET/KEY"));
+    };
+    vet_version(version_id.as_deref())?;
+    let object = caller.bucket(bucket).await?.get(key).await.answer()?;
+    match headers::is_unmodified(headers, "x-amz-copy-source-", &object)? {
+        true => Err(objects::Error::PreconditionFailed).answer(),
+        false => Ok(object),
+    }
+}
+
+pub async fn copy_object(
+    caller: Caller,
+    request: S3Request<CopyObjectInput>,
+) -> Reply<CopyObjectOutput> {
+    let S3Request { input, headers: asked, .. } = &request;
+    let (bucket, mut source) =
+        (caller.bucket(&input.bucket).await?, source(&caller, &input.copy_source, asked).await?);
+    vet_acl(&bucket, asked, None).await?;
+    let replaces = |name| match text(asked, name) {
+        None | Some("COPY") => Ok(false),
+        Some("REPLACE") => Ok(true),
+        Some(_) => Err(s3_error!(InvalidArgument, "{name} is COPY or REPLACE")),
+    };
+    let (mut about, algorithm) = (
+        headers::about(asked)?,
+        input.checksum_algorithm.as_ref().map(|it| it.as_str().to_ascii_lowercase()),
+    );
+    if !replaces("x-amz-metadata-directive")? {
+        let is_itself = matches!(&input.copy_source, CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
+        if is_itself && algorithm.is_none() {
+            return Err(s3_error!(
+                InvalidRequest,
+                "a copy of an object to itself must replace its metadata"
+            ));
+        }
+        about.headers = source.about.headers.clone();
+    }
+    if !replaces("x-amz-tagging-directive")? {
+        about.tags = source.about.tags.clone();
+    }
+    about.checksum = match algorithm {
+        Some(name) if Hasher::new(&name).is_none() => {
+            return Err(s3_error!(NotImplemented, "the gateway lacks the checksum {name:?}"));
+        }
+        Some(name) => Some(source.checksum(&name, 0..source.attr.size).await.answer()?),
+        None => source.about.checksum.clone().filter(|it| !it.is_composite),
+    };
+    let stored = bucket
+        .copy(&mut source, &input.key, about, headers::condition(asked, ""))
+        .await
+        .answer()?;
+    let checksum = stored.about.checksum.as_ref();
+    let (e_tag, last_modified, checksum_type) =
+        (etag(stored.etag), time(stored.attr.mtime_ns), checksum.map(headers::type_of));
+    let result = CopyObjectResult {
+        e_tag,
+        last_modified,
+        checksum_type,
+        ..with_checksum!(CopyObjectResult, checksum, 0)
+    };
+    reply(CopyObjectOutput { copy_object_result: Some(result), ..Default::default() })
+}
+
+pub async fn delete_object(
+    caller: Caller,
+    request: S3Request<DeleteObjectInput>,
+) -> Reply<DeleteObjectOutput> {
+    let condition = headers::condition(&request.headers, "");
+    caller
+        .bucket(&request.input.bucket)
+        .await?
+        .delete(&request.input.key, condition)
+        .await
+        .answer()?;
+    reply(Default::default())
+}
+
+async fn delete_one(bucket: &objects::Bucket, named: &ObjectIdentifier) -> S3Result {
+    vet_version(named.version_id.as_deref().filter(|id| !id.is_empty()))?;
+    if named.size.is_some() || named.last_modified_time.is_some() {
+        return Err(s3_error!(NotImplemented, "the only condition of a deletion is the ETag"));
+    }
+    let if_match = named.e_tag.as_ref().map(|etag| mooseng::pb::clip(etag.value(), 128));
+    bucket.delete(&named.key, Condition { if_match, if_none_match: None }).await.answer()
+}
+
+pub async fn delete_objects(
+    caller: Caller,
+    request: S3Request<DeleteObjectsInput>,
+) -> Reply<DeleteObjectsOutput> {
+    let (bucket, Delete { objects, quiet }) =
+        (caller.bucket(&request.input.bucket).await?, request.input.delete);
+    if objects.len() > DELETED_MAX {
+        return Err(s3_error!(MalformedXML, "one request deletes at most 1,000 keys"));
+    }
+    bucket.head().await.answer()?;
+    let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+    for some in objects.chunks(DELETED_AT_ONCE) {
+        for (outcome, named) in join_all(some.iter().map(|named| delete_one(&bucket, named)))
+            .await
+            .into_iter()
+            .zip(some)
+        {
+            let (key, version_id) = (Some(named.key.clone()), named.version_id.clone());
+            match outcome {
+                Ok(()) => deleted.push(DeletedObject { key, version_id, ..Default::default() }),
+                Err(why) => {
+                    let (code, message) =
+                        (Some(why.code().as_str().to_owned()), why.message().map(str::to_owned));
+                    errors.push(Error { code, key, message, version_id });
+                }
+            }
+        }
+    }
+    let deleted = Some(deleted).filter(|_| quiet != Some(true));
+    reply(DeleteObjectsOutput { deleted, errors: Some(errors), ..Default::default() })
+}
+
+pub async fn put_object_acl(
+    caller: Caller,
+    request: S3Request<PutObjectAclInput>,
+) -> Reply<PutObjectAclOutput> {
+    let bucket = caller.bucket(&request.input.bucket).await?;
+    bucket.get(&request.input.key).await.answer()?;
+    vet_acl(&bucket, &request.headers, request.input.access_control_policy.as_ref()).await?;
+    reply(Default::default())
+}
+
+pub async fn put_object_tagging(
+    caller: Caller,
+    request: S3Request<PutObjectTaggingInput>,
+) -> Reply<PutObjectTaggingOutput> {
+    let tags = headers::tags(request.input.tagging.tag_set, headers::TAGS_MAX)?;
+    caller
+        .bucket(&request.input.bucket)
+        .await?
+        .set_tags(&request.input.key, tags)
+        .await
+        .answer()?;
+    reply(Default::default())
+}
+
+pub async fn delete_object_tagging(
+    caller: Caller,
+    request: S3Request<DeleteObjectTaggingInput>,
+) -> Reply<DeleteObjectTaggingOutput> {
+    caller
+        .bucket(&request.input.bucket)
+        .await?
+        .set_tags(&request.input.key, Vec::new())
+        .await
+        .answer()?;
+    reply(Default::default())
+}

@@ -1,0 +1,240 @@
+//! Two gateways and two mounts use the same few keys through all faults. The gateways put, copy, upload in parts, get, list and
+//! delete, with and without conditions. The mounts replace files, write them in place, and make and remove directories.
+//!
+//! Checked: O25; that each error has a cause (O7); that nothing stays of uploads and dead gateways, in the trash either; O5, O10, O13,
+//! O22 and O23. Not checked: HTTP, signatures and permissions, which tests with real daemons have.
+
+mod gateway;
+mod mount;
+mod mutants;
+
+use super::Subject;
+use super::chaos::damage_chaos;
+use super::support::calm_day::CalmDay;
+use super::support::strikes::masters_know_rules;
+use crate::cluster::full::{self, connect, errand};
+use crate::failure::violation;
+use crate::harness::Scenario;
+use crate::oracles::liveness::{CONVERGED, within};
+use crate::oracles::log::Log;
+use crate::oracles::truth::objects::BUCKET;
+use crate::oracles::truth::{ROOT, Truth};
+use crate::rng::Rng;
+use crate::world::damage::damage;
+use crate::world::inject::{Budget, chaos};
+use crate::world::{NodeContext, Options, World};
+use crate::{plan, stats, trace};
+use mooseng::client::{Client, ClientConfig};
+use mooseng::errno::Errno;
+use mooseng::namespace::tables::{Inodes, Trash};
+use mooseng::objects::Store;
+use mooseng::seam::{self, Mutex};
+use mooseng::tables::Read;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+/// The counter of objects that a gateway has stored, and the oracle has found.
+pub const STORED: &str = "objects stored";
+
+const SCENARIO: Scenario = Scenario {
+    name: "objects",
+    about: "gateways of S3 and mounts use the same keys through all faults",
+    seeds: 20,
+    limit: Duration::from_secs(600),
+    must_count: &[
+        STORED,
+        "objects read",
+        "pages compared",
+        "conditions refused",
+        "uploads completed",
+        "objects seen by mounts",
+    ],
+    run: |seed| Box::pin(run(seed)),
+};
+
+pub(super) static SUBJECT: Subject =
+    Subject { scenarios: &[SCENARIO], planted: mutants::ALL, shares: &[] };
+
+/// `-` and `.` sort before the slash, and `0` after it.
+const KEYS: [&str; 11] =
+    ["a", "a-/x", "a-1", "a.b/1", "a/", "a/1", "a/2/x", "a/2/y", "a0", "b/", "b/1"];
+
+/// What the users of the bucket share.
+pub struct Users {
+    world: Arc<World>,
+    truth: Truth,
+    /// For a key: a state of the bucket in which it has got an object that a gateway has acknowledged.
+    acknowledged: Mutex<BTreeMap<String, usize>>,
+    /// For a key: an inode that a mount's program has given it, and that mount's host.
+    renamed: Mutex<BTreeMap<&'static str, (u64, String)>>,
+    /// The programs are to stop, and these have.
+    pub stops: AtomicBool,
+    pub stopped: Mutex<BTreeSet<String>>,
+}
+
+/// A process that uses the bucket.
+struct Process {
+    users: Arc<Users>,
+    context: NodeContext,
+    host: String,
+    client: Arc<Client>,
+}
+
+impl Users {
+    pub fn new(world: &Arc<World>, truth: &Truth) -> Arc<Users> {
+        let (acknowledged, renamed, stops, stopped) = Default::default();
+        Arc::new(Users {
+            world: world.clone(),
+            truth: truth.clone(),
+            acknowledged,
+            renamed,
+            stops,
+            stopped,
+        })
+    }
+
+    /// Adds a client's machine: a gateway if its number is odd, and otherwise a mount.
+    pub fn add(self: &Arc<Users>, number: u32) {
+        let (users, is_gateway) = (self.clone(), number % 2 == 1);
+        full::mount(&self.world, number, move |context, config| {
+            let users = users.clone();
+            Box::pin(async move {
+                let process = users.start(context, config, is_gateway).await;
+                if is_gateway {
+                    gateway::run(&process).await
+                } else {
+                    mount::run(&process).await
+                }
+                let _ = process.client.shutdown().await;
+                process.users.stopped.lock().insert(process.context.name.clone());
+                // The supervisor would restart a process that ends.
+                std::future::pending().await
+            })
+        });
+    }
+
+    async fn start(
+        self: Arc<Users>,
+        context: NodeContext,
+        mut config: ClientConfig,
+        is_gateway: bool,
+    ) -> Process {
+        config.host = format!("{}-{}", context.name, context.incarnation);
+        if is_gateway {
+            config.limits = Arc::new(Store::limits(&config.limits));
+        }
+        Process {
+            client: connect(&context, &config).await,
+            users: self,
+            context,
+            host: config.host,
+        }
+    }
+}
+
+impl Process {
+    /// Takes steps until the programs are to stop. Each gets random numbers of its own and a key, and returns its name.
+    async fn repeat(
+        &self,
+        step: impl AsyncFn(Rng, &'static str) -> (&'static str, Result<(), Errno>),
+    ) {
+        let world = &self.users.world;
+        for number in (0..).take_while(|_| !self.users.stops.load(Relaxed)) {
+            let mut rng = world.rng(&format!("{} step {number}", self.host));
+            tokio::time::sleep(Duration::from_millis(*rng.pick(&[1, 10, 60, 200]))).await;
+            // All programs prefer one key for a second, so that their calls meet.
+            let (began_ns, before) = (trace::now_ns(), self.client.stats());
+            let busy = *world.rng(&format!("key {}", began_ns >> 30)).pick(&KEYS);
+            let key = if rng.chance(2, 3) { busy } else { *rng.pick(&KEYS) };
+            if self.context.skips() {
+                continue;
+            }
+            let (what, done) = step(rng, key).await;
+            self.context.did(began_ns, &format!("{what} {key}"), &format!("{done:?}"));
+            let ended = self.users.truth.model().ended_sessions(&self.host) as u64;
+            let lacks_servers =
+                world.absences.most(began_ns, trace::now_ns(), world.limits().server_suspect) > 0;
+            match done {
+                Ok(()) => stats::count(stats::OPERATIONS),
+                Err(_) if ended.max(self.client.stats().sessions_lost) > before.sessions_lost => {
+                    stats::count("error: the session ended")
+                }
+                Err(Errno::ENOSPC) if lacks_servers => stats::count("error: too few chunkservers"),
+                // O22 judges each refusal of the masters.
+                Err(Errno::EDQUOT) => {}
+                Err(errno) => violation(
+                    "O7",
+                    format!(
+                        "{}: {what} {key} fails with {errno:?}, which no fault explains",
+                        self.host
+                    ),
+                ),
+            }
+        }
+    }
+
+    fn demand(&self, holds: bool, key: &str, what: &str) {
+        if !holds {
+            let model = self.users.truth.model();
+            let ino = model.now.tree.find(ROOT, &format!("{BUCKET}/{key}")).unwrap_or(ROOT);
+            violation(
+                "O25",
+                format!("{}, key {key}: {what}. {}", self.host, model.last_operations(ino)),
+            );
+        }
+    }
+}
+
+async fn run(seed: u64) {
+    let (drawn, mut rng) = (damage_chaos::options(seed), Rng::new(seed).fork("objects"));
+    let (trash_s, chaos_ms) = (*rng.pick(&[0, 600]), rng.range(3_000, 8_000));
+    let deadline_s = Options::draw(seed).deadline_s;
+    let day = CalmDay::of(Options { clients: 4, trash_s, chaos_ms, deadline_s, ..drawn }).prepare();
+    let (world, cluster) = (&day.world, &day.cluster);
+    let (truth, log) = (Truth::new(world.limits().trash_time), Log::watch(world, cluster));
+    world.frames.watch(truth.clone());
+    cluster.appliers.add(Arc::new(truth.clone()));
+    if rng.chance(1, 2) {
+        plan::shrink_sizes();
+    }
+    day.form().await;
+    masters_know_rules(&day).await;
+    let (users, time) = (Users::new(world, &truth), Duration::from_millis(chaos_ms));
+    (1..=4).for_each(|number| users.add(number));
+    seam::spawn(world.clone().supervise());
+    seam::spawn(damage(world.clone(), Arc::new(log.operator(world, cluster)), time));
+    chaos(world.clone(), Budget::of(world), time).await;
+    world.heal().await.is_led(|| cluster.leader(world).is_some()).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    users.stops.store(true, Relaxed);
+    within("ms until the programs had stopped", CONVERGED, trace::now_ns(), || {
+        match users.stopped.lock().len() {
+            4 => Ok(()),
+            count => Err(format!("only {count} of four programs are served")),
+        }
+    })
+    .await;
+    let main = move |context, config| {
+        let users = users.clone();
+        async move { gateway::audit(&users.start(context, config, true).await).await }
+    };
+    errand(world, 100, main).ends(CONVERGED * 4, "the audit does not end").await;
+    within("ms until nothing was left", CONVERGED, trace::now_ns(), || {
+        let view = cluster.leader_view(world)?;
+        if view
+            .range::<Trash>(&Default::default(), None)
+            .flatten()
+            .any(|(_, row)| row.name.starts_with(b"0000"))
+        {
+            violation("O25", "the trash has the part of an upload");
+        }
+        let mut all = view.range::<Inodes>(&Default::default(), None).flatten().skip(1);
+        all.find(|(_, row)| row.pins > 0 || row.attr.is_some_and(|attr| attr.nlink > 0))
+            .map_or(Ok(()), |left| Err(format!("{left:?} is left")))
+    })
+    .await;
+    cluster.check_tables(world);
+    world.count_disk_faults();
+}

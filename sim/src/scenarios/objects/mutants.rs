@@ -1,0 +1,24 @@
+//! The planted bugs that are hunted first in a scenario of this folder.
+
+use crate::harness::Planted;
+
+pub(super) const ALL: &[Planted] = planted! {
+    CONDITION_LEFT_TO_GATEWAY in [objects 20]:
+        "only the gateway checks the condition of a write, before it stores the bytes";
+    OBJECT_NAMED_BEFORE_BYTES in [objects 20]:
+        "an object gets its key before its bytes are committed";
+    ETAG_OUTLIVES_CONTENT in [objects 20]:
+        "an object keeps its ETag when a mount writes into it";
+    ETAG_RETURNS_WITH_MTIME in [objects 20]:
+        "a file gets its old ETag again when a program sets its mtime back";
+    READ_MIXES_CONTENTS in [objects 100]:
+        "a download goes on with the bytes that a mount has written meanwhile";
+    COPY_MIXES_CONTENTS in [objects 100]:
+        "a copy has the ETag of its source, and the bytes that a mount has written there meanwhile";
+    DIR_SORTS_WITHOUT_SLASH in [objects 20]:
+        "a listing has the keys below `a/` before `a-1`";
+    PAGE_FORGETS_WAITING_DIR in [objects 20]:
+        "the page after `a-1` lacks the keys below `a/`";
+    PARTS_FILL_TRASH in [objects 20]:
+        "the parts of a finished upload go to the trash";
+};

@@ -1,0 +1,90 @@
+//! The calls of a gateway of S3. Each asks the leader, which follows whole paths and checks the permissions.
+
+use crate::client::operations::create_op;
+use crate::client::ops::attributes::data;
+use crate::client::{Client, Handle, NewNode};
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::pb::{self, Attr, op::Op, query::Query, query_result::Result as Found};
+use crate::posix::Feature;
+use crate::seam;
+use bytes::Bytes;
+use std::sync::atomic::Ordering;
+
+impl Client {
+    /// Makes this the client of the gateway at this URL. Returns whether the masters know objects.
+    pub(crate) fn serve_objects(&self, url: &str) -> bool {
+        self.is_gateway.store(true, Ordering::Relaxed);
+        self.set_mount_point(url);
+        self.set_exact();
+        self.session.masters_have(Feature::Objects)
+    }
+
+    /// The leader's time as this client estimates it, nanoseconds since 1970.
+    pub(crate) fn time_ns(&self) -> i64 {
+        self.masters.clock.now_ns()
+    }
+
+    /// The secret of a key of this client's export; ENOENT if that has no such key.
+    pub(crate) async fn secret(&self, id: &str) -> Result<Bytes, Errno> {
+        data(self.queries.ask(Query::AccessKey(id.to_owned())).await?)
+    }
+
+    /// Follows a path. With `opens` a readable file at its end is opened, and no read shows an older content.
+    pub(crate) async fn find_object(
+        &self,
+        query: pb::ObjectQuery,
+        opens: bool,
+    ) -> Result<(Box<pb::ObjectResult>, Option<Handle>), Errno> {
+        let answer = self.queries.ask(Query::Object(query)).await?;
+        let Some(Found::Object(found)) = answer.result.result else { return Err(Errno::EIO) };
+        let file = found
+            .attr
+            .filter(|attr| opens && found.is_readable && attr.kind() == pb::FileKind::Regular);
+        let inode = file.map(|attr| self.cache.learn(&attr, answer.basis.unshared()));
+        Ok((found, inode.map(|inode| self.handles.open(inode, libc::O_RDONLY, seam::now()))))
+    }
+
+    /// One page of keys.
+    pub(crate) async fn list_keys(&self, query: pb::KeysQuery) -> Result<pb::KeysResult, Errno> {
+        match self.queries.ask(Query::Keys(Box::new(query))).await?.result.result {
+            Some(Found::Keys(page)) => Ok(page),
+            _ => Err(Errno::EIO),
+        }
+    }
+
+    /// Makes a directory unless there is one, and returns its attributes. ENOTDIR if another kind of inode has the name.
+    pub(crate) async fn ensure_dir(
+        &self,
+        parent: InodeId,
+        name: &str,
+        mode: u32,
+        origin: pb::Origin,
+    ) -> Result<Attr, Errno> {
+        let new =
+            self.owned(NewNode { kind: pb::FileKind::Directory, mode, uid: 0, gid: 0, rdev: 0 });
+        let op = pb::CreateOp {
+            origin: origin.into(),
+            ..create_op(parent, name.as_bytes(), new, &[], false)
+        };
+        let result = self.session.execute(Op::Create(op)).await?;
+        let attr = result.attr.ok_or(Errno::new(result.errno))?;
+        if attr.kind() == new.kind { Ok(attr) } else { Err(Errno::ENOTDIR) }
+    }
+
+    /// Gives a new inode a class.
+    pub(crate) async fn choose_class(&self, ino: InodeId, class: u32) -> Result<(), Errno> {
+        let op = pb::SetattrOp { inode: ino.get(), class: Some(class), ..Default::default() };
+        self.session.run(Op::Setattr(op)).await.map(drop)
+    }
+
+    /// Changes an object. The bytes of a new one are committed first (rule B5).
+    pub(crate) async fn change_object(&self, op: pb::ObjectOp) -> Result<pb::OpResult, Errno> {
+        if let Some(inode) = self.cache.table.get(InodeId(op.inode))
+            && crate::guard!(OBJECT_NAMED_BEFORE_BYTES, true)
+        {
+            self.writeback.commit_to_name(&inode).await?;
+        }
+        self.session.run(Op::Object(op)).await
+    }
+}

@@ -1,0 +1,204 @@
+//! An open file with a position.
+
+use super::connection::{Opened, PIECE_BYTES};
+use super::{Caller, Metadata};
+use crate::client::{Manner, SetAttr};
+use crate::errno::{Errno, refuse_if};
+use crate::seam::{BoxFuture, Mutex};
+use bytes::Bytes;
+use std::io::{self, SeekFrom};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, AsyncWriteExt, ReadBuf};
+
+/// How a step of a file has ended.
+enum Done {
+    Read(Vec<Bytes>),
+    Written,
+    Flushed,
+    /// The position is this one now.
+    Moved(u64),
+}
+
+/// An open regular file.
+///
+/// As with `tokio::fs`, a write may go on in the background, and the next call reports its error. After `flush` or
+/// [`File::close`] every client that opens the file finds the bytes; [`File::sync_all`] makes them durable. A file that is dropped
+/// is closed in the background, and only [`Filesystem::sync_all`](super::Filesystem::sync_all) could report an error of that.
+pub struct File {
+    pub(super) open: Arc<Opened>,
+    pub(super) is_writable: bool,
+    caller: Arc<Caller>,
+    appends: bool,
+    position: u64,
+    /// The step under way, whose caller may have given up. The lock only makes the file `Sync`.
+    step: Mutex<Option<BoxFuture<'static, Result<Done, Errno>>>>,
+}
+
+impl File {
+    pub(super) fn new(open: Opened, caller: Arc<Caller>, appends: bool) -> File {
+        File {
+            open: Arc::new(open),
+            is_writable: true,
+            caller,
+            appends,
+            position: 0,
+            step: Mutex::default(),
+        }
+    }
+
+    fn begin<F: Future<Output = Result<Done, Errno>> + Send + 'static>(
+        &mut self,
+        step: impl FnOnce(Arc<Opened>) -> F,
+    ) {
+        *self.step.get_mut() = Some(Box::pin(self.caller.runs(step(self.open.clone()))));
+    }
+
+    /// Ends the step under way; `None` if there is none.
+    fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Option<Done>>> {
+        let Some(step) = self.step.get_mut() else { return Poll::Ready(Ok(None)) };
+        let done = ready!(step.as_mut().poll(context));
+        *self.step.get_mut() = None;
+        if let Ok(Done::Moved(position)) = done {
+            self.position = position;
+        }
+        Poll::Ready(Ok(Some(done?)))
+    }
+
+    async fn settle(&mut self) -> io::Result<()> {
+        std::future::poll_fn(|context| self.poll_step(context)).await.map(drop)
+    }
+
+    /// Its attributes, as from fstat(2).
+    pub async fn metadata(&mut self) -> io::Result<Metadata> {
+        self.settle().await?;
+        Ok(Metadata(self.open.client().getattr(self.open.inode).await?))
+    }
+
+    /// Cuts the file off or extends it with zeros, as ftruncate(2) does.
+    pub async fn set_len(&mut self, size: u64) -> io::Result<()> {
+        self.settle().await?;
+        refuse_if(!self.is_writable, Errno::EINVAL)?;
+        let set =
+            SetAttr { size: Some(size), kill_priv: self.caller.uid != 0, ..SetAttr::default() };
+        Ok(self
+            .caller
+            .runs(Box::pin(self.open.client().setattr(self.open.inode, set)))
+            .await
+            .map(drop)?)
+    }
+
+    /// Makes the file's bytes and its name durable, as fsync(2) does.
+    pub async fn sync_all(&mut self) -> io::Result<()> {
+        self.settle().await?;
+        Ok(self.open.client().fsync(self.open.handle, false).await?)
+    }
+
+    /// Closes the file, and reports errors as close(2) does.
+    pub async fn close(mut self) -> io::Result<()> {
+        let flushed = self.flush().await;
+        self.open.client().release(self.open.handle).await;
+        flushed
+    }
+}
+
+impl AsyncRead for File {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        while buffer.remaining() > 0 {
+            if let Some(Done::Read(pieces)) = ready!(self.poll_step(context))? {
+                for piece in pieces {
+                    // A read that was given up may have had a longer buffer.
+                    let len = piece.len().min(buffer.remaining());
+                    buffer.put_slice(&piece[..len]);
+                    self.position += len as u64;
+                }
+                break;
+            }
+            let (at, len) = (self.position, buffer.remaining().min(PIECE_BYTES));
+            self.begin(|open| async move {
+                // The attributes tell the client whether another one has changed the file.
+                open.client().getattr(open.inode).await?;
+                open.client().read(open.handle, at, len).await.map(Done::Read)
+            });
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for File {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let (bytes, manner) = (
+            &bytes[..bytes.len().min(PIECE_BYTES)],
+            Manner { appends: self.appends, synchronous: false },
+        );
+        refuse_if(!self.is_writable, Errno::EBADF)?;
+        ready!(self.poll_step(context))?;
+        let (open, mut at) = (self.open.clone(), self.position);
+        if manner.appends {
+            at = open.client().known_attr(open.inode).map_or(at, |attr| attr.size);
+        }
+        if self.caller.uid != 0 && !bytes.is_empty() {
+            open.client().kill_priv(open.handle);
+        }
+        if open.client().write_buffered(open.handle, at, bytes, manner).transpose()?.is_none() {
+            let written = open.write_behind(at, Bytes::copy_from_slice(bytes), manner);
+            self.begin(|_| async { written.await.map(|()| Done::Written) });
+        }
+        self.position = at + bytes.len() as u64;
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !matches!(ready!(self.poll_step(context))?, Some(Done::Flushed)) {
+            self.begin(|open| async move {
+                open.client().flush(open.handle).await.map(|()| Done::Flushed)
+            });
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_flush(context)
+    }
+}
+
+impl AsyncSeek for File {
+    fn start_seek(mut self: Pin<&mut Self>, to: SeekFrom) -> io::Result<()> {
+        refuse_if(self.step.get_mut().is_some(), Errno::EBUSY)?;
+        let position = self.position;
+        self.begin(|open| async move {
+            let (base, distance) = match to {
+                SeekFrom::Start(at) => (at, 0),
+                SeekFrom::Current(distance) => (position, distance),
+                SeekFrom::End(distance) => {
+                    (open.client().getattr(open.inode).await?.size, distance)
+                }
+            };
+            let at = base.checked_add_signed(distance).filter(|at| i64::try_from(*at).is_ok());
+            at.map(Done::Moved).ok_or(Errno::EINVAL)
+        });
+        Ok(())
+    }
+
+    fn poll_complete(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<u64>> {
+        self.poll_step(context).map_ok(|_| self.position)
+    }
+}
+
+impl std::fmt::Debug for File {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("File")
+            .field("inode", &self.open.inode)
+            .field("position", &self.position)
+            .finish()
+    }
+}

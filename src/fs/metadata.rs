@@ -1,0 +1,243 @@
+//! Reads attributes and directories.
+#![expect(
+    clippy::disallowed_types,
+    reason = "the public interface has the times of std, and reads no clock"
+)]
+
+use super::Filesystem;
+use crate::client::{ListedEntry, OpenDir};
+use crate::errno::{Errno, refuse_if};
+use crate::ids::InodeId;
+use crate::pb::{Attr, FileKind};
+use crate::posix::rights::{READ, SEARCH};
+use std::ffi::OsStr;
+use std::fs::Permissions;
+use std::io;
+use std::os::unix::{ffi::OsStrExt, fs::PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// Entries that a listing asks for at a time.
+const PAGE_ENTRIES: usize = 1024;
+
+/// The type of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[allow(missing_docs)]
+pub enum FileType {
+    File,
+    Dir,
+    Symlink,
+    Fifo,
+    Socket,
+    CharDevice,
+    BlockDevice,
+}
+
+fn type_of(kind: FileKind) -> FileType {
+    match kind {
+        FileKind::Regular | FileKind::Unspecified => FileType::File,
+        FileKind::Directory => FileType::Dir,
+        FileKind::Symlink => FileType::Symlink,
+        FileKind::Fifo => FileType::Fifo,
+        FileKind::Socket => FileType::Socket,
+        FileKind::CharDevice => FileType::CharDevice,
+        FileKind::BlockDevice => FileType::BlockDevice,
+    }
+}
+
+fn time(ns: i64) -> SystemTime {
+    let distance = Duration::from_nanos(ns.unsigned_abs());
+    if ns < 0 { UNIX_EPOCH - distance } else { UNIX_EPOCH + distance }
+}
+
+/// The attributes of a file.
+#[derive(Clone, Debug)]
+pub struct Metadata(pub(super) Attr);
+
+#[expect(clippy::len_without_is_empty, reason = "as in std::fs")]
+impl Metadata {
+    /// Its type.
+    pub fn file_type(&self) -> FileType {
+        type_of(self.0.kind())
+    }
+
+    /// Whether it is a regular file.
+    pub fn is_file(&self) -> bool {
+        self.file_type() == FileType::File
+    }
+
+    /// Whether it is a directory.
+    pub fn is_dir(&self) -> bool {
+        self.file_type() == FileType::Dir
+    }
+
+    /// Whether it is a symbolic link.
+    pub fn is_symlink(&self) -> bool {
+        self.file_type() == FileType::Symlink
+    }
+
+    /// Its size, bytes.
+    pub fn len(&self) -> u64 {
+        self.0.size
+    }
+
+    /// Its mode, without the bits of the type.
+    pub fn permissions(&self) -> Permissions {
+        Permissions::from_mode(self.0.mode)
+    }
+
+    /// The number of its inode. No other file ever gets it, except in snapshots.
+    pub fn ino(&self) -> u64 {
+        self.0.inode
+    }
+
+    /// The number of its names.
+    pub fn nlink(&self) -> u64 {
+        self.0.nlink.into()
+    }
+
+    /// Its owner.
+    pub fn uid(&self) -> u32 {
+        self.0.uid
+    }
+
+    /// Its group.
+    pub fn gid(&self) -> u32 {
+        self.0.gid
+    }
+
+    /// The time of access that it was made with or given. Reads do not change it.
+    pub fn accessed(&self) -> SystemTime {
+        time(self.0.atime_ns)
+    }
+
+    /// When its content has changed.
+    pub fn modified(&self) -> SystemTime {
+        time(self.0.mtime_ns)
+    }
+
+    /// When its content, attributes or names have changed.
+    pub fn changed(&self) -> SystemTime {
+        time(self.0.ctime_ns)
+    }
+
+    /// When it was made; `None` if that was before version 0.3.0.
+    pub fn created(&self) -> Option<SystemTime> {
+        (self.0.btime_ns != 0).then(|| time(self.0.btime_ns))
+    }
+}
+
+/// An entry of a directory.
+#[derive(Clone, Debug)]
+pub struct DirEntry {
+    path: PathBuf,
+    listed: ListedEntry,
+}
+
+impl DirEntry {
+    /// The path of the directory with the entry's name.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The name alone.
+    pub fn file_name(&self) -> &OsStr {
+        OsStr::from_bytes(&self.listed.name)
+    }
+
+    /// Its type. A symbolic link is not followed.
+    pub fn file_type(&self) -> FileType {
+        type_of(self.listed.kind)
+    }
+
+    /// The attributes that came with the listing. EACCES if the caller may not search the directory.
+    pub fn metadata(&self) -> io::Result<Metadata> {
+        Ok(Metadata(self.listed.attr.ok_or(Errno::EACCES)?))
+    }
+}
+
+/// The entries of a directory without `.` and `..`, in no particular order. A name that stays meanwhile comes exactly once.
+#[derive(Debug)]
+pub struct ReadDir {
+    files: Filesystem,
+    path: PathBuf,
+    pub(super) attr: Attr,
+    dir: OpenDir,
+    with_attrs: bool,
+    page: std::vec::IntoIter<ListedEntry>,
+    offset: u64,
+}
+
+impl ReadDir {
+    /// The next entry; `None` at the end.
+    pub async fn next_entry(&mut self) -> io::Result<Option<DirEntry>> {
+        loop {
+            if let Some(listed) = self.page.find(|entry| entry.name != "." && entry.name != "..") {
+                return Ok(Some(DirEntry {
+                    path: self.path.join(OsStr::from_bytes(&listed.name)),
+                    listed,
+                }));
+            }
+            let ReadDir { files, dir, offset, with_attrs, .. } = &*self;
+            let page =
+                files.call(|| files.client().list(dir, *offset, PAGE_ENTRIES, *with_attrs)).await?;
+            let Some(last) = page.last() else { return Ok(None) };
+            (self.offset, self.page) = (last.offset, page.into_iter());
+        }
+    }
+}
+
+impl Filesystem {
+    /// The attributes of a path, as from stat(2).
+    pub async fn metadata(&self, path: impl AsRef<Path>) -> io::Result<Metadata> {
+        let path = path.as_ref();
+        self.call(|| self.find(path, true)).await.map(Metadata)
+    }
+
+    /// The same without following a symbolic link at the end, as from lstat(2).
+    pub async fn symlink_metadata(&self, path: impl AsRef<Path>) -> io::Result<Metadata> {
+        let path = path.as_ref();
+        self.call(|| self.find(path, false)).await.map(Metadata)
+    }
+
+    /// Whether the path leads to a file. Fails if that cannot be told.
+    pub async fn try_exists(&self, path: impl AsRef<Path>) -> io::Result<bool> {
+        match self.metadata(path).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            found => found.map(|_| true),
+        }
+    }
+
+    /// The target of a symbolic link, as from readlink(2).
+    pub async fn read_link(&self, path: impl AsRef<Path>) -> io::Result<PathBuf> {
+        let path = path.as_ref();
+        let target = self.call(|| async {
+            self.client().readlink(InodeId(self.find(path, false).await?.inode)).await
+        });
+        Ok(OsStr::from_bytes(&target.await?).into())
+    }
+
+    /// Opens a directory, as opendir(3) does.
+    pub async fn read_dir(&self, path: impl AsRef<Path>) -> io::Result<ReadDir> {
+        let path = path.as_ref();
+        self.call(|| async { self.open_dir(self.find(path, true).await?, path).await }).await
+    }
+
+    pub(super) async fn open_dir(&self, attr: Attr, path: &Path) -> Result<ReadDir, Errno> {
+        refuse_if(attr.kind() != FileKind::Directory, Errno::ENOTDIR)?;
+        self.may(&attr, READ).await?;
+        let (dir, with_attrs) = (
+            self.client().open_dir(InodeId(attr.inode)).await?,
+            self.may(&attr, SEARCH).await.is_ok(),
+        );
+        Ok(ReadDir {
+            files: self.clone(),
+            path: path.to_owned(),
+            attr,
+            dir,
+            with_attrs,
+            page: Default::default(),
+            offset: 0,
+        })
+    }
+}

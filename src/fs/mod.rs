@@ -1,0 +1,100 @@
+//! Uses the files of a cluster without a mount, in the manner of `std::fs` and `tokio::fs`. docs/guide/library.md is the manual.
+//!
+//! Paths begin at the root of the credential's export, with or without a slash, and so do the absolute targets of symbolic links.
+//! Calls fail as the system calls of Linux do, and [`io::Error::raw_os_error`] has their errno. EIO means that the cluster has not
+//! answered in time, or that the session has ended; the call may then have taken effect.
+
+mod attributes;
+mod caller;
+pub(crate) mod connection;
+mod file;
+mod metadata;
+mod names;
+mod opening;
+mod paths;
+
+pub use caller::Caller;
+pub use file::File;
+pub use metadata::{DirEntry, FileType, Metadata, ReadDir};
+pub use opening::OpenOptions;
+
+use crate::client::Client;
+use crate::errno::Errno;
+use connection::Connection;
+use std::io;
+use std::sync::Arc;
+
+/// How often a call follows its path, if other clients keep replacing what it leads to.
+const ATTEMPTS_MAX: u32 = 8;
+
+/// The files of one export, as one [`Caller`] may use them. Clones share their session and their caches.
+#[derive(Clone)]
+pub struct Filesystem {
+    connection: Connection,
+    caller: Arc<Caller>,
+}
+
+impl Filesystem {
+    /// Connects with a file that `mooseng export create` has written, as the user of this process. Background tasks run on the
+    /// calling tokio runtime.
+    ///
+    /// Fails with `NotFound` or `InvalidData` for the file, with `TimedOut` if no master answers within 30 s, and with
+    /// `PermissionDenied` if the masters refuse the credential.
+    #[cfg(not(feature = "sim"))]
+    pub async fn connect(credential: impl AsRef<std::path::Path>) -> io::Result<Filesystem> {
+        let client =
+            connection::connect(credential.as_ref(), crate::limits::Limits::production()).await?;
+        Ok(Filesystem::over(client, Caller::current()?))
+    }
+
+    /// Uses a client that is connected already. It ends with the last clone and the last file.
+    pub fn over(client: Arc<Client>, caller: Caller) -> Filesystem {
+        let connection = Connection::new(client);
+        Filesystem { caller: caller.under(connection.client.grant()), connection }
+    }
+
+    /// The same files for another caller. As on a mount, the export may take that for another user.
+    pub fn as_caller(&self, caller: Caller) -> Filesystem {
+        Filesystem {
+            connection: self.connection.clone(),
+            caller: caller.under(self.client().grant()),
+        }
+    }
+
+    /// Returns when all earlier changes of all clones are durable. Fails once for each loss of changes whose calls had succeeded.
+    pub async fn sync_all(&self) -> io::Result<()> {
+        let written = self.connection.settled().await;
+        Ok(self.client().sync_all().await.map_err(|lost| lost.errno).and(written)?)
+    }
+
+    /// [`Filesystem::sync_all`], and then ends the session of all clones. A program that exits without it may lose its latest
+    /// changes, and others wait up to 10 s for the files that it has made.
+    pub async fn close(self) -> io::Result<()> {
+        let written = self.connection.settled().await;
+        Ok(self.client().end().await.map_err(|lost| lost.errno).and(written)?)
+    }
+
+    fn client(&self) -> &Client {
+        &self.connection.client
+    }
+
+    /// Makes a call with paths for the caller. ESTALE tells that a path leads to another inode by now.
+    async fn call<T, F: Future<Output = Result<T, Errno>>>(
+        &self,
+        attempt: impl Fn() -> F,
+    ) -> io::Result<T> {
+        for _ in 0..ATTEMPTS_MAX {
+            match self.caller.runs(Box::pin(attempt())).await {
+                Err(Errno::ESTALE) => {}
+                outcome => return Ok(outcome?),
+            }
+        }
+        Err(Errno::ESTALE.into())
+    }
+}
+
+impl std::fmt::Debug for Filesystem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Filesystem").field("caller", &self.caller).finish_non_exhaustive()
+    }
+}

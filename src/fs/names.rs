@@ -1,0 +1,187 @@
+//! Makes, moves and removes names.
+
+use super::paths::End;
+use super::{FileType, Filesystem};
+use crate::client::NewNode;
+use crate::errno::{Errno, refuse_if};
+use crate::ids::InodeId;
+use crate::pb::FileKind;
+use crate::posix::effects::without_privileges;
+use crate::posix::rights::{READ, SEARCH, WRITE};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+impl Filesystem {
+    /// The end of a path whose last name must be new.
+    async fn vacant(&self, path: &Path, is_dir: bool) -> Result<End, Errno> {
+        let end = self.walk(path, false).await?;
+        refuse_if(end.attr.is_some(), Errno::EEXIST)?;
+        refuse_if(end.has_slash && !is_dir, Errno::ENOENT)?;
+        Ok(end)
+    }
+
+    /// Makes a directory with the mode 0o777 less the umask, as mkdir(2) does.
+    pub async fn create_dir(&self, path: impl AsRef<Path>) -> io::Result<()> {
+        let (path, caller) = (path.as_ref(), &self.caller);
+        self.call(|| async {
+            let end = self.vacant(path, true).await?;
+            self.may(&end.dir, WRITE | SEARCH).await?;
+            let (kind, mode) = (FileKind::Directory, caller.mode_in(&end.dir, 0o777));
+            let new = NewNode { kind, mode, uid: caller.uid, gid: caller.gid(), rdev: 0 };
+            self.client().mkdir(end.parent(), &end.name, new).await.map(drop)
+        })
+        .await
+    }
+
+    /// Makes a directory and those above it, as far as they are missing.
+    pub async fn create_dir_all(&self, path: impl AsRef<Path>) -> io::Result<()> {
+        let mut dirs =
+            Vec::from_iter(path.as_ref().ancestors().filter(|dir| !dir.as_os_str().is_empty()));
+        while let Some(dir) = dirs.pop() {
+            if let Err(error) = self.create_dir(dir).await
+                && !self.metadata(dir).await.is_ok_and(|found| found.is_dir())
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes `link` a symbolic link to `target`, as symlink(2) does.
+    pub async fn symlink(
+        &self,
+        target: impl AsRef<Path>,
+        link: impl AsRef<Path>,
+    ) -> io::Result<()> {
+        let (target, link, caller) =
+            (target.as_ref().as_os_str().as_bytes(), link.as_ref(), &self.caller);
+        refuse_if(target.is_empty(), Errno::ENOENT)?;
+        refuse_if(target.contains(&0), Errno::EINVAL)?;
+        self.call(|| async {
+            let end = self.vacant(link, false).await?;
+            self.may(&end.dir, WRITE | SEARCH).await?;
+            self.client()
+                .symlink(end.parent(), &end.name, target, caller.uid, caller.gid())
+                .await
+                .map(drop)
+        })
+        .await
+    }
+
+    /// Gives a file the further name `link`, as link(2) does with `fs.protected_hardlinks`.
+    pub async fn hard_link(
+        &self,
+        original: impl AsRef<Path>,
+        link: impl AsRef<Path>,
+    ) -> io::Result<()> {
+        let (original, link) = (original.as_ref(), link.as_ref());
+        self.call(|| async {
+            let (attr, end) = (self.find(original, false).await?, self.vacant(link, false).await?);
+            if !self.caller.owns(&attr) {
+                let is_plain =
+                    attr.kind() == FileKind::Regular && without_privileges(attr.mode) == attr.mode;
+                refuse_if(!is_plain || self.may(&attr, READ | WRITE).await.is_err(), Errno::EPERM)?;
+            }
+            self.may(&end.dir, WRITE | SEARCH).await?;
+            self.client().link(InodeId(attr.inode), end.parent(), &end.name).await.map(drop)
+        })
+        .await
+    }
+
+    /// Removes a name that is not a directory's, as unlink(2) does.
+    pub async fn remove_file(&self, path: impl AsRef<Path>) -> io::Result<()> {
+        let path = path.as_ref();
+        self.call(|| async {
+            let end = self.walk(path, false).await?;
+            let attr = end.found()?;
+            refuse_if(!end.is_entry() || end.has_slash, Errno::EISDIR)?;
+            self.may_remove(&end.dir, &attr, false).await?;
+            self.client().unlink(end.parent(), &end.name).await
+        })
+        .await
+    }
+
+    /// Removes an empty directory, as rmdir(2) does.
+    pub async fn remove_dir(&self, path: impl AsRef<Path>) -> io::Result<()> {
+        let path = path.as_ref();
+        self.call(|| async {
+            let end = self.walk(path, false).await?;
+            match &end.name[..] {
+                b"" => return Err(Errno::EBUSY),
+                b"." => return Err(Errno::EINVAL),
+                b".." => return Err(Errno::ENOTEMPTY),
+                _ => self.may_remove(&end.dir, &end.attr.ok_or(Errno::ENOENT)?, true).await?,
+            }
+            self.client().rmdir(end.parent(), &end.name).await
+        })
+        .await
+    }
+
+    /// Removes a directory with all below it. It follows no symbolic link, also if one takes the place of a directory meanwhile.
+    pub async fn remove_dir_all(&self, path: impl AsRef<Path>) -> io::Result<()> {
+        let (path, client) = (path.as_ref(), self.client());
+        let top = self.symlink_metadata(path).await?;
+        if top.file_type() == FileType::Symlink {
+            return self.remove_file(path).await;
+        }
+        let mut open = vec![(self.call(|| self.open_dir(top.0, path)).await?, Vec::new())];
+        while let Some((listing, _)) = open.last_mut() {
+            let (attr, name) = match listing.next_entry().await? {
+                None => open
+                    .pop()
+                    .map(|(listing, name)| (listing.attr, name))
+                    .expect("it was just read"),
+                Some(entry) => {
+                    let (attr, name) = (entry.metadata()?.0, entry.file_name().as_bytes().to_vec());
+                    if attr.kind() == FileKind::Directory {
+                        open.push((self.call(|| self.open_dir(attr, path)).await?, name));
+                        continue;
+                    }
+                    (attr, name)
+                }
+            };
+            let Some(dir) = open.last().map(|(listing, _)| listing.attr) else { break };
+            let (parent, is_dir) = (InodeId(dir.inode), attr.kind() == FileKind::Directory);
+            let removed = self.call(|| async {
+                self.may_remove(&dir, &attr, is_dir).await?;
+                if is_dir {
+                    client.rmdir(parent, &name).await
+                } else {
+                    client.unlink(parent, &name).await
+                }
+            });
+            removed.await.or_else(|error| {
+                if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) }
+            })?;
+        }
+        self.remove_dir(path).await
+    }
+
+    /// Moves a name and replaces `to`, as rename(2) does. After a crash `to` never shows an older content of the moved file.
+    pub async fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
+        let (from, to) = (from.as_ref(), to.as_ref());
+        self.call(|| async {
+            let (old, new) = (self.walk(from, false).await?, self.walk(to, false).await?);
+            refuse_if(!old.is_entry() || !new.is_entry(), Errno::EBUSY)?;
+            let moved = old.found()?;
+            let is_dir = moved.kind() == FileKind::Directory;
+            refuse_if(new.has_slash && !is_dir, Errno::ENOTDIR)?;
+            refuse_if(new.is_below(&moved), Errno::EINVAL)?;
+            refuse_if(new.attr.is_some_and(|it| old.is_below(&it)), Errno::ENOTEMPTY)?;
+            if new.attr.is_some_and(|it| it.inode == moved.inode) {
+                return Ok(());
+            }
+            self.may_remove(&old.dir, &moved, is_dir).await?;
+            match &new.attr {
+                Some(replaced) => self.may_remove(&new.dir, replaced, is_dir).await?,
+                None => self.may(&new.dir, WRITE | SEARCH).await?,
+            }
+            if is_dir && old.parent() != new.parent() {
+                self.may(&moved, WRITE).await?;
+            }
+            self.client().rename(old.parent(), &old.name, new.parent(), &new.name, 0).await
+        })
+        .await
+    }
+}

@@ -1,0 +1,181 @@
+//! Opens files, and reads, writes and copies whole ones.
+
+use super::{File, Filesystem};
+use crate::client::{Attempt, NewFile};
+use crate::errno::{Errno, refuse_if};
+use crate::ids::InodeId;
+use crate::pb::FileKind;
+use crate::posix::rights::{READ, SEARCH, WRITE};
+use std::io;
+use std::path::Path;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// How [`Filesystem::open_with`] opens a file. The options mean what those of `std::fs` do.
+#[derive(Clone, Copy, Debug)]
+pub struct OpenOptions {
+    read: bool,
+    write: bool,
+    append: bool,
+    truncate: bool,
+    create: bool,
+    create_new: bool,
+    mode: u32,
+}
+
+impl Default for OpenOptions {
+    fn default() -> OpenOptions {
+        let [read, write, append, truncate, create, create_new] = [false; 6];
+        OpenOptions { read, write, append, truncate, create, create_new, mode: 0o666 }
+    }
+}
+
+impl OpenOptions {
+    /// All options are off.
+    pub fn new() -> OpenOptions {
+        OpenOptions::default()
+    }
+
+    /// The file can be read.
+    pub fn read(self, read: bool) -> OpenOptions {
+        OpenOptions { read, ..self }
+    }
+
+    /// The file can be written.
+    pub fn write(self, write: bool) -> OpenOptions {
+        OpenOptions { write, ..self }
+    }
+
+    /// Each write goes to the end, also beside writers on other machines.
+    pub fn append(self, append: bool) -> OpenOptions {
+        OpenOptions { append, ..self }
+    }
+
+    /// An existing file becomes empty.
+    pub fn truncate(self, truncate: bool) -> OpenOptions {
+        OpenOptions { truncate, ..self }
+    }
+
+    /// A missing file is made.
+    pub fn create(self, create: bool) -> OpenOptions {
+        OpenOptions { create, ..self }
+    }
+
+    /// The file is made, and of all clients that try at once all but one get EEXIST.
+    pub fn create_new(self, create_new: bool) -> OpenOptions {
+        OpenOptions { create_new, ..self }
+    }
+
+    /// The mode of a new file before the umask; 0o666 by default.
+    pub fn mode(self, mode: u32) -> OpenOptions {
+        OpenOptions { mode, ..self }
+    }
+
+    /// The flags of open(2) for the client, and the permissions that they need.
+    fn access(self) -> Result<(i32, u32), Errno> {
+        let append = if self.append { libc::O_APPEND } else { 0 };
+        refuse_if(self.append && self.truncate && !self.create_new, Errno::EINVAL)?;
+        match (self.read, self.write || self.append) {
+            (true, true) => Ok((libc::O_RDWR | append, READ | WRITE)),
+            (false, true) => Ok((libc::O_WRONLY | append, WRITE)),
+            (true, false) if !(self.truncate || self.create || self.create_new) => {
+                Ok((libc::O_RDONLY, READ))
+            }
+            _ => Err(Errno::EINVAL),
+        }
+    }
+}
+
+impl Filesystem {
+    /// Opens a regular file, as open(2) does. EISDIR for a directory, ENXIO for a device, a FIFO or a socket, and EINVAL for
+    /// options that contradict each other.
+    pub async fn open_with(
+        &self,
+        path: impl AsRef<Path>,
+        options: OpenOptions,
+    ) -> io::Result<File> {
+        let path = path.as_ref();
+        self.call(|| self.try_open(path, options)).await
+    }
+
+    async fn try_open(&self, path: &Path, options: OpenOptions) -> Result<File, Errno> {
+        let ((flags, wanted), client, caller) = (options.access()?, self.client(), &self.caller);
+        let (end, creates) =
+            (self.walk(path, !options.create_new).await?, options.create || options.create_new);
+        let file = |inode, handle| {
+            File::new(self.connection.opened(inode, handle), caller.clone(), options.append)
+        };
+        refuse_if(creates && end.has_slash && end.is_entry(), Errno::EISDIR)?;
+        if creates && end.attr.is_none() {
+            self.may(&end.dir, WRITE | SEARCH).await?;
+            let (mode, flags) = (caller.mode_in(&end.dir, options.mode), flags | libc::O_EXCL);
+            let new = NewFile { mode, uid: caller.uid, gid: caller.gid(), flags };
+            return match client.create(end.parent(), &end.name, new).await {
+                // Another client has just made the file, whose permissions the next attempt checks.
+                Err(Errno::EEXIST) if !options.create_new => Err(Errno::ESTALE),
+                made => made.map(|(attr, handle)| file(attr.inode, handle)),
+            };
+        }
+        refuse_if(options.create_new, Errno::EEXIST)?;
+        let attr = end.found()?;
+        let is_dir = attr.kind() == FileKind::Directory;
+        refuse_if(is_dir && wanted != READ, Errno::EISDIR)?;
+        self.may(&attr, wanted).await?;
+        refuse_if(
+            attr.kind() != FileKind::Regular,
+            if is_dir { Errno::EISDIR } else { Errno::ENXIO },
+        )?;
+        let mut file = file(
+            attr.inode,
+            client.open_by_path(InodeId(attr.inode), flags, Attempt::First).await?,
+        );
+        file.is_writable = wanted != READ;
+        if options.truncate {
+            file.set_len(0).await?;
+        }
+        Ok(file)
+    }
+
+    /// Opens a file for reading.
+    pub async fn open(&self, path: impl AsRef<Path>) -> io::Result<File> {
+        self.open_with(path, OpenOptions::new().read(true)).await
+    }
+
+    /// Opens a file for writing, which is made or emptied.
+    pub async fn create(&self, path: impl AsRef<Path>) -> io::Result<File> {
+        self.open_with(path, OpenOptions::new().write(true).create(true).truncate(true)).await
+    }
+
+    /// All bytes of a file.
+    pub async fn read(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+        let (mut file, mut all) = (self.open(path).await?, Vec::new());
+        all.try_reserve_exact(file.metadata().await?.len().try_into().unwrap_or(usize::MAX))?;
+        file.read_to_end(&mut all).await.map(|_| all)
+    }
+
+    /// The text of a file; `InvalidData` unless it is UTF-8.
+    pub async fn read_to_string(&self, path: impl AsRef<Path>) -> io::Result<String> {
+        String::from_utf8(self.read(path).await?)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    }
+
+    /// Makes these bytes the content of a file. Other clients find them afterwards, and [`Filesystem::sync_all`] makes them durable.
+    pub async fn write(&self, path: impl AsRef<Path>, bytes: impl AsRef<[u8]>) -> io::Result<()> {
+        let mut file = self.create(path).await?;
+        file.write_all(bytes.as_ref()).await?;
+        file.close().await
+    }
+
+    /// Gives `to` the content of `from`, and returns its length. A new file gets the mode of `from` less the umask. Within one volume
+    /// and class the two share their bytes. EINVAL if both are one file.
+    pub async fn copy(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<u64> {
+        let mut source = self.open(from).await?;
+        let attr = source.metadata().await?.0;
+        let mut target = self
+            .open_with(to, OpenOptions::new().write(true).create(true).mode(attr.mode & 0o777))
+            .await?;
+        refuse_if(target.open.inode == source.open.inode, Errno::EINVAL)?;
+        target.set_len(0).await?;
+        let copied = self.call(|| target.open.copy_from(&source.open, 0..attr.size, 0)).await?;
+        target.close().await.map(|()| copied)
+    }
+}

@@ -1,0 +1,111 @@
+//! Files and directories as the objects of S3 (rules W1 to W4).
+
+mod access_keys;
+mod changes;
+mod listing;
+
+pub use access_keys::secret_of;
+
+use super::query::Asker;
+use super::state::{Inode, Outcome, State};
+use super::tables::{Dentries, Xattrs};
+use crate::errno::{Errno, refuse_if};
+use crate::ids::InodeId;
+use crate::pb::{self, FileKind, Origin};
+use crate::posix::objects::{ABOUT, EMPTY_ETAG, KEY_BYTES_MAX, derived_etag};
+use crate::posix::rights::{Guarded, READ, SEARCH, User};
+use crate::tables::Read;
+use bytes::Bytes;
+
+/// A user who owns nothing and is in no group.
+const STRANGER: User = User::Mapped(pb::Owner { uid: u32::MAX, gid: u32::MAX });
+
+impl Inode {
+    /// Empty unless the inode is an object. A directory that a mount has made is one while it is empty, or no listing would show it.
+    fn etag(&self) -> String {
+        match self.attr.kind() {
+            _ if !self.row.etag.is_empty() => self.row.etag.clone(),
+            FileKind::Regular => derived_etag(&self.attr, self.row.redated),
+            FileKind::Directory if self.row.entries == 0 && !self.is_hollow() => {
+                EMPTY_ETAG.to_owned()
+            }
+            _ => String::new(),
+        }
+    }
+
+    /// Whether this directory was made for keys, and has none.
+    fn is_hollow(&self) -> bool {
+        let is_volume = self.attr.volume == self.attr.inode;
+        let is_for_keys = self.row.origin() != Origin::Unspecified && !is_volume;
+        is_for_keys && self.row.entries == 0 && self.row.etag.is_empty()
+    }
+}
+
+impl State<'_> {
+    /// Counts that a program `chooses` the mtime of a file, which may then be that of an earlier content (rule W2).
+    pub(super) fn redated(&self, inode: &mut Inode, chooses: bool) {
+        let counts = chooses && self.counters.has_objects && inode.attr.kind() == FileKind::Regular;
+        inode.row.redated += u64::from(crate::guard!(ETAG_RETURNS_WITH_MTIME, counts));
+    }
+}
+
+/// Answers the queries of a gateway.
+pub(super) struct Seeker<'a, R> {
+    pub read: &'a R,
+    pub asker: Asker,
+    /// Whose permissions count; `None` for root.
+    pub user: Option<User>,
+    pub is_anonymous: bool,
+}
+
+impl<R: Read> Seeker<'_, R> {
+    fn may(&self, inode: &Inode, wanted: u32) -> Result<(), Errno> {
+        let guarded = Guarded { attr: inode.attr, acl: inode.row.acl.clone() };
+        let mut users = self.user.into_iter().chain(self.is_anonymous.then_some(STRANGER));
+        users.try_for_each(|user| user.may(&guarded, wanted))
+    }
+
+    /// The inode's description for S3; empty if it has none, or may not be read.
+    fn about(&self, inode: &Inode) -> Outcome<Bytes> {
+        if inode.row.xattrs == 0 || self.may(inode, READ).is_err() {
+            return Ok(Bytes::new());
+        }
+        Ok(self.read.get::<Xattrs>(&(inode.id(), ABOUT.into()))?.unwrap_or_default().value)
+    }
+
+    /// No directory has the entries `.` and `..`, so no name leads upwards.
+    fn child(&self, dir: &Inode, name: &str) -> Outcome<Option<Inode>> {
+        self.may(dir, SEARCH)?;
+        let entry = self.read.get::<Dentries>(&(dir.id(), name.into()))?;
+        entry.map(|entry| self.asker.inode(self.read, InodeId(entry.inode))).transpose()
+    }
+
+    /// Follows a path as far as it exists.
+    pub fn find(&self, query: &pb::ObjectQuery) -> Outcome<pb::ObjectResult> {
+        refuse_if(
+            query.path.len() > 2 * KEY_BYTES_MAX || query.path.contains('\0'),
+            Errno::EINVAL,
+        )?;
+        let (mut at, mut names) =
+            (self.asker.inode(self.read, InodeId(query.inode))?, query.path.split('/'));
+        let last = names.next_back().unwrap_or_default();
+        let mut found =
+            pb::ObjectResult { dirs: vec![query.inode], dir: Some(at.attr), ..Default::default() };
+        for name in names {
+            match self.child(&at, name)? {
+                Some(dir) if dir.is_dir() => at = dir,
+                other => return Ok(pb::ObjectResult { is_blocked: other.is_some(), ..found }),
+            }
+            found.dirs.push(at.attr.inode);
+            found.dir = Some(at.attr);
+        }
+        if let Some(inode) = if last.is_empty() { Some(at) } else { self.child(&at, last)? } {
+            if last.is_empty() || !inode.is_dir() {
+                found.etag = inode.etag();
+            }
+            (found.attr, found.is_readable) = (Some(inode.attr), self.may(&inode, READ).is_ok());
+            found.about = self.about(&inode)?;
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,113 @@
+//! Reads objects. All bytes that a reader gets belong to one ETag (rule W2).
+
+use super::bucket::{about, vet_key};
+use super::checksums::Hasher;
+use super::{Bucket, Error, Result, as_gateway};
+use crate::errno::{Errno, refuse_if};
+use crate::fs::connection::Opened;
+use crate::pb::{self, About, Attr};
+use crate::posix::objects::ABOUT;
+use crate::seam::BoxFuture;
+use bytes::Bytes;
+use prost::Message;
+use std::ops::Range;
+
+/// Most bytes of one read. Each download keeps that many in memory.
+const READ_BYTES: usize = 512 << 10;
+/// So many parts share an extended attribute.
+pub(super) const PARTS_PER_XATTR: usize = 1000;
+
+/// The extended attribute with the `nth` thousand of an object's parts.
+pub(super) fn parts_xattr(nth: usize) -> Vec<u8> {
+    format!("{ABOUT}.parts.{nth}").into_bytes()
+}
+
+/// An open object. It stays readable when its key is replaced or deleted.
+pub struct Object {
+    /// Those of its file, when it was last seen to have the ETag.
+    pub attr: Attr,
+    /// Without quotes.
+    pub etag: String,
+    /// Its headers, tags and checksum.
+    pub about: About,
+    /// `None` for a directory.
+    pub(super) open: Option<Opened>,
+}
+
+impl Bucket {
+    /// Opens an object.
+    pub async fn get(&self, key: &str) -> Result<Object> {
+        // Clients ask whether such keys exist, and take a 400 for a failure.
+        if vet_key(key).is_err() {
+            return self.head().await.and(Err(Error::NoSuchKey));
+        }
+        let (found, open) = self.follow(key, true).await?;
+        let attr = found.attr.filter(|_| !found.etag.is_empty()).ok_or(Error::NoSuchKey)?;
+        refuse_if(!found.is_readable, Errno::EACCES)?;
+        Ok(Object { attr, about: about(found.about, &found.etag), etag: found.etag, open })
+    }
+}
+
+impl Object {
+    /// Reads the first bytes of a range within the object, and takes them out of the range. Fails with [`Error::Changed`] rather than
+    /// return bytes that a mount has written since.
+    pub fn read<'a>(&'a mut self, range: &'a mut Range<u64>) -> BoxFuture<'a, Result<Vec<Bytes>>> {
+        as_gateway(async move {
+            let open = self.open.as_ref().ok_or(Errno::EISDIR)?;
+            let len = (range.end - range.start).min(crate::shrunk!(READ_BYTES, 4096) as u64);
+            let pieces = open.client().read(open.handle, range.start, len as usize).await?;
+            // The client reads by the extents of the attributes that it knows.
+            let known = open.client().known_attr(open.inode).map(|attr| attr.change);
+            if crate::guard!(READ_MIXES_CONTENTS, known != Some(self.attr.change)) {
+                self.vet().await?;
+            }
+            refuse_if(
+                pieces.iter().map(|piece| piece.len() as u64).sum::<u64>() != len,
+                Errno::EIO,
+            )?;
+            range.start += len;
+            Ok(pieces)
+        })
+    }
+
+    /// Asks the leader whether the file still has its content. An ETag never returns, so it has had it all the time.
+    pub(super) async fn vet(&mut self) -> Result<()> {
+        let Some(open) = &self.open else { return Ok(()) };
+        let query = pb::ObjectQuery { inode: open.inode.get(), ..Default::default() };
+        let (found, handle) = as_gateway(open.client().find_object(query, true)).await?;
+        drop(handle.map(|handle| open.connection.opened(open.inode.get(), handle)));
+        self.attr = found.attr.filter(|_| found.etag == self.etag).ok_or(Error::Changed)?;
+        Ok(())
+    }
+
+    /// A checksum of a range. The bytes are read unless the object has that one.
+    pub async fn checksum(
+        &mut self,
+        algorithm: &str,
+        mut range: Range<u64>,
+    ) -> Result<pb::Checksum> {
+        let known =
+            self.about.checksum.as_ref().filter(|it| it.algorithm == algorithm && !it.is_composite);
+        if let Some(known) = known.filter(|_| range == (0..self.attr.size)) {
+            return Ok(known.clone());
+        }
+        let mut hasher = Hasher::new(algorithm).ok_or(Errno::EINVAL)?;
+        while !range.is_empty() {
+            self.read(&mut range).await?.iter().for_each(|piece| hasher.update(piece));
+        }
+        Ok(hasher.finish())
+    }
+
+    /// The parts that it was uploaded in; none if it came in one request, or if a mount has changed it or their list.
+    pub async fn parts(&self) -> Result<Vec<pb::Part>> {
+        let (Some(open), mut all) = (&self.open, Vec::new()) else { return Ok(Vec::new()) };
+        for nth in 0..(self.about.parts.min(super::PARTS_MAX) as usize).div_ceil(PARTS_PER_XATTR) {
+            match as_gateway(open.client().getxattr(open.inode, &parts_xattr(nth))).await {
+                Err(Errno::ENODATA) => break,
+                found => all.extend(pb::Parts::decode(found?).unwrap_or_default().parts),
+            }
+        }
+        let size = all.iter().try_fold(0_u64, |sum, part| sum.checked_add(part.size));
+        Ok(if size == Some(self.attr.size) { all } else { Vec::new() })
+    }
+}

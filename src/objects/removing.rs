@@ -1,0 +1,131 @@
+//! Deletes objects and buckets. A directory that a gateway has made goes with its last key; one that a mount has made stays.
+
+use super::bucket::vet_key;
+use super::writing::operation;
+use super::{ATTEMPTS_MAX, Bucket, Error, Listing, Result, Store, as_gateway};
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::pb::{self, Condition, ObjectAction};
+
+impl Bucket {
+    /// Deletes an object. A missing one is no error, unless the condition demands one.
+    pub async fn delete(&self, key: &str, condition: Condition) -> Result<()> {
+        self.vet_change()?;
+        match vet_key(key) {
+            Ok(()) => self.delete_any(key, condition).await,
+            Err(_) => self.head().await.and_then(|_| Ok(condition.vet("")?)),
+        }
+    }
+
+    /// The same for reserved keys too.
+    pub(super) async fn delete_any(&self, key: &str, condition: Condition) -> Result<()> {
+        let (action, path) = match key.strip_suffix('/') {
+            Some(path) => (ObjectAction::DeleteFolder, path),
+            None => (ObjectAction::Delete, key),
+        };
+        let (at, name) = (path.matches('/').count(), path.rsplit('/').next().unwrap_or(path));
+        for _ in 0..ATTEMPTS_MAX {
+            let found = self.find(key).await?;
+            if found.etag.is_empty() {
+                return Ok(condition.vet("")?);
+            }
+            let op = pb::ObjectOp {
+                condition: Some(condition.clone()),
+                ..operation(action, found.dirs[at], name)
+            };
+            match as_gateway(self.store.client().change_object(op)).await {
+                Err(
+                    Errno::ENOENT | Errno::ESTALE | Errno::ENODATA | Errno::EISDIR | Errno::ENOTDIR,
+                ) => {}
+                done => {
+                    if done?.is_hollow {
+                        self.prune(key, &found.dirs[..=at]).await;
+                    }
+                    return Ok(());
+                }
+            }
+        }
+        Err(Error::Changed)
+    }
+
+    /// Removes those of a key's directories that have become needless. One that stays after an error shows in no listing.
+    pub(super) async fn prune(&self, key: &str, dirs: &[u64]) {
+        let mut levels = Vec::from_iter(dirs[..dirs.len() - 1].iter().zip(key.split('/')));
+        while let Some((parent, name)) = levels.pop() {
+            let pruned = as_gateway(self.store.client().change_object(operation(
+                ObjectAction::Prune,
+                *parent,
+                name,
+            )));
+            if !pruned.await.is_ok_and(|result| result.is_hollow) {
+                break;
+            }
+        }
+    }
+
+    /// Removes the directory with this key and those below it, if all are left over from keys. Returns whether it is gone. With an
+    /// empty key the bucket itself stays.
+    pub(super) async fn prune_tree(&self, key: &str) -> Result<bool> {
+        if !self
+            .list(Listing { prefix: key, limit: 1, ..Listing::default() })
+            .await?
+            .entries
+            .is_empty()
+        {
+            return Ok(false);
+        }
+        let found = self.find(key).await?;
+        let Some(top) = found.attr else { return Ok(true) };
+        let parent = found.dirs.iter().rev().nth(1).copied().unwrap_or(0);
+        let mut dirs =
+            vec![(parent, key.rsplit('/').nth(1).unwrap_or_default().to_owned(), top.inode)];
+        let mut next = 0;
+        while let Some((_, _, dir)) = dirs.get(next).cloned() {
+            match self.store.subdirs(InodeId(dir)).await {
+                Err(error) if error.is_stale() => {}
+                below => {
+                    dirs.extend(below?.into_iter().map(|(name, attr)| (dir, name, attr.inode)))
+                }
+            }
+            next += 1;
+        }
+        while let Some((parent @ 1.., name, _)) = dirs.pop() {
+            match as_gateway(self.store.client().change_object(operation(
+                ObjectAction::Prune,
+                parent,
+                &name,
+            )))
+            .await
+            {
+                Ok(_) | Err(Errno::ENOENT | Errno::ESTALE | Errno::ENODATA) => {}
+                Err(Errno::ENOTEMPTY | Errno::ENOTDIR) => return Ok(false),
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl Store {
+    /// Removes a bucket without objects, and its unfinished uploads. EBUSY if it is a volume.
+    pub async fn delete_bucket(&self, name: &str) -> Result<()> {
+        let (bucket, client) = (self.bucket(name, false).await?, self.client());
+        bucket.vet_change()?;
+        if !bucket.list(Listing { limit: 1, ..Listing::default() }).await?.entries.is_empty() {
+            return Err(Error::BucketNotEmpty);
+        }
+        let (attr, _) = bucket.head().await?;
+        crate::errno::refuse_if(attr.volume == attr.inode, Errno::EBUSY)?;
+        for (id, _) in bucket.upload_dirs().await? {
+            bucket.remove_upload(&id).await?;
+        }
+        bucket.prune_tree("").await?;
+        as_gateway(client.rmdir(client.root(), name.as_bytes())).await.map_err(
+            |errno| match errno {
+                Errno::ENOTEMPTY => Error::BucketNotEmpty,
+                Errno::ENOENT => Error::NoSuchBucket,
+                other => other.into(),
+            },
+        )
+    }
+}

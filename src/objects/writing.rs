@@ -1,0 +1,222 @@
+//! Writes objects. The bytes go into a file without a name, which ends with the gateway's session. One operation of the masters
+//! then gives it its key (rule W1).
+
+use super::bucket::vet_new_key;
+use super::{ATTEMPTS_MAX, Bucket, Error, Object, Result, UMASK, as_gateway};
+use crate::client::{Manner, NewFile, with_umask};
+use crate::errno::Errno;
+use crate::fs::connection::Opened;
+use crate::ids::InodeId;
+use crate::limits::Backoff;
+use crate::pb::{self, About, Condition, FileKind, ObjectAction, ObjectResult};
+use crate::posix::objects::{EMPTY_ETAG, derived_etag};
+use crate::seam::BoxFuture;
+use bytes::Bytes;
+use prost::Message;
+use std::ops::Range;
+use std::time::Duration;
+
+/// Shorter pieces are copied, because each may keep a much larger buffer alive.
+const SHARED_BYTES_MIN: usize = 64 << 10;
+
+/// An object that is durable.
+#[derive(Clone, Debug)]
+pub struct Stored {
+    /// Without quotes.
+    pub etag: String,
+    /// Those of its file.
+    pub attr: pb::Attr,
+    /// Its headers, tags and checksum.
+    pub about: About,
+}
+
+/// An object on its way. Nothing stays of it if it is dropped.
+pub struct Writer {
+    bucket: Bucket,
+    key: String,
+    condition: Condition,
+    /// The directories of the key that exist, from the bucket on.
+    dirs: Vec<u64>,
+    /// `None` if the key is that of a directory.
+    file: Option<Opened>,
+    len: u64,
+}
+
+impl Bucket {
+    /// Begins an object. Fails already if it could not be stored now.
+    pub async fn begin(&self, key: &str, condition: Condition) -> Result<Writer> {
+        vet_new_key(key)?;
+        self.vet_change()?;
+        for _ in 0..ATTEMPTS_MAX {
+            let ObjectResult { dirs, etag, .. } = *self.place_of(key).await?;
+            condition.vet(&etag)?;
+            // Directories that are made later pass the volume, the class, the group and the default ACL of this one on.
+            let (dir, new) = (
+                InodeId(dirs[dirs.len() - 1]),
+                NewFile {
+                    mode: with_umask(0o666, UMASK),
+                    flags: libc::O_WRONLY,
+                    ..NewFile::default()
+                },
+            );
+            let mut file = None;
+            if !key.ends_with('/') {
+                match as_gateway(self.store.client().create_nameless(dir, new)).await {
+                    Ok((attr, handle)) => {
+                        file = Some(self.store.connection.opened(attr.inode, handle))
+                    }
+                    Err(Errno::ENOENT | Errno::ESTALE) => continue,
+                    Err(errno) => return Err(errno.into()),
+                }
+            }
+            return Ok(Writer {
+                bucket: self.clone(),
+                key: key.to_owned(),
+                condition,
+                dirs,
+                file,
+                len: 0,
+            });
+        }
+        Err(Error::Changed)
+    }
+
+    /// Follows the key of a new object. Directories without keys make way for a file.
+    pub(super) async fn place_of(&self, key: &str) -> Result<Box<ObjectResult>> {
+        let found = self.find(key).await?;
+        let is_free = match found.attr.map(|attr| attr.kind()) {
+            Some(FileKind::Directory) => {
+                key.ends_with('/') || self.prune_tree(&format!("{key}/")).await?
+            }
+            kind => !found.is_blocked && kind.is_none_or(|kind| kind == FileKind::Regular),
+        };
+        if is_free { Ok(found) } else { Err(Error::Conflict) }
+    }
+
+    /// Copies an object. Within one volume and class no bytes move. The copy has the headers, tags and checksum of `about`.
+    pub async fn copy(
+        &self,
+        source: &mut Object,
+        key: &str,
+        about: About,
+        condition: Condition,
+    ) -> Result<Stored> {
+        let writer = self.begin(key, condition).await?;
+        writer.copy_from(source, 0..source.attr.size, 0).await?;
+        writer.finish(About { etag: source.etag.clone(), ..about }).await
+    }
+}
+
+impl Writer {
+    pub(super) fn file(&self) -> Result<&Opened> {
+        self.file.as_ref().ok_or(Error::BadKey(
+            "a key that ends with a slash is a directory, so its object has no bytes",
+        ))
+    }
+
+    /// Appends bytes. Waits while the gateway has too many that are not stored yet.
+    pub fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<()>> {
+        as_gateway(async move {
+            if bytes.is_empty() {
+                return Ok(());
+            }
+            let (file, at) = (self.file()?, self.len);
+            let (client, handle) = (file.client(), file.handle);
+            let written = if bytes.len() >= SHARED_BYTES_MIN {
+                client.write(handle, at, bytes).await
+            } else if let Some(written) =
+                client.write_buffered(handle, at, &bytes, Manner::default())
+            {
+                written
+            } else {
+                client.write(handle, at, Bytes::copy_from_slice(&bytes)).await
+            };
+            self.len += written? as u64;
+            Ok(())
+        })
+    }
+
+    /// Takes a range within another object as the bytes from the offset `to` on.
+    pub(super) async fn copy_from(
+        &self,
+        source: &mut Object,
+        range: Range<u64>,
+        to: u64,
+    ) -> Result<()> {
+        let Some(from) = source.open.as_ref().filter(|_| !range.is_empty()) else { return Ok(()) };
+        as_gateway(self.file()?.copy_from(from, range, to)).await?;
+        if crate::guard!(COPY_MIXES_CONTENTS, true) { source.vet().await } else { Ok(()) }
+    }
+
+    /// Gives the object its key, with the ETag in `about`. Every gateway and mount finds it afterwards.
+    pub fn finish(mut self, mut about: About) -> BoxFuture<'static, Result<Stored>> {
+        as_gateway(async move {
+            match &self.file {
+                // A gateway that dies while it stores the bytes must leave no directory.
+                Some(file) if self.dirs.len() <= self.key.matches('/').count() => {
+                    file.client().fsync(file.handle, false).await?
+                }
+                Some(_) => {}
+                None => EMPTY_ETAG.clone_into(&mut about.etag),
+            }
+            let named = self.name_patiently(&about).await;
+            if named.is_err_and(|error| error != Error::Failed(Errno::EIO)) {
+                self.bucket.prune(&self.key, &self.dirs).await;
+            }
+            let attr = named?;
+            let etag =
+                if about.etag.is_empty() { derived_etag(&attr, 0) } else { about.etag.clone() };
+            Ok(Stored { etag, attr, about })
+        })
+    }
+
+    /// The deletion of another key may prune the directories of this one at any time.
+    async fn name_patiently(&mut self, about: &About) -> Result<pb::Attr> {
+        let mut backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
+        for _ in 0..ATTEMPTS_MAX {
+            match self.name(about).await {
+                Err(error) if error.is_stale() => {
+                    crate::mark!("directory of a new key was pruned");
+                }
+                named => return named,
+            }
+            tokio::time::sleep(backoff.pause()).await;
+            self.dirs = self.bucket.place_of(&self.key).await?.dirs;
+        }
+        Err(Error::Changed)
+    }
+
+    async fn name(&mut self, about: &About) -> Result<pb::Attr> {
+        let (client, names) = (self.bucket.store.client(), Vec::from_iter(self.key.split('/')));
+        while self.dirs.len() < names.len() {
+            let (at, mode) = (self.dirs.len() - 1, with_umask(0o777, UMASK));
+            let dir = client
+                .ensure_dir(InodeId(self.dirs[at]), names[at], mode, self.bucket.origin)
+                .await?;
+            self.dirs.push(dir.inode);
+        }
+        let (action, at) = match self.file {
+            Some(_) => (ObjectAction::Put, names.len() - 1),
+            None => (ObjectAction::PutFolder, names.len() - 2),
+        };
+        let op = pb::ObjectOp {
+            inode: self.file.as_ref().map_or(0, |file| file.inode.get()),
+            etag: about.etag.clone(),
+            about: about.encode_to_vec().into(),
+            condition: Some(self.condition.clone()),
+            is_part: self.bucket.origin == pb::Origin::Upload,
+            ..operation(action, self.dirs[at], names[at])
+        };
+        Ok(client.change_object(op).await?.attr.ok_or(Errno::EIO)?)
+    }
+}
+
+/// An operation on a name, without a condition.
+pub(super) fn operation(action: ObjectAction, parent: u64, name: &str) -> pb::ObjectOp {
+    pb::ObjectOp {
+        action: action.into(),
+        parent,
+        name: name.to_owned().into(),
+        ..Default::default()
+    }
+}
