@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 
 /// Modules of `src/`, floor by floor. A module imports only from lower floors, and from the modules before it on its
 /// own floor.
-const FLOORS: [&[&str]; 6] = [
+const FLOORS: [&[&str]; 7] = [
     &["errno", "ids", "limits", "marks", "pb"],
     &["checksum", "seam", "latency", "codec", "erasure", "posix", "trust"],
     &["tables", "namespace", "placement", "backup"],
     &["wal", "wire", "admission"],
     &["raft", "store"],
     &["master", "client", "chunkserver", "mover", "trees"],
+    &["fs", "objects"],
 ];
 
 /// The one import against the floors: the client's unit tests start real chunkservers.

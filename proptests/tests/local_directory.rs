@@ -257,7 +257,7 @@ fn time(nanos: Option<i64>) -> Timespec {
 }
 
 /// Whether the model and a local file system must return the same.
-fn comparable(model: &ModelFs, op: &FsOp) -> bool {
+pub fn comparable(model: &ModelFs, op: &FsOp) -> bool {
     let kind = |ino: &Ino| model.nodes().get(ino).map(|node| node.kind);
     let plain = |ino: &Ino| matches!(kind(ino), Some(Kind::Regular | Kind::Directory));
     let in_user = |name: &[u8]| name.starts_with(b"user.") && name.len() < 256;

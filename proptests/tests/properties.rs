@@ -3,8 +3,12 @@
 #![cfg(not(feature = "sim"))]
 
 mod client_model;
+mod cluster;
 mod house;
+mod keys;
 mod labels;
+mod library_model;
+mod library_permissions;
 mod local_directory;
 mod namespace;
 mod promises;
