@@ -26,6 +26,7 @@ mod programs;
 mod races;
 mod regions;
 mod released;
+mod s3;
 mod settings;
 mod stored;
 mod undo;

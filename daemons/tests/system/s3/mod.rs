@@ -1,0 +1,118 @@
+//! The ways to files without a mount: real gateways with the SDK boto3, and the example of the library. Most checks are the
+//! functions of `checks.py`.
+
+use crate::common::cluster::{Cluster, Options, count};
+use crate::common::{Daemon, TempDir, free_ports, need_fuse, one_line, program, text, turn, until};
+use crate::programs::is_installed;
+use std::process::Command;
+
+/// Debian's packages are for this interpreter.
+const PYTHON: &str = "/usr/bin/python3";
+const CHECKS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/s3/checks.py");
+
+fn has_sdk() -> bool {
+    is_installed("boto3 and openssl", &format!("{PYTHON} -c 'import boto3' && openssl version"))
+}
+
+fn succeeds(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    text(&output.stdout)
+}
+
+fn gateway(cluster: &Cluster, port: u16, words: &str) -> Daemon {
+    let (mut command, line) =
+        (cluster.command("mooseng"), format!("s3 serve --listen 127.0.0.1:{port} {words}"));
+    let mut daemon = cluster.run_beside(
+        &format!("s3-{port}"),
+        command.args(line.split(' ')).current_dir(cluster.temp.path()),
+    );
+    until("the gateway listens", 30, || {
+        assert!(daemon.running(), "{}", daemon.log());
+        std::net::TcpStream::connect(("127.0.0.1", port)).ok()
+    });
+    daemon
+}
+
+#[test]
+fn two_gateways_and_a_mount_show_the_same_files() {
+    if !has_sdk() {
+        return;
+    }
+    let _turn = turn();
+    let (cluster, port) = (Cluster::start("s3", Options::new(1, 2)), free_ports(3));
+    let (mount, dir) = (cluster.mount("m"), cluster.temp.path());
+    let exports = [("all", "--root"), ("user", "--all-as 1000:1000"), ("reader", "--ro")]
+        .map(|(name, flags)| cluster.export(name, &format!("--volume / {flags}")))
+        .join(" ");
+    let line = "req -x509 -newkey rsa:2048 -nodes -subj /CN=s3 -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out cert.pem";
+    succeeds(Command::new("openssl").args(line.split(' ')).current_dir(dir));
+    let gateways = [
+        gateway(&cluster, port, &format!("{exports} --metrics 127.0.0.1:{}", port + 2)),
+        gateway(&cluster, port + 1, &format!("{exports} --cert cert.pem --key key.pem")),
+    ];
+    let mut python = Command::new(PYTHON);
+    python.arg(CHECKS).arg(program("mooseng")).arg(&mount.dir).arg(port.to_string());
+    succeeds(python.env("MOOSENG_CLUSTER__MASTERS", cluster.masters_flag()).current_dir(dir));
+    until("each gateway shows for each export", 30, || {
+        (count(&cluster.admin("mounts"), |it| it["gateway"] == true) == 6).then_some(())
+    });
+    gateways.into_iter().for_each(Daemon::stop);
+    assert_eq!(count(&cluster.admin("mounts"), |it| it["gateway"] == true), 0);
+}
+
+#[test]
+fn dev_gives_its_command_a_gateway_and_keeps_the_key() {
+    if !has_sdk() {
+        return;
+    }
+    let (_turn, temp, port) = (turn(), TempDir::new("dev-s3"), free_ports(6));
+    need_fuse();
+    let script = "import boto3; from os import environ as env
+s3 = boto3.client('s3', endpoint_url=env['AWS_ENDPOINT_URL'], aws_access_key_id=env['AWS_ACCESS_KEY_ID'], aws_secret_access_key=env['AWS_SECRET_ACCESS_KEY'])
+s3.create_bucket(Bucket='pail'), s3.put_object(Bucket='pail', Key='a', Body=b'hello')
+print(open('m/pail/a').read(), env['AWS_ACCESS_KEY_ID'])";
+    let (mut dev, line) = (
+        Command::new(program("mooseng")),
+        format!("dev --s3 --mount m --data d --port {port} -- {PYTHON} -c"),
+    );
+    dev.args(line.split(' ')).arg(script).current_dir(temp.path());
+    let [first, second] = [(); 2].map(|()| succeeds(&mut dev).lines().last().unwrap().to_owned());
+    assert!(first.starts_with("hello ") && first == second, "{first} {second}");
+}
+
+#[test]
+fn a_gateway_names_its_wrong_argument() {
+    for (words, code, named) in [
+        ("--listen 127.0.0.1:99999", 2, "99999"),
+        ("--upload-expiry soon", 2, "--upload-expiry"),
+        ("--domain a,?", 2, "--domain"),
+        ("--cert /dev/null --key /dev/null", 2, "PEM"),
+        (&format!("--listen 127.0.0.1:{}", free_ports(1)), 1, "missing.credential"),
+    ] {
+        let line = format!("s3 serve missing.credential {words}");
+        let said = one_line("mooseng", &Vec::from_iter(line.split(' ')), code);
+        assert!(said.contains(named), "{said}");
+    }
+}
+
+#[path = "../../../../docs/examples/notes.rs"]
+#[expect(dead_code, reason = "its main reads the command line")]
+mod notes;
+
+#[test]
+fn the_example_of_the_library_writes_what_a_mount_reads() {
+    let _turn = turn();
+    let cluster = Cluster::start("notes", Options::new(1, 2));
+    let (mount, runtime) = (cluster.mount("m"), tokio::runtime::Runtime::new().unwrap());
+    let (all, squashed) = (
+        cluster.export("all", "--volume / --root"),
+        cluster.export("guest", "--volume / --all-as 7:7"),
+    );
+    for text in ["one", "two"] {
+        runtime.block_on(notes::note(&all, text)).unwrap();
+    }
+    let refused = runtime.block_on(notes::note(&squashed, "three")).unwrap_err();
+    assert_eq!(refused.kind(), std::io::ErrorKind::PermissionDenied);
+    assert_eq!(std::fs::read_to_string(mount.path("notes/today")).unwrap(), "one\ntwo\n");
+}
