@@ -79,14 +79,19 @@ pub(super) fn vet_new_key(key: &str) -> Result<()> {
     }
 }
 
+/// The metadata in which programs such as rclone and s3cmd keep a file's time or hash, and which they trust more than the ETag. Other
+/// metadata outlives a content, because a file that `undo` or `cp -a` has made may need it to be decrypted.
+const OF_CONTENT: [&str; 5] = ["mtime", "md5chksum", "s3cmd-attrs", "file-mtime", "mc-attrs"];
+
 /// The description of an inode that has this ETag now. A mount may have stored any bytes there, or changed the file since.
 pub(super) fn about(stored: Bytes, etag: &str) -> About {
-    let about = About::decode(stored).unwrap_or_default();
+    let mut about = About::decode(stored).unwrap_or_default();
     if about.etag == etag {
-        about
-    } else {
-        About { checksum: None, parts: 0, upload: String::new(), ..about }
+        return about;
+    } else if !about.etag.is_empty() {
+        about.headers.retain(|it| !OF_CONTENT.contains(&it.name.trim_start_matches("x-amz-meta-")));
     }
+    About { checksum: None, parts: 0, upload: String::new(), ..about }
 }
 
 impl Bucket {

@@ -63,15 +63,27 @@ impl Bucket {
         }
     }
 
-    /// Removes the directory with this key and those below it, if all are left over from keys. Returns whether it is gone. With an
-    /// empty key the bucket itself stays.
-    pub(super) async fn prune_tree(&self, key: &str) -> Result<bool> {
-        if !self
-            .list(Listing { prefix: key, limit: 1, ..Listing::default() })
-            .await?
-            .entries
-            .is_empty()
+    /// Whether it has other keys than the empty directories of mounts. A client that deletes all keys which it has listed leaves such
+    /// directories, and then expects to delete the bucket.
+    async fn has_objects(&self) -> Result<bool> {
+        let mut last = String::new();
+        while let Some(entry) =
+            self.list(Listing { after: &last, limit: 1, ..Listing::default() }).await?.entries.pop()
         {
+            if !entry.key.ends_with('/') || !self.find(&entry.key).await?.about.is_empty() {
+                return Ok(true);
+            }
+            last = entry.key;
+        }
+        Ok(false)
+    }
+
+    /// Removes the directory with this key and those below it, if all are left over from keys. Returns whether it is gone. With an
+    /// empty key the bucket itself stays, and the empty directories of mounts go too.
+    pub(super) async fn prune_tree(&self, key: &str) -> Result<bool> {
+        let (ends_bucket, first) =
+            (key.is_empty(), Listing { prefix: key, limit: 1, ..Listing::default() });
+        if !ends_bucket && !self.list(first).await?.entries.is_empty() {
             return Ok(false);
         }
         let found = self.find(key).await?;
@@ -90,13 +102,8 @@ impl Bucket {
             next += 1;
         }
         while let Some((parent @ 1.., name, _)) = dirs.pop() {
-            match as_gateway(self.store.client().change_object(operation(
-                ObjectAction::Prune,
-                parent,
-                &name,
-            )))
-            .await
-            {
+            let op = pb::ObjectOp { ends_bucket, ..operation(ObjectAction::Prune, parent, &name) };
+            match as_gateway(self.store.client().change_object(op)).await {
                 Ok(_) | Err(Errno::ENOENT | Errno::ESTALE | Errno::ENODATA) => {}
                 Err(Errno::ENOTEMPTY | Errno::ENOTDIR) => return Ok(false),
                 Err(errno) => return Err(errno.into()),
@@ -111,7 +118,7 @@ impl Store {
     pub async fn delete_bucket(&self, name: &str) -> Result<()> {
         let (bucket, client) = (self.bucket(name, false).await?, self.client());
         bucket.vet_change()?;
-        if !bucket.list(Listing { limit: 1, ..Listing::default() }).await?.entries.is_empty() {
+        if bucket.has_objects().await? {
             return Err(Error::BucketNotEmpty);
         }
         let (attr, _) = bucket.head().await?;

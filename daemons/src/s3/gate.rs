@@ -27,9 +27,17 @@ const PUBLIC: &str = "GetObject HeadObject HeadBucket GetBucketLocation ListObje
 const BY_OLD_URLS: &str = "GetObject HeadObject PutObject UploadPart DeleteObject";
 /// The names in a query that the gateway knows, besides those with `x-`. s3s would take `DELETE /bucket?other` for the deletion of
 /// the bucket, and `PUT /bucket/key?renameObject` for an empty object.
-const IN_QUERIES: &str = "acl attributes delete location tagging uploads versioning versions partNumber uploadId versionId \
+const IN_QUERIES: &str = "acl attributes delete location tagging uploads versioning versions partNumber uploadId \
     continuation-token delimiter encoding-type key-marker marker part-number-marker prefix start-after upload-id-marker \
-    version-id-marker AWSAccessKeyId Expires Signature content-md5 content-type";
+    version-id-marker";
+/// The names that any query may have.
+const IN_ALL_QUERIES: &str = "versionId AWSAccessKeyId Expires Signature content-md5 content-type";
+/// What s3s makes of a change whose query fits no other operation, such as `DELETE /bucket/key?acl`.
+const FALLBACKS: &str = "PutObject CopyObject DeleteObject CreateBucket DeleteBucket";
+/// Headers that only reads obey.
+const OF_READS: &str = "content-range if-modified-since if-unmodified-since";
+/// A request waits so long for the masters to admit it. SDKs give up after 60 s, and their request must not take effect later.
+const ADMITTED_WITHIN: std::time::Duration = std::time::Duration::from_secs(30);
 /// How the headers of features begin that the gateway lacks, after `x-amz-`; and a value that asks for nothing.
 const LACKING: [(&str, &str); 12] = [
     ("bucket-object-lock", "false"),
@@ -150,13 +158,14 @@ fn vet_life(seconds: i64) -> S3Result {
 }
 
 /// Refuses a request that asks for a feature which the gateway lacks.
-fn vet_features(method: &Method, uri: &Uri, headers: &HeaderMap) -> S3Result {
+fn vet_features(operation: &str, method: &Method, uri: &Uri, headers: &HeaderMap) -> S3Result {
     let lacks = |name: &str, value: &[u8]| {
         let is_named =
             |start| name.strip_prefix("x-amz-").is_some_and(|rest| rest.starts_with(start));
         LACKING
             .iter()
             .any(|(start, usual)| is_named(start) && !value.eq_ignore_ascii_case(usual.as_bytes()))
+            || (!method.is_safe() && is_in(OF_READS, name))
     };
     if let Some((name, _)) =
         headers.iter().find(|(name, value)| lacks(name.as_str(), value.as_bytes()))
@@ -169,8 +178,9 @@ fn vet_features(method: &Method, uri: &Uri, headers: &HeaderMap) -> S3Result {
     for (name, value) in query(uri) {
         let (small, is_harmless) =
             (name.to_ascii_lowercase(), method.is_safe() && !value.is_empty());
-        if lacks(&small, value.as_bytes())
-            || !(is_harmless || small.starts_with("x-") || is_in(IN_QUERIES, &name))
+        let is_known = is_in(IN_ALL_QUERIES, &name)
+            || (is_in(IN_QUERIES, &name) && !is_in(FALLBACKS, operation));
+        if lacks(&small, value.as_bytes()) || !(is_harmless || small.starts_with("x-") || is_known)
         {
             return Err(s3_error!(NotImplemented, "the gateway does not support {name:?}"));
         }
@@ -223,6 +233,11 @@ impl Caller {
     }
 }
 
+async fn in_time<T>(question: impl Future<Output = T>) -> S3Result<T> {
+    let answer = tokio::time::timeout(ADMITTED_WITHIN, question).await;
+    answer.map_err(|_| s3_error!(ServiceUnavailable, "no master answers: see `mooseng status`"))
+}
+
 struct Gate(Vec<Store>);
 
 impl Gate {
@@ -233,7 +248,7 @@ impl Gate {
             return Ok(known);
         }
         for store in self.0.iter().filter(|_| id.len() <= 64) {
-            if let Some(secret) = store.secret(id).await.answer()? {
+            if let Some(secret) = in_time(store.secret(id)).await?.answer()? {
                 return Ok((store, secret));
             }
         }
@@ -246,7 +261,7 @@ impl Gate {
     /// The first export in which this bucket is public.
     async fn public(&self, name: Option<&str>) -> S3Result<Caller> {
         for (store, name) in self.0.iter().filter_map(|store| Some((store, name?))) {
-            match store.bucket(name, true).await {
+            match in_time(store.bucket(name, true)).await? {
                 Err(Error::NoSuchBucket | Error::Failed(Errno::EACCES)) => {}
                 found => return Ok(Caller { store: store.clone(), public: Some(found.answer()?) }),
             }
@@ -286,13 +301,7 @@ impl S3Access for Gate {
                 self.public(context.s3_path().get_bucket_name().filter(|_| is_plain)).await?
             }
         };
-        vet_features(context.method(), uri, context.headers())?;
-        // s3s takes a part without a number for the object itself.
-        if is_in("PutObject CopyObject", operation)
-            && query(uri).any(|(name, _)| is_in("partNumber uploadId uploads", &name))
-        {
-            return Err(s3_error!(InvalidArgument, "a part needs both partNumber and uploadId"));
-        }
+        vet_features(operation, context.method(), uri, context.headers())?;
         if !context.method().is_safe() && !is_in("PutObject UploadPart", operation) {
             exchange.buffer(context.headers(), operation != "CompleteMultipartUpload").await?;
         }

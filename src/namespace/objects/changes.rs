@@ -52,6 +52,9 @@ impl State<'_> {
                 folder.row.etag.clear();
                 self.save_folder(folder)
             }
+            (Prune, Some(old)) if op.ends_bucket && old.1.is_bare() => {
+                self.remove_object(dir, op, old)
+            }
             (Prune, Some((_, folder))) if !folder.is_hollow() => Err(Errno::ENOTEMPTY.into()),
             (Delete | DeleteFolder | Prune, Some(old)) => self.remove_object(dir, op, old),
         }

@@ -36,8 +36,12 @@ impl Inode {
     /// Whether this directory was made for keys, and has none.
     fn is_hollow(&self) -> bool {
         let is_volume = self.attr.volume == self.attr.inode;
-        let is_for_keys = self.row.origin() != Origin::Unspecified && !is_volume;
-        is_for_keys && self.row.entries == 0 && self.row.etag.is_empty()
+        self.row.origin() != Origin::Unspecified && !is_volume && self.is_bare()
+    }
+
+    /// Whether this directory is empty, and no PUT has made it an object.
+    fn is_bare(&self) -> bool {
+        self.row.entries == 0 && self.row.etag.is_empty()
     }
 }
 

@@ -91,12 +91,16 @@ def check_objects_are_files(one, two, home):
     assert code(one.delete_bucket) == "BucketNotEmpty"
     one.delete_objects(Delete={"Objects": [{"Key": key} for key in ["a/b", "d", "missing"]]})
     assert os.listdir(home) == []
+    (home / "of/a/mount").mkdir(parents=True)
+    one.put_object("z/")
+    assert code(one.delete_bucket) == "BucketNotEmpty" and one.keys() == ["of/a/mount/", "z/"]
+    one.delete_object("z/")
     one.delete_bucket()
     assert not home.exists()
 
 
 def check_etags_follow_a_mount(one, two, home):
-    etags = [one.put_object("a", Body=b"0", ChecksumAlgorithm="CRC32")["ETag"]]
+    etags = [one.put_object("a", Body=b"0", ChecksumAlgorithm="CRC32", Metadata={"mtime": "1", "by": "me"})["ETag"]]
     before = (home / "a").stat()
     for byte in b"1", b"2":
         assert code(two.read, "a", IfNoneMatch=etags[-1]) == "304"
@@ -106,7 +110,7 @@ def check_etags_follow_a_mount(one, two, home):
         assert two.read("a", IfNoneMatch=etags[-1], ChecksumMode="ENABLED") == byte
         assert code(one.put_object, "a", Headers={"If-Match": etags[-1]}) == "PreconditionFailed"
         etags.append(one.list_objects()["Contents"][0]["ETag"])
-    assert len(set(etags)) == 3
+    assert len(set(etags)) == 3 and one.head_object("a")["Metadata"] == {"by": "me"}
 
 
 def check_one_conditional_writer_wins(one, two, home):
@@ -173,6 +177,16 @@ def check_impossible_keys_are_refused(one, two, home):
     assert code(one.put_object, "b", ServerSideEncryption="AES256") == "NotImplemented"
     assert code(one.put_bucket_versioning, VersioningConfiguration={"Status": "Enabled"}) == "NotImplemented"
     assert code(one.put_object, "b", Metadata={"big": "x" * 9000}) == "MetadataTooLarge"
+
+
+def check_unknown_changes_change_nothing(one, two, home):
+    one.put_object("a", Body=b"kept")
+    for header in {"Content-Range": "bytes 1-1/4"}, {"If-Unmodified-Since": "Sat, 01 Jan 2000 00:00:00 GMT"}:
+        assert code(one.put_object, "a", Body=b"x", Headers=header) == "NotImplemented"
+    odd = Bucket(one.name, client(KEY))
+    odd.s3.meta.events.register("before-call.s3", lambda params, **_: params.update(url=params["url"] + "?attributes"))
+    assert {code(odd.put_object, "a"), code(odd.delete_object, "a"), code(odd.delete_bucket)} == {"NotImplemented"}
+    assert two.read("a") == b"kept"
 
 
 def check_signatures_are_needed(one, two, home):

@@ -64,7 +64,7 @@ impl Model {
             }
             (ObjectAction::Prune, Some((dir, node)))
                 if node.is_folder
-                    || node.origin == Origin::Unspecified
+                    || (node.origin == Origin::Unspecified && !op.ends_bucket)
                     || !node.entries.is_empty() =>
             {
                 self.wrong(
