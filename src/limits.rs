@@ -48,7 +48,7 @@ pub const DIRS_EXAMINED_AT_ONCE: usize = 16;
 /// How long a client waits for the leader's answer to a Watch beyond the time that the call may wait for news. The
 /// leader ends its wait so early that half of this time is left to confirm its lead and to answer.
 pub const WATCH_ANSWER_TIME: Duration = Duration::from_secs(1);
-/// A mount relies on its shares for this long after it has sent a Watch that the leader has answered (rule S3).
+/// A mount relies on its shares for this long after it has sent a Watch that the leader has answered (rule S9).
 pub const SHARES_RELIED_ON: Duration = Duration::from_secs(2);
 /// The leader waits this long at most for a mount to acknowledge a notice. The time beyond [`SHARES_RELIED_ON`] is for
 /// that mount to empty its kernel's caches, and for clocks that differ in speed.

@@ -60,7 +60,7 @@ struct Sharer {
 }
 
 impl Sharer {
-    /// From this time on the mount relies on its shares no more, unless it acknowledges or watches before (rule S3).
+    /// From this time on the mount relies on its shares no more, unless it acknowledges or watches before (rule S9).
     fn deadline(&self) -> Mono {
         let oldest = self.open.front().map_or(self.watched, |(queued, _)| *queued);
         oldest.min(self.watched) + NOTICE_WAIT_MAX
