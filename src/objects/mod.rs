@@ -120,18 +120,25 @@ impl Store {
 
     /// The directories in a directory, by their names.
     async fn subdirs(&self, dir: InodeId) -> Result<Vec<(String, pb::Attr)>> {
-        let (mut all, mut cookie) = (Vec::new(), 0);
+        Ok(self.entries(dir).await?.0)
+    }
+
+    /// [`Store::subdirs`], and the number of the other entries.
+    async fn entries(&self, dir: InodeId) -> Result<(Vec<(String, pb::Attr)>, usize)> {
+        let (mut all, mut cookie, mut count) = (Vec::new(), 0, 0);
         loop {
             let (entries, is_end) =
                 as_gateway(self.client().readdir(dir, cookie, usize::MAX)).await?;
             cookie = entries.last().map_or(cookie, |last| last.cookie);
+            count += entries.len();
             let dirs = entries.into_iter().filter(|entry| entry.kind() == FileKind::Directory);
             all.extend(
                 dirs.filter_map(|entry| String::from_utf8(entry.name.into()).ok().zip(entry.attr)),
             );
             if is_end {
                 all.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-                return Ok(all);
+                let others = count - all.len();
+                return Ok((all, others));
             }
         }
     }

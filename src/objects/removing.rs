@@ -6,6 +6,10 @@ use super::{ATTEMPTS_MAX, Bucket, Error, Listing, Result, Store, as_gateway};
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::{self, Condition, ObjectAction};
+use crate::posix::objects::UPLOADS;
+
+/// A directory's parent, name and inode.
+type Dir = (u64, String, u64);
 
 impl Bucket {
     /// Deletes an object. A missing one is no error, unless the condition demands one.
@@ -67,40 +71,57 @@ impl Bucket {
     /// directories, and then expects to delete the bucket.
     async fn has_objects(&self) -> Result<bool> {
         let mut last = String::new();
-        while let Some(entry) =
-            self.list(Listing { after: &last, limit: 1, ..Listing::default() }).await?.entries.pop()
-        {
-            if !entry.key.ends_with('/') || !self.find(&entry.key).await?.about.is_empty() {
+        loop {
+            let mut page = self
+                .list(Listing { after: &last, limit: usize::MAX, ..Listing::default() })
+                .await?;
+            if page.entries.iter().any(|entry| !entry.is_bare) {
                 return Ok(true);
             }
+            let Some(entry) = page.entries.pop().filter(|_| page.is_truncated) else {
+                return Ok(false);
+            };
             last = entry.key;
         }
-        Ok(false)
     }
 
-    /// Removes the directory with this key and those below it, if all are left over from keys. Returns whether it is gone. With an
-    /// empty key the bucket itself stays, and the empty directories of mounts go too.
+    /// Removes the directory with this key and those below it, if all are left over from keys. Returns whether it is gone.
     pub(super) async fn prune_tree(&self, key: &str) -> Result<bool> {
-        let (ends_bucket, first) =
-            (key.is_empty(), Listing { prefix: key, limit: 1, ..Listing::default() });
-        if !ends_bucket && !self.list(first).await?.entries.is_empty() {
+        if !self
+            .list(Listing { prefix: key, limit: 1, ..Listing::default() })
+            .await?
+            .entries
+            .is_empty()
+        {
             return Ok(false);
         }
+        let Some(dirs) = self.empty_tree(key).await? else { return Ok(false) };
+        self.remove_dirs(dirs, false).await
+    }
+
+    /// The directory with this key and those below it, each after its parent; `None` if they have other files than parts.
+    async fn empty_tree(&self, key: &str) -> Result<Option<Vec<Dir>>> {
         let found = self.find(key).await?;
-        let Some(top) = found.attr else { return Ok(true) };
         let parent = found.dirs.iter().rev().nth(1).copied().unwrap_or(0);
-        let mut dirs =
-            vec![(parent, key.rsplit('/').nth(1).unwrap_or_default().to_owned(), top.inode)];
-        let mut next = 0;
-        while let Some((_, _, dir)) = dirs.get(next).cloned() {
-            match self.store.subdirs(InodeId(dir)).await {
+        let name = key.rsplit('/').nth(1).unwrap_or_default().to_owned();
+        let (mut dirs, mut next) =
+            (Vec::from_iter(found.attr.map(|top| (parent, name, top.inode))), 0);
+        while let Some((_, name, dir)) = dirs.get(next).cloned() {
+            next += 1;
+            match self.store.entries(InodeId(dir)).await {
+                _ if name == UPLOADS => {}
                 Err(error) if error.is_stale() => {}
+                Ok((_, 1..)) => return Ok(None),
                 below => {
-                    dirs.extend(below?.into_iter().map(|(name, attr)| (dir, name, attr.inode)))
+                    dirs.extend(below?.0.into_iter().map(|(name, attr)| (dir, name, attr.inode)))
                 }
             }
-            next += 1;
         }
+        Ok(Some(dirs))
+    }
+
+    /// Returns whether all but the bucket itself are gone. With `ends_bucket` those that mounts have made go too.
+    async fn remove_dirs(&self, mut dirs: Vec<Dir>, ends_bucket: bool) -> Result<bool> {
         while let Some((parent @ 1.., name, _)) = dirs.pop() {
             let op = pb::ObjectOp { ends_bucket, ..operation(ObjectAction::Prune, parent, &name) };
             match as_gateway(self.store.client().change_object(op)).await {
@@ -123,10 +144,11 @@ impl Store {
         }
         let (attr, _) = bucket.head().await?;
         crate::errno::refuse_if(attr.volume == attr.inode, Errno::EBUSY)?;
+        let dirs = bucket.empty_tree("").await?.ok_or(Error::BucketNotEmpty)?;
         for (id, _) in bucket.upload_dirs().await? {
             bucket.remove_upload(&id).await?;
         }
-        bucket.prune_tree("").await?;
+        bucket.remove_dirs(dirs, true).await?;
         as_gateway(client.rmdir(client.root(), name.as_bytes())).await.map_err(
             |errno| match errno {
                 Errno::ENOTEMPTY => Error::BucketNotEmpty,

@@ -30,6 +30,13 @@ pub struct Stored {
     pub about: About,
 }
 
+impl Stored {
+    fn new(attr: pb::Attr, about: About) -> Stored {
+        let etag = if about.etag.is_empty() { derived_etag(&attr, 0) } else { about.etag.clone() };
+        Stored { etag, attr, about }
+    }
+}
+
 /// An object on its way. Nothing stays of it if it is dropped.
 pub struct Writer {
     bucket: Bucket,
@@ -79,6 +86,52 @@ impl Bucket {
             });
         }
         Err(Error::Changed)
+    }
+
+    /// Stores an object whose bytes are all in memory, with the ETag in `about`. That takes fewer round trips than a [`Writer`].
+    pub async fn put(
+        &self,
+        key: &str,
+        bytes: Bytes,
+        about: About,
+        condition: Condition,
+    ) -> Result<Stored> {
+        vet_new_key(key)?;
+        self.vet_change()?;
+        let (found, name) = (self.place_of(key).await?, key.rsplit('/').next().unwrap_or(key));
+        condition.vet(&found.etag)?;
+        if let Some(dir) = found.dirs.get(key.matches('/').count()).filter(|_| !name.is_empty()) {
+            let op = self.described(operation(ObjectAction::Put, *dir, name), &about, &condition);
+            match as_gateway(self.store.client().put_object(
+                op,
+                with_umask(0o666, UMASK),
+                bytes.clone(),
+            ))
+            .await
+            {
+                Ok(result) => return Ok(Stored::new(result.attr.ok_or(Errno::EIO)?, about)),
+                Err(errno @ (Errno::EIO | Errno::ENOSPC | Errno::EEXIST | Errno::ENODATA)) => {
+                    return Err(errno.into());
+                }
+                // A writer repeats each step, or tells why it fails.
+                Err(_) => {
+                    crate::mark!("small object stored step by step");
+                }
+            }
+        }
+        let mut writer = self.begin(key, condition).await?;
+        writer.write(bytes).await?;
+        writer.finish(about).await
+    }
+
+    fn described(&self, op: pb::ObjectOp, about: &About, condition: &Condition) -> pb::ObjectOp {
+        pb::ObjectOp {
+            etag: about.etag.clone(),
+            about: about.encode_to_vec().into(),
+            condition: Some(condition.clone()),
+            is_part: self.origin == pb::Origin::Upload,
+            ..op
+        }
     }
 
     /// Follows the key of a new object. Directories without keys make way for a file.
@@ -163,10 +216,7 @@ impl Writer {
             if named.is_err_and(|error| error != Error::Failed(Errno::EIO)) {
                 self.bucket.prune(&self.key, &self.dirs).await;
             }
-            let attr = named?;
-            let etag =
-                if about.etag.is_empty() { derived_etag(&attr, 0) } else { about.etag.clone() };
-            Ok(Stored { etag, attr, about })
+            Ok(Stored::new(named?, about))
         })
     }
 
@@ -201,11 +251,11 @@ impl Writer {
         };
         let op = pb::ObjectOp {
             inode: self.file.as_ref().map_or(0, |file| file.inode.get()),
-            etag: about.etag.clone(),
-            about: about.encode_to_vec().into(),
-            condition: Some(self.condition.clone()),
-            is_part: self.bucket.origin == pb::Origin::Upload,
-            ..operation(action, self.dirs[at], names[at])
+            ..self.bucket.described(
+                operation(action, self.dirs[at], names[at]),
+                about,
+                &self.condition,
+            )
         };
         Ok(client.change_object(op).await?.attr.ok_or(Errno::EIO)?)
     }

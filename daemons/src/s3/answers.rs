@@ -8,6 +8,13 @@ use s3s::dto::{ETag, Owner, Timestamp};
 use s3s::{HttpResponse, S3Error, S3ErrorCode, S3Result};
 use std::fmt::Write;
 
+/// For the errors to which s3s gives only a code.
+const MESSAGES: [(&str, &str); 3] = [
+    ("InvalidBucketName", "a bucket has 3 to 63 small letters, digits, dots and dashes"),
+    ("KeyTooLongError", "a key has at most 1024 bytes"),
+    ("SignatureDoesNotMatch", "the secret is wrong, or a proxy has changed the host or the path"),
+];
+
 /// An error with any code.
 pub fn custom(status: u16, code: &'static str, message: impl ToString) -> S3Error {
     let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message.to_string());
@@ -41,7 +48,7 @@ fn failure(errno: Errno) -> S3Error {
         Errno::EACCES | Errno::EPERM => custom(
             403,
             "AccessDenied",
-            "the modes of the files deny this to the user of the key's export",
+            "the mode of a file or directory denies this to the user of the key's export, or the export was changed or removed",
         ),
         Errno::EROFS => {
             custom(403, "AccessDenied", "snapshots and read-only exports cannot be changed")
@@ -110,7 +117,12 @@ pub fn polish(response: &mut HttpResponse, operation: &str, path: &str) {
             tracing::warn!(id, operation, path, answer = xml, "a request has failed");
         }
         if status >= 400 {
-            xml = xml.replace("</Error>", &format!("<RequestId>{id}</RequestId></Error>"));
+            let is_mute =
+                |code| xml.contains(&format!("<Code>{code}<")) && !xml.contains("<Message>");
+            let message = MESSAGES.iter().find(|(code, _)| is_mute(code));
+            let message =
+                message.map(|(_, text)| format!("<Message>{text}</Message>")).unwrap_or_default();
+            xml = xml.replace("</Error>", &format!("{message}<RequestId>{id}</RequestId></Error>"));
         } else if operation == "GetObjectAttributes" {
             xml = xml.replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
         }

@@ -25,6 +25,8 @@ use tokio::time::timeout;
 
 /// Longest object or part in one request.
 pub const PUT_BYTES_MAX: u64 = 5 << 30;
+/// An object of at most this length is received before it is stored.
+const SMALL_BYTES_MAX: u64 = 128 << 10;
 /// Longest body of any other request. A list of 10,000 parts needs half of it.
 pub const XML_BYTES_MAX: u64 = 4 << 20;
 /// The bytes of such bodies that may be in memory.
@@ -114,14 +116,7 @@ impl Exchange {
             .try_acquire_many(len as u32)
             .map_err(|_| s3_error!(SlowDown, "the gateway has too many long requests"))?;
         let named = if is_summed { headers::checksum(headers)? } else { None };
-        let (mut receiver, mut all) = (
-            Receiver::new(self.body(), headers, Some(len), named)?,
-            Vec::with_capacity(len as usize),
-        );
-        while let Some(bytes) = receiver.next().await? {
-            all.extend_from_slice(&bytes);
-        }
-        receiver.finish()?;
+        let (all, ..) = Receiver::new(self.body(), headers, Some(len), named)?.collect().await?;
         let mut state = self.0.lock();
         (state.body, state._room) = (all.into(), Some(room));
         Ok(())
@@ -185,7 +180,7 @@ impl Receiver {
                 .decode(text)
                 .ok()
                 .filter(|md5| md5.len() == 16)
-                .ok_or_else(|| s3_error!(InvalidDigest))
+                .ok_or_else(|| s3_error!(InvalidDigest, "Content-MD5 is 16 bytes in base64"))
         };
         let md5 = (Hasher::md5(), headers.get("content-md5").map(decode).transpose()?);
         let sha256 =
@@ -286,6 +281,21 @@ impl Receiver {
             return Err(refusal(Error::BadDigest));
         }
         Ok((hex(&md5), checksum))
+    }
+
+    /// Whether the request names a length that each connection may keep in memory.
+    pub fn is_small(&self) -> bool {
+        self.len.1.is_some_and(|len| len <= SMALL_BYTES_MAX)
+    }
+
+    /// Receives a body of a known length. Returns it with its ETag and its checksum if it is as its request says.
+    pub async fn collect(mut self) -> S3Result<(Bytes, String, Option<Checksum>)> {
+        let len = self.len.1.unwrap_or(0);
+        let mut all = Vec::with_capacity(len as usize);
+        while let Some(bytes) = self.next().await?.filter(|_| self.len.0 <= len) {
+            all.extend_from_slice(&bytes);
+        }
+        self.finish().map(|(etag, checksum)| (all.into(), etag, checksum))
     }
 
     /// Writes the whole body. Returns its ETag and its checksum if it is as its request says.

@@ -44,9 +44,10 @@ impl Tls {
                 file.display()
             ))
         };
-        let chain = CertificateDer::pem_file_iter(cert)
+        let chain: Vec<_> = CertificateDer::pem_file_iter(cert)
             .and_then(Iterator::collect)
             .map_err(|why| wrong("--cert", cert, &why))?;
+        chain.first().ok_or_else(|| wrong("--cert", cert, &"the file has no certificate"))?;
         let secret = PrivateKeyDer::from_pem_file(key).map_err(|why| wrong("--key", key, &why))?;
         let builder =
             rustls::ServerConfig::builder_with_provider(mooseng::wire::tls::PROVIDER.clone());

@@ -25,12 +25,15 @@ pub async fn put_object(
     let (about, receiver) =
         (headers::about(&request.headers)?, Receiver::of(&request, body, None)?);
     vet_acl(&bucket, &request.headers, None).await?;
-    let mut writer = bucket
-        .begin(&request.input.key, headers::condition(&request.headers, ""))
-        .await
-        .answer()?;
-    let (md5, checksum) = receiver.write(&mut writer).await?;
-    let stored = writer.finish(About { etag: md5, checksum, ..about }).await.answer()?;
+    let (key, condition) = (&request.input.key, headers::condition(&request.headers, ""));
+    let stored = if receiver.is_small() {
+        let (bytes, etag, checksum) = receiver.collect().await?;
+        bucket.put(key, bytes, About { etag, checksum, ..about }, condition).await.answer()?
+    } else {
+        let mut writer = bucket.begin(key, condition).await.answer()?;
+        let (etag, checksum) = receiver.write(&mut writer).await?;
+        writer.finish(About { etag, checksum, ..about }).await.answer()?
+    };
     let output = PutObjectOutput { e_tag: etag(stored.etag), ..Default::default() };
     Ok(S3Response::with_headers(output, headers::of_checksum(stored.about.checksum.as_ref(), 0)))
 }

@@ -137,6 +137,26 @@ impl WriteBack {
         Ok(ready)
     }
 
+    /// Stores the whole content of a file that will be made in `dir`. Returns its commit, without an inode, and the placements
+    /// that the caller must release afterwards.
+    pub async fn store_ahead(
+        &self,
+        dir: &Inode,
+        bytes: Bytes,
+    ) -> Result<(CommitOp, Vec<Placed>), Errno> {
+        let (len, pieces) = (bytes.len(), BTreeMap::from([(0, bytes)]));
+        let commit = CommitOp { size_at_least: len as u64, ..CommitOp::default() };
+        if len <= self.limits.inline_bytes_max {
+            let extents = if len > 0 { inline_extents(&pieces) } else { Vec::new() };
+            return Ok((CommitOp { extents, ..commit }, Vec::new()));
+        }
+        let until = self.masters.pool.clock().now() + self.limits.operation_deadline;
+        let mut placed = self.place_durably(dir, &pieces, runs(&pieces), (true, until)).await?;
+        placed.sort_by_key(|part| part.off);
+        let (extents, epochs) = (placed.iter().map(chunk_extent).collect(), epochs_of(&placed));
+        Ok((CommitOp { extents, epochs, ..commit }, placed))
+    }
+
     /// Waits until all earlier flights of the inode have ended, because flights commit in their order. Fails with EIO
     /// if this flight was given up meanwhile.
     pub(super) async fn wait_for_turn(&self, inode: &Inode, flight: &Flight) -> Result<(), Errno> {

@@ -82,6 +82,8 @@ impl State<'_> {
             Errno::EBADF,
         )?;
         refuse_if(new.attr.volume != dir.attr.volume, Errno::EXDEV)?;
+        let lacks_bytes = op.size.is_some_and(|size| size != new.attr.size);
+        refuse_if(guard!(OBJECT_NAMED_AFTER_FAILED_COMMIT, lacks_bytes), Errno::ECANCELED)?;
         let mut new = self.describe(new, op)?;
         (new.row.linkable, new.row.etag) = (false, op.etag.clone());
         new.row.set_origin(if op.is_part { Origin::Upload } else { Origin::Unspecified });

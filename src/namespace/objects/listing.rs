@@ -158,7 +158,8 @@ impl<R: Read> Walk<'_, R> {
                 let about =
                     if self.query.with_about { seeker.about(&inode)? } else { Default::default() };
                 let crate::pb::Attr { size, mtime_ns, uid, .. } = inode.attr;
-                self.add(KeyEntry { key: key.clone(), etag, size, mtime_ns, uid, about });
+                let is_bare = inode.is_dir() && inode.is_bare();
+                self.add(KeyEntry { key: key.clone(), etag, size, mtime_ns, uid, about, is_bare });
             }
             _ => {}
         }

@@ -95,6 +95,9 @@ def check_objects_are_files(one, two, home):
     one.put_object("z/")
     assert code(one.delete_bucket) == "BucketNotEmpty" and one.keys() == ["of/a/mount/", "z/"]
     one.delete_object("z/")
+    (home / "of/link").symlink_to("a")
+    assert code(one.delete_bucket) == "BucketNotEmpty" and (home / "of/a/mount").exists()
+    (home / "of/link").unlink()
     one.delete_bucket()
     assert not home.exists()
 

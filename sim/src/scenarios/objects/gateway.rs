@@ -12,6 +12,7 @@ use mooseng::objects::{
     Bucket, Completion, Error, Listing, Object, Part, Result, Store, Stored, Sweeper, Writer,
 };
 use mooseng::pb::{About, Condition};
+use mooseng::trust::hex;
 use std::time::Duration;
 
 struct Gateway<'a> {
@@ -101,7 +102,7 @@ async fn fill(writer: &mut Writer, bytes: &Bytes) -> Result<String> {
         md5.update(piece);
         writer.write(bytes.slice_ref(piece)).await?;
     }
-    Ok(mooseng::trust::hex(&md5.finish().value))
+    Ok(hex(&md5.finish().value))
 }
 
 impl Gateway<'_> {
@@ -233,7 +234,13 @@ impl Gateway<'_> {
                     .await
                     .map_err(|error| self.cut_off(from, other, error))
             }
-            _ => self.put(key, &bytes, condition).await,
+            2 => self.put(key, &bytes, condition).await,
+            _ => {
+                let mut md5 = Hasher::md5();
+                md5.update(&bytes);
+                let about = About { etag: hex(&md5.finish().value), ..About::default() };
+                self.bucket.put(key, bytes.clone(), about, condition).await
+            }
         };
         let versions = self.since(from, key);
         let stored = match stored {

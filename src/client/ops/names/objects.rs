@@ -1,7 +1,9 @@
 //! The calls of a gateway of S3. Each asks the leader, which follows whole paths and checks the permissions.
 
+use crate::client::cache::inode::Inode;
 use crate::client::operations::create_op;
 use crate::client::ops::attributes::data;
+use crate::client::session::Operation;
 use crate::client::{Client, Handle, NewNode};
 use crate::errno::Errno;
 use crate::ids::InodeId;
@@ -9,6 +11,7 @@ use crate::pb::{self, Attr, op::Op, query::Query, query_result::Result as Found}
 use crate::posix::Feature;
 use crate::seam;
 use bytes::Bytes;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Client {
@@ -38,6 +41,9 @@ impl Client {
     ) -> Result<(Box<pb::ObjectResult>, Option<Handle>), Errno> {
         let answer = self.queries.ask(Query::Object(query)).await?;
         let Some(Found::Object(found)) = answer.result.result else { return Err(Errno::EIO) };
+        if let Some(dir) = found.dir.filter(|_| !opens) {
+            self.cache.learn(&dir, answer.basis.unshared());
+        }
         let file = found
             .attr
             .filter(|attr| opens && found.is_readable && attr.kind() == pb::FileKind::Regular);
@@ -76,6 +82,42 @@ impl Client {
     pub(crate) async fn choose_class(&self, ino: InodeId, class: u32) -> Result<(), Errno> {
         let op = pb::SetattrOp { inode: ino.get(), class: Some(class), ..Default::default() };
         self.session.run(Op::Setattr(op)).await.map(drop)
+    }
+
+    /// Makes a file with these bytes, and the object of it, in two durable steps instead of four. The directory must just have been
+    /// found. Except after EIO no object has changed if this fails, and the error may hide that of an earlier step.
+    pub(crate) async fn put_object(
+        &self,
+        op: pb::ObjectOp,
+        mode: u32,
+        bytes: Bytes,
+    ) -> Result<pb::OpResult, Errno> {
+        let (session, size) = (self.session.writing(), Some(bytes.len() as u64));
+        let knows_class =
+            |dir: &Arc<Inode>| dir.lock().attr.is_some_and(|attr| self.classes.knows(attr.class));
+        let dir =
+            self.cache.table.get(InodeId(op.parent)).filter(knows_class).ok_or(Errno::EAGAIN)?;
+        let (mut commit, placed) = self.writeback.store_ahead(&dir, bytes).await?;
+        if crate::fault!("client: commit of a small object refused") {
+            commit.epochs.clear();
+        }
+        let mut outcome = Err(Errno::EAGAIN);
+        if let Some(inode) = self.session.take_id(session) {
+            let new =
+                self.owned(NewNode { kind: pb::FileKind::Regular, mode, uid: 0, gid: 0, rdev: 0 });
+            // No caller hears of the pin, so the session gives it back.
+            let create =
+                pb::CreateOp { inode, nameless: true, ..create_op(dir.id, &[], new, &[], true) };
+            self.session.submit_lazy(Operation::of(session, Op::Create(create)));
+            self.session
+                .submit_lazy(Operation::of(session, Op::Commit(pb::CommitOp { inode, ..commit })));
+            outcome = self
+                .session
+                .run(Operation::of(session, Op::Object(pb::ObjectOp { inode, size, ..op })))
+                .await;
+        }
+        placed.iter().for_each(|part| self.writers.release(part));
+        outcome
     }
 
     /// Changes an object. The bytes of a new one are committed first (rule B5).
