@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures a gateway beside MinIO, both with one copy on one disk, and prints the medians of RUNS (5) turns. Then it times pages
 # of a listing among KEYS (1000000) keys in one directory, and shows the gateway's memory with 200 uploads at once.
-# Needs root, 12 GB in /var/tmp, Debian's curl, iproute2 and python3, and `minio` from conda-forge's minio-server.
+# Needs root, 12 GB in /var/tmp, Debian's curl, iproute2, python3 and socat, and `minio` from conda-forge's minio-server.
 . "$(dirname "$0")/common.sh"
 export MOOSENG_CLUSTER__MASTERS=$host
 LAYOUT=1+0 local_cluster 1
@@ -12,6 +12,8 @@ mooseng s3 serve all.credential &
 gateway=$!
 MINIO_ROOT_USER=$AWS_ACCESS_KEY_ID MINIO_ROOT_PASSWORD=$AWS_SECRET_ACCESS_KEY MINIO_UPDATE=off MINIO_BROWSER=off HOME=$WORK \
     minio server --quiet --address $host:9000 minio > minio.log &
+# A gateway's bytes cross one socket more than MinIO's. This relay shows what that alone costs.
+socat -b $((1 << 20)) TCP-LISTEN:9001,bind=$host,fork,nodelay TCP:$host:9000,nodelay &
 declare -A buckets=([MooseNG]=$host:9426/bench [MinIO]=$host:9000/bench)
 head -c 128M /dev/urandom > /run/large && head -c 16M /run/large > /run/part && head -c 16K /run/large > /run/small
 sum=$(sha256sum < /run/large | cut -c 1-64)
@@ -47,9 +49,11 @@ for turn in $(seq "${RUNS:-5}"); do
         timed "small GET, 16 streams" 1000 16 "$url/$turn/small[1-1000]"
         timed "small copy, 16 streams" 1000 16 -X PUT -H "x-amz-copy-source: bench/$turn/small1" "$url/$turn/copy[1-1000]"
     done
+    system=relay timed GET $megabytes 4 "$host:9001/bench/large[1-4]"
 done
 printf '%-30s %8s %8s\n' "MB/s or objects/s" MooseNG MinIO
 for file in MooseNG.*; do printf '%-30s %8.0f %8.0f\n' "${file#*.}" "$(median < "$file")" "$(median < "MinIO.${file#*.}")"; done
+printf 'large GET, 4 streams, from MinIO through a relay: %.0f MB/s\n' "$(median < relay.GET)"
 
 url=${buckets[MooseNG]}
 s3 200 -T /run/part "$url/part[1-200]"

@@ -66,7 +66,15 @@ impl Store {
     pub fn limits(limits: &Limits) -> Limits {
         // Each request asks for its inode anyway, so only extents are worth caching.
         let inodes_cached_max = limits.inodes_cached_max.min(1 << 14);
-        Limits { inodes_held_max: 0, share_blocks_max: 0, inodes_cached_max, ..limits.clone() }
+        // No kernel reads ahead above a gateway, and a socket takes several MiB at once.
+        let readahead_bytes = limits.readahead_bytes * 4;
+        Limits {
+            inodes_held_max: 0,
+            share_blocks_max: 0,
+            inodes_cached_max,
+            readahead_bytes,
+            ..limits.clone()
+        }
     }
 
     /// Connects the gateway at this URL with a credential file. The error is a line for the administrator.
