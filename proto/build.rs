@@ -4,7 +4,8 @@
 use prost::Message;
 use std::path::PathBuf;
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 14] = [
+    "proto/takeover.proto",
     "proto/objects.proto",
     "proto/usage.proto",
     "proto/history.proto",
@@ -19,13 +20,20 @@ const FILES: [&str; 13] = [
     "proto/wire.proto",
     "proto/health.proto",
 ];
+/// The crate of the programs has this script too, for these files.
+const OF_PROGRAMS: [&str; 2] = ["../proto/csi.proto", "../proto/kubelet.proto"];
 
 #[expect(clippy::disallowed_methods, reason = "a build script writes into OUT_DIR")]
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    for file in FILES.iter().chain(&["proto/build.rs"]) {
+    let (files, dir) = if env!("CARGO_PKG_NAME") == "mooseng" {
+        (&FILES[..], "proto")
+    } else {
+        (&OF_PROGRAMS[..], "../proto")
+    };
+    for file in files {
         println!("cargo::rerun-if-changed={file}");
     }
-    let descriptors = protox::compile(FILES, ["proto"])?;
+    let descriptors = protox::compile(files, [dir])?;
     let path = PathBuf::from(std::env::var("OUT_DIR")?).join("descriptors.bin");
     std::fs::write(&path, descriptors.encode_to_vec())?;
     tonic_build::configure()
@@ -35,9 +43,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".mooseng.v1.Query.viewer")
         .boxed(".mooseng.v1.Query.query.keys")
         .boxed(".mooseng.v1.QueryResult.result.object")
+        .boxed(".mooseng.v1.MakeVolumeOp.like")
         .file_descriptor_set_path(&path)
         .skip_protoc_run()
         .emit_rerun_if_changed(false)
-        .compile_protos(&FILES, &["proto"])?;
+        .compile_protos(files, &[dir])?;
     Ok(())
 }

@@ -9,17 +9,19 @@ use std::process::ExitCode;
 pub struct Fail {
     code: u8,
     line: String,
+    /// The gRPC code with which the masters have refused a call.
+    pub(crate) refusal: Option<tonic::Code>,
 }
 
 impl Fail {
     /// A wrong command line or configuration.
     pub fn usage(line: impl fmt::Display) -> Fail {
-        Fail { code: 2, line: one_line(&line.to_string()) }
+        Fail { code: 2, line: one_line(&line.to_string()), refusal: None }
     }
 
     /// Any other failure.
     pub fn new(line: impl fmt::Display) -> Fail {
-        Fail { code: 1, line: one_line(&line.to_string()) }
+        Fail { code: 1, line: one_line(&line.to_string()), refusal: None }
     }
 
     /// A failure that concerns a path.
@@ -35,6 +37,20 @@ impl Fail {
     /// The exit code.
     pub fn code(&self) -> u8 {
         self.code
+    }
+}
+
+impl From<tonic::Status> for Fail {
+    fn from(status: tonic::Status) -> Fail {
+        Fail { refusal: Some(status.code()), ..Fail::new(status.message()) }
+    }
+}
+
+impl From<Fail> for tonic::Status {
+    fn from(fail: Fail) -> tonic::Status {
+        let own =
+            if fail.code == 2 { tonic::Code::InvalidArgument } else { tonic::Code::Unavailable };
+        tonic::Status::new(fail.refusal.unwrap_or(own), fail.line)
     }
 }
 

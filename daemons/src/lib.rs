@@ -11,6 +11,7 @@ pub mod chunkserver;
 pub mod cli;
 pub mod config;
 pub mod credentials;
+pub mod csi;
 pub mod dev;
 pub mod fail;
 mod files;

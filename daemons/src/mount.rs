@@ -2,7 +2,9 @@
 
 mod by_mount;
 mod cache;
-mod predecessors;
+pub(crate) mod predecessors;
+pub(crate) mod socket;
+mod takeover;
 pub(crate) mod unmounting;
 mod waiting;
 
@@ -20,6 +22,7 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
+use takeover::{Door, Predecessor};
 
 const NAME: &str = "mooseng-mount";
 /// The option that changes an existing mount.
@@ -27,7 +30,7 @@ const REMOUNT: &str = "remount";
 /// Most threads that talk to the cluster. Each connection keeps only one of them busy.
 const WORKERS_MAX: usize = 8;
 /// Line by which the background process reports that the mount is up.
-const READY: &str = "mounted";
+pub(crate) const READY: &str = "mounted";
 /// After a signal the mount stays in place for at most this time, while it writes back.
 const WRITTEN_BACK_WITHIN: Duration = Duration::from_secs(10);
 /// After an unmount the process serves open files for at most this time.
@@ -57,6 +60,18 @@ pub(crate) struct Cli {
     /// Threads that answer the kernel; 0 means one for each processor
     #[arg(long, default_value_t = 0)]
     threads: usize,
+    /// Replace the process of the mount at DIR by this program, with the same options and without unmounting
+    #[arg(long, conflicts_with_all = ["options", "foreground", "config", "threads", "takeover"])]
+    upgrade: bool,
+    /// Serve the running mount at DIR in place of its process, which must have the same export
+    #[arg(long)]
+    takeover: bool,
+    /// Serve the mount at DIR whose process has crashed; its connection comes on standard input
+    #[arg(long, hide = true, requires = "foreground")]
+    after_crash: bool,
+    /// Report on standard output that the mount is up
+    #[arg(long, hide = true)]
+    report: bool,
     /// Set for the process in the background, which reports on standard output that the mount is up
     #[arg(long, hide = true)]
     background_child: bool,
@@ -82,17 +97,25 @@ pub fn main() -> ExitCode {
 
 /// Returns the exit code. If that is not 0, the process in the background has printed the reason.
 fn run(cli: &Cli) -> Result<u8, Fail> {
+    if cli.upgrade {
+        let [dir] = &cli.places[..] else {
+            return Err(Fail::usage("--upgrade takes only the mount point"));
+        };
+        return takeover::upgrade(dir.as_ref()).map(|()| 0);
+    }
     let options = split(&cli.options);
     if remounts(&options)
         && let Some(dir) = cli.places.last()
     {
         return remount(dir, &options).map(|()| 0);
     }
-    let (config, plan) = check(cli)?;
+    let (config, mut plan) = check(cli)?;
     if !cli.foreground && !cli.background_child {
         return start_in_background(cli, &plan);
     }
     logging::start(&config.log)?;
+    let running = cli.takeover.then(|| Predecessor::at(&mut plan.mount));
+    let predecessor = running.or_else(|| cli.after_crash.then(Predecessor::crashed)).transpose()?;
     files::raise_limit(0);
     mooseng::seam::reuse_buffers();
     // The other half of the cores answers the kernel.
@@ -102,7 +125,7 @@ fn run(cli: &Cli) -> Result<u8, Fail> {
         .enable_all()
         .build()
         .map_err(Fail::runtime)?;
-    let outcome = runtime.block_on(serve(&config, plan));
+    let outcome = runtime.block_on(serve(&config, plan, predecessor));
     runtime.shutdown_timeout(Duration::from_secs(1));
     outcome.map(|()| 0)
 }
@@ -121,6 +144,8 @@ struct Plan {
 enum Detach {
     /// Never: the process stays in the foreground.
     Never,
+    /// The same, but it reports to its parent that the mount is up.
+    OnlyReport,
     /// Before the log lines about the new mount, for mount(8).
     BeforeLogging,
     /// After the log lines about the new mount.
@@ -179,13 +204,15 @@ fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
     }
     mooseng_fuse::check_options(&options).map_err(Fail::usage)?;
     flags.cache.check()?;
-    let mount = mooseng_fuse::check_mount_point(dir.as_ref()).map_err(Fail::new)?;
-    let detach = if !cli.background_child {
-        Detach::Never
-    } else if cli.by_mount {
-        Detach::BeforeLogging
-    } else {
-        Detach::AfterLogging
+    let mount = match cli.takeover || cli.after_crash {
+        true => dir.into(),
+        false => mooseng_fuse::check_mount_point(dir.as_ref()).map_err(Fail::new)?,
+    };
+    let detach = match cli.background_child {
+        false if cli.report => Detach::OnlyReport,
+        false => Detach::Never,
+        true if cli.by_mount || cli.takeover => Detach::BeforeLogging,
+        true => Detach::AfterLogging,
     };
     Ok((config, Plan { admission, masters, mount, options, flags, detach }))
 }
@@ -251,75 +278,113 @@ fn is_known(option: &str) -> bool {
     option == REMOUNT || flags.take(&option) || mooseng_fuse::check_options(&[option]).is_ok()
 }
 
-async fn serve(config: &Config, plan: Plan) -> Result<(), Fail> {
+async fn serve(config: &Config, plan: Plan, predecessor: Option<Predecessor>) -> Result<(), Fail> {
     let mut stop = Stop::catch()?;
     signals::reopen_log_at_hangup(plan.flags.config.as_deref(), config.log.clone())?;
-    let listener = metrics::listen(plan.flags.metrics.as_deref(), "the option metrics=").await?;
-    let limits = Arc::new(config.limits.limits()?);
-    let (admission, report) = waiting::watched(plan.admission, &plan.masters);
-    let settings = ClientConfig {
-        masters: plan.masters.clone(),
-        cluster: config.cluster_id()?,
-        host: host_name(),
-        limits: limits.clone(),
-    };
-    let client = Client::connect_with(settings, Some(admission));
+    let greeting = predecessor.as_ref().map(|it| it.greeted.greeting);
+    let inherits = predecessor.as_ref().is_some_and(Predecessor::runs);
+    let listen = || metrics::listen(plan.flags.metrics.as_deref(), "the option metrics=");
+    let mut listener = if inherits { None } else { listen().await? };
     let client = tokio::select! {
         biased;
         signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} before the mount was up"))),
-        client = client => client.map_err(Fail::new)?,
-        never = report => match never {},
+        client = connect(config, plan.admission, &plan.masters, greeting) => client?,
     };
-    if let Err(fail) = prepare(&client, &plan.flags).await {
+    if let Some(region) = &plan.flags.region {
+        client.set_region(region).await;
+    }
+    if !inherits && let Err(fail) = prepare(&client, &plan.flags).await {
         let _ = client.end().await;
         return Err(fail);
     }
-    let ending = tokio::spawn(predecessors::end(client.clone()));
-    let _ = tokio::time::timeout(Client::DEAD_SESSION_WAIT, ending).await;
-    let remembering = tokio::spawn(predecessors::remember(client.clone()));
     let mount = MountConfig {
         dir: plan.mount,
         masters: plan.masters,
-        ttl: limits.attr_ttl,
+        ttl: config.limits.limits()?.attr_ttl,
         allow_other: None,
         options: plan.options,
         threads: plan.flags.threads,
     };
-    let mounted = mooseng_fuse::mount(client.clone(), &mount, tokio::runtime::Handle::current())
-        .map_err(Fail::new)?;
-    if plan.detach == Detach::BeforeLogging {
-        detach_from_terminal()?;
+    let remember = || tokio::spawn(predecessors::remember(client.clone()));
+    let remembering = (!inherits).then(remember);
+    let mounted = match predecessor {
+        Some(predecessor) => predecessor.replace(client.clone(), &mount).await?,
+        None => mooseng_fuse::mount(client.clone(), &mount, tokio::runtime::Handle::current())
+            .map_err(Fail::new)?,
+    };
+    let remembering = remembering.unwrap_or_else(remember);
+    if inherits {
+        let lacks = |fail: &Fail| tracing::warn!("the mount goes on without an option: {fail}");
+        listener = listen().await.inspect_err(lacks).unwrap_or_default();
+        let _ = plan.flags.cache.open(&client).await.inspect_err(lacks);
     }
-    nodes::warn_if_open(client.trust());
-    tracing::info!(dir = %mounted.dir().display(), cluster = %client.cluster(), "mounted");
-    if plan.detach == Detach::AfterLogging {
-        detach_from_terminal()?;
-    }
-    signals::notify_ready();
+    let is_in_background = matches!(plan.detach, Detach::BeforeLogging | Detach::AfterLogging);
+    let door = Door::open(&mounted, greeting.unwrap_or_default().crashes, is_in_background);
+    announce(&mounted, &client, plan.detach, greeting.is_some())?;
     let requests = mounted.requests();
     let sample =
         || Sample { client: client.stats(), open_files: client.open_files(), requests: requests() };
-    tokio::select! {
-        () = serve_until_unmounted(mounted, &client, &mut stop) => {}
+    let is_handed_over = tokio::select! {
+        is = serve_until_unmounted(mounted, door, &client, &mut stop) => is,
         never = metrics::serve(listener, METRICS, sample) => match never {},
-    }
-    let outcome = client.end().await;
+    };
+    let outcome = if is_handed_over { Ok(()) } else { client.end().await };
     remembering.abort();
     // The file of this mount is removed by then.
     let _ = remembering.await;
     outcome.map_err(|e| Fail::new(format!("not all changes reached the cluster: {e}")))
 }
 
-/// Gives a new client its cache, its region and its root, and logs what its user should know.
-async fn prepare(client: &Client, flags: &OptionFlags) -> Result<(), Fail> {
+async fn connect(
+    config: &Config,
+    admission: Admission,
+    masters: &[String],
+    predecessor: Option<mooseng::pb::Greeting>,
+) -> Result<Arc<Client>, Fail> {
+    let (admission, report) = waiting::watched(admission, masters);
+    let settings = ClientConfig {
+        masters: masters.to_vec(),
+        cluster: config.cluster_id()?,
+        host: host_name(),
+        limits: Arc::new(config.limits.limits()?),
+    };
+    tokio::select! {
+        biased;
+        client = Client::connect_after(settings, Some(admission), predecessor) => client.map_err(Fail::new),
+        never = report => match never {},
+    }
+}
+
+/// Tells the parent, the log and systemd that the mount is up. A mount that `is_in_use` stays if the parent has left.
+fn announce(
+    mounted: &Mounted,
+    client: &Client,
+    detach: Detach,
+    is_in_use: bool,
+) -> Result<(), Fail> {
+    let log = || {
+        nodes::warn_if_open(client.trust());
+        tracing::info!(dir = %mounted.dir().display(), cluster = %client.cluster(), "mounted");
+    };
+    let failed = |e: std::io::Error| Fail::new(format!("cannot go on in the background: {e}"));
+    (detach != Detach::BeforeLogging).then(log);
+    if detach != Detach::Never {
+        writeln!(std::io::stdout(), "{READY}")
+            .or_else(|e| if is_in_use { Ok(()) } else { Err(failed(e)) })?;
+        (detach != Detach::OnlyReport).then(detach_from_terminal).transpose().map_err(failed)?;
+    }
+    (detach == Detach::BeforeLogging).then(log);
+    signals::notify_ready();
+    Ok(())
+}
+
+/// Gives a new client its cache and its root, logs what its user should know, and ends the sessions of dead mounts.
+async fn prepare(client: &Arc<Client>, flags: &OptionFlags) -> Result<(), Fail> {
     let export = client.trust().credential().export.clone();
     if flags.export.is_empty() && !export.is_empty() {
         tracing::info!("this mount uses the open export {export}; -o export=NAME chooses another");
     }
     flags.cache.open(client).await?;
-    if let Some(region) = &flags.region {
-        client.set_region(region).await;
-    }
     let failed = |errno| {
         Fail::new(format!("subdir={}: {errno}; name a directory of the export", flags.subdir))
     };
@@ -327,28 +392,38 @@ async fn prepare(client: &Client, flags: &OptionFlags) -> Result<(), Fail> {
     if let Some(line) = client.unreachable_servers().await {
         tracing::warn!("{line}");
     }
+    let ending = tokio::spawn(predecessors::end(client.clone()));
+    let _ = tokio::time::timeout(Client::DEAD_SESSION_WAIT, ending).await;
     Ok(())
 }
 
-/// Serves the mount until umount(8) has removed it, or a signal makes this process unmount.
-async fn serve_until_unmounted(mut mounted: Mounted, client: &Client, stop: &mut Stop) {
+/// Serves the mount until umount(8) has removed it, or a signal makes this process unmount. Returns `true` if a successor has it.
+async fn serve_until_unmounted(
+    mut mounted: Mounted,
+    door: Door,
+    client: &Client,
+    stop: &mut Stop,
+) -> bool {
     let signal = tokio::select! {
         biased;
         signal = stop.wait() => signal,
-        outcome = mounted.ended() => {
-            match outcome {
-                Ok(()) => tracing::info!("unmounted"),
+        outcome = door.wait(&mut mounted) => {
+            match &outcome {
+                Ok(true) => tracing::info!("another process serves the mount now"),
+                Ok(false) => tracing::info!("unmounted"),
                 Err(error) => tracing::error!(%error, "the connection to the kernel failed: the mount ends"),
             }
-            return;
+            return outcome.unwrap_or(false);
         }
     };
+    drop(door);
     tracing::info!(signal, "signal received: the mount ends");
     // A supervisor that sees the mount gone may stop the network or the local daemons. `Client::end` reports a failure.
     _ = tokio::time::timeout(WRITTEN_BACK_WITHIN, client.write_back_all()).await;
     if let Err(error) = mounted.unmount(PATIENCE).await {
         tracing::warn!(%error, "the unmount is not complete: the process ends all the same");
     }
+    false
 }
 
 /// Identifies this mount in the masters' list of sessions.
@@ -372,6 +447,7 @@ fn start_in_background(cli: &Cli, plan: &Plan) -> Result<u8, Fail> {
     if cli.by_mount {
         command.arg("--by-mount");
     }
+    command.args(cli.takeover.then_some("--takeover"));
     command.args(["--threads", &cli.threads.to_string()]);
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().map_err(failed)?;
     let mut line = String::new();
@@ -389,16 +465,12 @@ fn start_in_background(cli: &Cli, plan: &Plan) -> Result<u8, Fail> {
     Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
 }
 
-/// Reports to the waiting parent that the mount is up, then leaves the terminal and the current directory.
-fn detach_from_terminal() -> Result<(), Fail> {
-    let failed = |e: std::io::Error| Fail::new(format!("cannot go on in the background: {e}"));
-    let mut out = std::io::stdout();
-    writeln!(out, "{READY}").and_then(|()| out.flush()).map_err(failed)?;
-    let null =
-        std::fs::OpenOptions::new().read(true).write(true).open("/dev/null").map_err(failed)?;
+/// Leaves the terminal and the current directory.
+fn detach_from_terminal() -> std::io::Result<()> {
+    let null = std::fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
     let _ = rustix::process::setsid();
     logging::use_syslog();
-    rustix::stdio::dup2_stdout(&null).map_err(|e| failed(e.into()))?;
-    rustix::stdio::dup2_stderr(&null).map_err(|e| failed(e.into()))?;
-    std::env::set_current_dir("/").map_err(failed)
+    rustix::stdio::dup2_stdout(&null)?;
+    rustix::stdio::dup2_stderr(&null)?;
+    std::env::set_current_dir("/")
 }

@@ -1,5 +1,8 @@
 //! Reads times and sizes as people type them.
 
+use crate::fail::Fail;
+use mooseng::pb::Owner;
+
 /// The number at the beginning of a text, and the word after it in lower case.
 fn split(text: &str) -> Option<(f64, String)> {
     let word = text.trim().to_lowercase().replace('_', "");
@@ -128,6 +131,16 @@ pub(crate) fn switch(text: &str) -> Option<bool> {
         "0" | "false" | "no" | "off" => Some(false),
         _ => None,
     }
+}
+
+/// A user and a group as `UID:GID`, or one number for both.
+pub(crate) fn owner(text: &str) -> Result<Owner, Fail> {
+    let (uid, gid) = text.split_once(':').unwrap_or((text, text));
+    let both = uid.trim().parse().ok().zip(gid.trim().parse().ok());
+    let malformed = || {
+        Fail::usage(format!("`{text}` is no user and group: give their numbers, such as 1000:1000"))
+    };
+    both.map(|(uid, gid)| Owner { uid, gid }).ok_or_else(malformed)
 }
 
 #[cfg(test)]

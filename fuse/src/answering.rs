@@ -183,7 +183,9 @@ impl MooseFilesystem {
             None => return,
         }
         let (shared, since) = (self.shared.clone(), seam::now());
+        let waiting = shared.gate.waiting.clone();
         let answer = async move {
+            let _counted = waiting;
             tokio::select! {
                 biased;
                 outcome = &mut work => {

@@ -46,11 +46,15 @@ pub(crate) fn attach(
         Err(Errno::PERM) => mount_by_helper(point, source, options)?,
         outcome => outcome?,
     };
-    let id = MountId::of(&open(point)?)?;
-    Ok((device, Place { point: point.to_owned(), id }))
+    Ok((device, Place::at(point)?))
 }
 
 impl Place {
+    /// The topmost mount at `point`.
+    pub(crate) fn at(point: &Path) -> io::Result<Place> {
+        Ok(Place { point: point.to_owned(), id: MountId::of(&open(point)?)? })
+    }
+
     /// Removes this mount even if files are open. A mount that has replaced or covered it stays.
     pub(crate) fn detach(&self) -> io::Result<()> {
         self.root()?.map_or(Ok(()), |root| detach(&root, &self.point))
@@ -167,7 +171,7 @@ fn mount_by_helper(point: &Path, source: &str, options: &Options) -> io::Result<
 }
 
 /// Receives a descriptor. `None` if the other end closed the socket without sending one.
-fn receive_descriptor(socket: &UnixStream) -> io::Result<Option<OwnedFd>> {
+pub fn receive_descriptor(socket: &UnixStream) -> io::Result<Option<OwnedFd>> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut byte = [0];

@@ -3,6 +3,7 @@
 use crate::answering::{self, of_kernel};
 use crate::callers::{CAP_FSETID, capable};
 use crate::convert::{errno, kind_of_mode, set_time};
+use crate::gate::Turn;
 use crate::init;
 use crate::locks::KernelLock;
 use crate::shared::{Shared, attr, attr_with_birth, created, done, entry, opened, pieces, written};
@@ -29,21 +30,30 @@ impl MooseFilesystem {
         MooseFilesystem { shared, runtime }
     }
 
-    /// Must be called once for each request about an inode, before all else.
-    fn begin(&self, request: &Request, ino: INodeNo, kind: Kind) -> Call {
+    /// Must be called once for each request about an inode, before all else. The turn must last until its handler returns.
+    fn begin(&self, request: &Request, ino: INodeNo, kind: Kind) -> (Call, Turn<'_>) {
         // The kernel leaves the user out only on mounts with mapped ids, which this filesystem does not allow. No user
         // has the id `u32::MAX`, so such a request would not get the rights of root.
         let user = request.uid().unwrap_or(u32::MAX);
         let caller = Caller { thread: request.pid(), user };
         let frontend = &self.shared.frontend;
-        frontend.begin(caller, kind, frontend.meant(self.shared.root.inner(ino)))
+        (
+            frontend.begin(caller, kind, frontend.meant(self.shared.root.inner(ino))),
+            Turn(&self.shared.gate),
+        )
     }
 
     /// The same for a request through an open directory.
-    fn begin_in(&self, request: &Request, ino: INodeNo, open: FileHandle, kind: Kind) -> Call {
-        let mut call = self.begin(request, ino, kind);
+    fn begin_in(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        open: FileHandle,
+        kind: Kind,
+    ) -> (Call, Turn<'_>) {
+        let (mut call, turn) = self.begin(request, ino, kind);
         call.ino = self.shared.frontend.opened_as(self.shared.root.inner(ino), open.0);
-        call
+        (call, turn)
     }
 
     /// Counts a request that was answered without waiting.
@@ -79,10 +89,10 @@ impl Filesystem for MooseFilesystem {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         if let Some(ino) = self.shared.kernel.probed(name) {
-            let call = self.begin(request, ino, Kind::Other);
+            let (call, _turn) = self.begin(request, ino, Kind::Other);
             return entry(reply, self.shared.frontend.probed(call));
         }
-        let call = self.begin(request, parent, Kind::Lookup);
+        let (call, _turn) = self.begin(request, parent, Kind::Lookup);
         if name == SNAPSHOTS_DIR && !call.ino.is_past() {
             return self.look_up_snapshots(call, reply);
         }
@@ -102,7 +112,7 @@ impl Filesystem for MooseFilesystem {
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        let call = self.begin(request, ino, Kind::Getattr);
+        let (call, _turn) = self.begin(request, ino, Kind::Getattr);
         let known = || self.shared.client.known_attr(call.ino);
         if call.ino.is_past() && known().is_none_or(|it| is_always_asked(&it)) && fh.is_none() {
             return self.get_past_attributes(call, reply);
@@ -120,7 +130,8 @@ impl Filesystem for MooseFilesystem {
         _mask: StatxMask,
         reply: ReplyStatx,
     ) {
-        self.get_attributes(self.begin(request, ino, Kind::Getattr), fh, (reply, attr_with_birth));
+        let (call, _turn) = self.begin(request, ino, Kind::Getattr);
+        self.get_attributes(call, fh, (reply, attr_with_birth));
     }
 
     fn setattr(
@@ -142,7 +153,7 @@ impl Filesystem for MooseFilesystem {
         kills_setid: bool,
         reply: ReplyAttr,
     ) {
-        let call = self.begin(request, ino, Kind::Setattr);
+        let (call, _turn) = self.begin(request, ino, Kind::Setattr);
         let call = call.through(handle.map(|handle| Handle(handle.0)));
         // The kernel sets the flag for a change of size if the caller lacks CAP_FSETID, and for every change of owner.
         // The masters clear setuid and setgid at a change of owner by themselves.
@@ -160,7 +171,7 @@ impl Filesystem for MooseFilesystem {
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
-        let call = self.begin(request, ino, Kind::Readlink);
+        let (call, _turn) = self.begin(request, ino, Kind::Readlink);
         self.spawn_for(call, (reply, pieces), move |shared| async move {
             let target = shared.frontend.settle(call, shared.client.readlink(call.ino).await)?;
             Ok(vec![target])
@@ -178,7 +189,7 @@ impl Filesystem for MooseFilesystem {
         Owner { uid, gid }: Owner,
         reply: ReplyEntry,
     ) {
-        let call = self.begin(request, parent, Kind::Mknod);
+        let (call, _turn) = self.begin(request, parent, Kind::Mknod);
         let Some(kind) = kind_of_mode(mode) else { return reply.error(Errno::EINVAL) };
         let new = NewNode { kind, mode: with_umask(mode, umask), uid, gid, rdev };
         let name = bytes(name);
@@ -197,7 +208,7 @@ impl Filesystem for MooseFilesystem {
         Owner { uid, gid }: Owner,
         reply: ReplyEntry,
     ) {
-        let call = self.begin(request, parent, Kind::Mkdir);
+        let (call, _turn) = self.begin(request, parent, Kind::Mkdir);
         let new =
             NewNode { kind: FileKind::Directory, mode: with_umask(mode, umask), uid, gid, rdev: 0 };
         let name = bytes(name);
@@ -207,7 +218,7 @@ impl Filesystem for MooseFilesystem {
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let call = self.begin(request, parent, Kind::Unlink);
+        let (call, _turn) = self.begin(request, parent, Kind::Unlink);
         let name = bytes(name);
         self.spawn_for(call, (reply, done), move |shared| async move {
             shared.frontend.unlink(call, &name).await
@@ -215,7 +226,7 @@ impl Filesystem for MooseFilesystem {
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let call = self.begin(request, parent, Kind::Rmdir);
+        let (call, _turn) = self.begin(request, parent, Kind::Rmdir);
         let name = bytes(name);
         self.spawn_for(call, (reply, done), move |shared| async move {
             shared.frontend.rmdir(call, &name).await
@@ -231,7 +242,7 @@ impl Filesystem for MooseFilesystem {
         Owner { uid, gid }: Owner,
         reply: ReplyEntry,
     ) {
-        let call = self.begin(request, parent, Kind::Symlink);
+        let (call, _turn) = self.begin(request, parent, Kind::Symlink);
         let (name, target) = (bytes(link_name), bytes(target.as_os_str()));
         self.spawn_for(call, (reply, entry), move |shared| async move {
             shared
@@ -252,7 +263,7 @@ impl Filesystem for MooseFilesystem {
         owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let call = self.begin(request, parent, Kind::Rename);
+        let (call, _turn) = self.begin(request, parent, Kind::Rename);
         let whiteout = match (flags.contains(RenameFlags::RENAME_WHITEOUT), owner) {
             (true, Some(Owner { uid, gid })) => Some(mooseng::pb::Owner { uid, gid }),
             (true, None) => return reply.error(Errno::EINVAL),
@@ -274,7 +285,7 @@ impl Filesystem for MooseFilesystem {
         new_name: &OsStr,
         reply: ReplyEntry,
     ) {
-        let call = self.begin(request, ino, Kind::Link);
+        let (call, _turn) = self.begin(request, ino, Kind::Link);
         let (name, gid) = (bytes(new_name), group(request));
         self.spawn_for(call, (reply, entry), move |shared| async move {
             let parent = shared.changed(call, gid, shared.root.inner(new_parent)).await?;
@@ -291,7 +302,7 @@ impl Filesystem for MooseFilesystem {
         _kills_setid: bool,
         reply: ReplyOpen,
     ) {
-        let call = self.begin(request, ino, Kind::Open);
+        let (call, _turn) = self.begin(request, ino, Kind::Open);
         self.spawn_for(call, (reply, opened), move |shared| async move {
             shared.frontend.open(call, flags.0).await
         });
@@ -308,7 +319,7 @@ impl Filesystem for MooseFilesystem {
         owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let call = self.begin(request, ino, Kind::Read);
+        let (call, _turn) = self.begin(request, ino, Kind::Read);
         // The kernel names the owner of locks in exactly those requests that bypass its pages.
         let (handle, for_pages) = (Handle(handle.0), owner.is_none());
         self.read_file(
@@ -330,7 +341,7 @@ impl Filesystem for MooseFilesystem {
         _owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let call = self.begin(request, ino, Kind::Write);
+        let (call, _turn) = self.begin(request, ino, Kind::Write);
         self.write_file(call, handle, offset, data, (write_flags, flags), reply);
     }
 
@@ -342,7 +353,7 @@ impl Filesystem for MooseFilesystem {
         owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let call = self.begin(request, ino, Kind::Flush);
+        let (call, _turn) = self.begin(request, ino, Kind::Flush);
         self.spawn(call, (reply, done), move |shared| async move {
             shared.frontend.flush(call, Handle(handle.0), owner.0).await
         });
@@ -358,7 +369,7 @@ impl Filesystem for MooseFilesystem {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        let call = self.begin(request, ino, Kind::Release);
+        let (call, _turn) = self.begin(request, ino, Kind::Release);
         self.spawn(of_kernel(call), (reply, done), move |shared| async move {
             shared.frontend.release(call, Handle(handle.0)).await;
             Ok(())
@@ -377,7 +388,7 @@ impl Filesystem for MooseFilesystem {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let call = self.begin(request, ino, Kind::Lock);
+        let (call, _turn) = self.begin(request, ino, Kind::Lock);
         self.find_lock(call, (handle, owner), KernelLock::range(start, end, typ, pid), reply);
     }
 
@@ -394,7 +405,7 @@ impl Filesystem for MooseFilesystem {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let call = self.begin(request, ino, Kind::Lock);
+        let (call, _turn) = self.begin(request, ino, Kind::Lock);
         self.set_lock(
             (call, request.request_id()),
             (handle, owner),
@@ -415,8 +426,14 @@ impl Filesystem for MooseFilesystem {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let call = (self.begin(request, ino, Kind::Lock), request.request_id());
-        self.set_lock(call, (handle, owner), KernelLock::whole(typ, pid), sleep, reply);
+        let (call, _turn) = self.begin(request, ino, Kind::Lock);
+        self.set_lock(
+            (call, request.request_id()),
+            (handle, owner),
+            KernelLock::whole(typ, pid),
+            sleep,
+            reply,
+        );
     }
 
     /// A signal ends only a wait for a lock, as on a local filesystem. If the handler of that request has not recorded it
@@ -434,14 +451,14 @@ impl Filesystem for MooseFilesystem {
         datasync: bool,
         reply: ReplyEmpty,
     ) {
-        let call = self.begin(request, ino, Kind::Fsync);
+        let (call, _turn) = self.begin(request, ino, Kind::Fsync);
         self.spawn(call, (reply, done), move |shared| async move {
             shared.frontend.fsync(call, Handle(handle.0), datasync).await
         });
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        let call = self.begin(request, ino, Kind::Opendir);
+        let (call, _turn) = self.begin(request, ino, Kind::Opendir);
         self.open_directory(call, reply);
     }
 
@@ -453,7 +470,7 @@ impl Filesystem for MooseFilesystem {
         offset: u64,
         reply: ReplyDirectory,
     ) {
-        let call = self.begin_in(request, ino, handle, Kind::Readdir);
+        let (call, _turn) = self.begin_in(request, ino, handle, Kind::Readdir);
         self.list(call, handle, offset, reply);
     }
 
@@ -465,7 +482,7 @@ impl Filesystem for MooseFilesystem {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let call = self.begin_in(request, ino, handle, Kind::Readdirplus);
+        let (call, _turn) = self.begin_in(request, ino, handle, Kind::Readdirplus);
         self.list(call, handle, offset, reply);
     }
 
@@ -477,7 +494,7 @@ impl Filesystem for MooseFilesystem {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        let call = self.begin_in(request, ino, handle, Kind::Releasedir);
+        let (call, _turn) = self.begin_in(request, ino, handle, Kind::Releasedir);
         self.shared.frontend.close_directory(call, handle.0);
         reply.ok();
     }
@@ -490,14 +507,14 @@ impl Filesystem for MooseFilesystem {
         _datasync: bool,
         reply: ReplyEmpty,
     ) {
-        let call = self.begin(request, ino, Kind::Fsyncdir);
+        let (call, _turn) = self.begin(request, ino, Kind::Fsyncdir);
         self.spawn(call, (reply, done), move |shared| async move {
             shared.frontend.settle(call, shared.client.fsync_dir(call.ino).await)
         });
     }
 
     fn syncfs(&self, request: &Request, ino: INodeNo, reply: ReplyEmpty) {
-        let call = self.begin(request, ino, Kind::Fsync);
+        let (call, _turn) = self.begin(request, ino, Kind::Fsync);
         self.spawn(call, (reply, done), move |shared| async move {
             shared.sync_all().await.map_err(|(errno, _)| errno)
         });
@@ -505,14 +522,14 @@ impl Filesystem for MooseFilesystem {
 
     /// The kernel asks only where it does not check permissions itself.
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
-        let call = self.begin(request, ino, Kind::Other);
+        let (call, _turn) = self.begin(request, ino, Kind::Other);
         self.spawn_for(call, (reply, done), move |shared| async move {
             shared.frontend.settle(call, shared.client.permit(call.ino, mask.bits() as u32).await)
         });
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        let call = self.begin(request, ino, Kind::Statfs);
+        let (call, _turn) = self.begin(request, ino, Kind::Statfs);
         self.space(call, reply);
     }
 
@@ -526,7 +543,7 @@ impl Filesystem for MooseFilesystem {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        let call = self.begin(request, ino, Kind::Setxattr);
+        let (call, _turn) = self.begin(request, ino, Kind::Setxattr);
         self.shared.frontend.sees_xattr(call.ino, name.as_bytes());
         self.set_xattr((call, group(request)), name, value, flags, reply);
     }
@@ -539,18 +556,18 @@ impl Filesystem for MooseFilesystem {
         size: u32,
         reply: ReplyXattr,
     ) {
-        let call = self.begin(request, ino, Kind::Getxattr);
+        let (call, _turn) = self.begin(request, ino, Kind::Getxattr);
         self.shared.frontend.sees_xattr(call.ino, name.as_bytes());
         self.get_xattr(call, name, size, reply);
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let call = self.begin(request, ino, Kind::Listxattr);
+        let (call, _turn) = self.begin(request, ino, Kind::Listxattr);
         self.list_xattrs(call, size, reply);
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let call = self.begin(request, ino, Kind::Removexattr);
+        let (call, _turn) = self.begin(request, ino, Kind::Removexattr);
         self.remove_xattr(call, name, reply);
     }
 
@@ -566,7 +583,7 @@ impl Filesystem for MooseFilesystem {
         Owner { uid, gid }: Owner,
         reply: ReplyCreate,
     ) {
-        let call = self.begin(request, parent, Kind::Create);
+        let (call, _turn) = self.begin(request, parent, Kind::Create);
         let new = NewFile { mode: with_umask(mode, umask), uid, gid, flags };
         let name = bytes(name);
         self.spawn_for(call, (reply, created), move |shared| async move {
@@ -585,7 +602,7 @@ impl Filesystem for MooseFilesystem {
         Owner { uid, gid }: Owner,
         reply: ReplyCreate,
     ) {
-        let call = self.begin(request, parent, Kind::Create);
+        let (call, _turn) = self.begin(request, parent, Kind::Create);
         let new = NewFile { mode: with_umask(mode, umask), uid, gid, flags };
         self.spawn_for(call, (reply, created), move |shared| async move {
             shared.frontend.create_nameless(call, new).await
@@ -603,7 +620,7 @@ impl Filesystem for MooseFilesystem {
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
-        self.begin(request, ino, Kind::Other);
+        let _turn = self.begin(request, ino, Kind::Other);
         reply.error(Errno::ENOTTY);
     }
 
@@ -617,7 +634,7 @@ impl Filesystem for MooseFilesystem {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let call = self.begin(request, ino, Kind::Other);
+        let (call, _turn) = self.begin(request, ino, Kind::Other);
         let (handle, clears_setid) = (Handle(handle.0), !capable(call.caller, CAP_FSETID));
         self.spawn(call, (reply, done), move |shared| async move {
             shared.frontend.allocate(call, handle, (offset, length), mode, clears_setid).await
@@ -633,7 +650,7 @@ impl Filesystem for MooseFilesystem {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let call = self.begin(request, ino, Kind::Lseek);
+        let (call, _turn) = self.begin(request, ino, Kind::Lseek);
         let Ok(offset) = u64::try_from(offset) else { return reply.error(Errno::ENXIO) };
         let send = |reply: ReplyLseek, found: Result<u64, _>| match found {
             Ok(at) => reply.offset(at as i64),
@@ -657,7 +674,7 @@ impl Filesystem for MooseFilesystem {
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        let call = self.begin(request, ino_out, Kind::Other);
+        let (call, _turn) = self.begin(request, ino_out, Kind::Other);
         let (from, to) = ((Handle(handle_in.0), offset_in), (Handle(handle_out.0), offset_out));
         // The answer has 32 bits for the number of bytes.
         let (len, clears_setid) = (len.min(1 << 31), !capable(call.caller, CAP_FSETID));

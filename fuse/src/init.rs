@@ -59,7 +59,13 @@ pub(crate) fn negotiate(
     let _ = config.add_capabilities(HAS_SYNCFS);
     let _ = config.set_max_write(MAX_WRITE);
     let _ = config.set_max_background(MAX_BACKGROUND);
+    // The kernel only announces these.
+    let facts =
+        InitFlags::FUSE_INIT_EXT | InitFlags::FUSE_HAS_EXPIRE_ONLY | InitFlags::FUSE_HAS_RESEND;
+    let (kernel_flags, kernel_minor) =
+        ((granted | config.capabilities() & facts).bits(), config.kernel_abi().1);
     Granted {
+        greeting: mooseng::pb::Greeting { kernel_flags, kernel_minor, ..Default::default() },
         flags: granted.iter_names().map(|(name, _)| name).collect(),
         max_write: MAX_WRITE,
         max_background: MAX_BACKGROUND,

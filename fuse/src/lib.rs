@@ -14,6 +14,7 @@ mod callers;
 mod content;
 mod convert;
 mod filesystem;
+mod gate;
 mod history;
 mod init;
 mod listing;
@@ -24,10 +25,12 @@ mod options;
 mod point;
 mod shared;
 mod syncing;
+mod takeover;
 mod xattrs;
 
 pub mod mountinfo;
 
+pub use attach::receive_descriptor;
 pub use mooseng::client::kernel::xattrs::{
     CLASS, CLASSES, CONVERT, DROP_CACHES, EXTENTS, MOUNT, STATS, SYNC,
 };
@@ -35,3 +38,4 @@ pub use mount::{KIND, MountConfig, MountError, Mounted, mount, remount};
 pub use options::{check_options, split_options};
 pub use point::{Unmounting, check_mount_point, is_dead, real_point, unmount};
 pub use syncing::Synced;
+pub use takeover::Successor;

@@ -10,7 +10,7 @@ use fuser::{Config, Session, SessionACL};
 use mooseng::client::Client;
 use mooseng::client::kernel::Frontend;
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -78,8 +78,10 @@ pub enum MountError {
 /// A mount that this process serves. Dropping it unmounts without waiting for open files. Another mount that has
 /// replaced it at the mount point stays.
 pub struct Mounted {
-    shared: std::sync::Weak<Shared>,
-    place: Place,
+    pub(crate) shared: std::sync::Weak<Shared>,
+    pub(crate) place: Place,
+    /// Whether the mount ends with this value.
+    pub(crate) is_own: bool,
     /// The thread that runs fuser's session. It ends with the mount.
     thread: Option<JoinHandle<()>>,
     /// Gets the result of fuser's session. `None` once [`Mounted::ended`] has returned it.
@@ -87,6 +89,34 @@ pub struct Mounted {
 }
 
 impl Mounted {
+    pub(crate) fn new(shared: &Arc<Shared>, place: Place, is_own: bool) -> Mounted {
+        let _ = shared.place.set(place.clone());
+        Mounted { place, is_own, thread: None, ended: None, shared: Arc::downgrade(shared) }
+    }
+
+    /// Answers the kernel's requests from now on. `prepare` runs before the first one, when the kernel can be notified.
+    pub(crate) fn serve(
+        mut self,
+        session: Session<MooseFilesystem>,
+        prepare: impl FnOnce(&Shared),
+    ) -> io::Result<Mounted> {
+        let shared = self.shared.upgrade().expect("the session has a reference");
+        let (device, place) = (session.as_fd().try_clone_to_owned()?, self.place.clone());
+        let link = Link { notifier: session.notifier(), device, root: shared.root, place };
+        let _ = shared.kernel.link.set(Arc::new(link));
+        prepare(&shared);
+        let (end, ended) = oneshot::channel();
+        let builder = std::thread::Builder::new().name("fuse-session".into());
+        self.thread = Some(builder.spawn(move || drop(end.send(session.run())))?);
+        (self.ended, self.is_own) = (Some(ended), true);
+        Ok(self)
+    }
+
+    /// The mount's device number as `major:minor`.
+    pub fn device(&self) -> String {
+        self.place.device()
+    }
+
     /// Returns a function that lists the kinds of the kernel's requests so far, each with its count and its waits.
     pub fn requests(
         &self,
@@ -141,7 +171,8 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        if self.can_be_identified()
+        if self.is_own
+            && self.can_be_identified()
             && let Err(error) = self.place.detach()
         {
             tracing::warn!(%error, dir = %self.dir().display(), "cannot unmount");
@@ -169,6 +200,28 @@ pub fn mount(
     // Another process may have mounted here before this one locked the directory, so the check is repeated.
     let dir = check_mount_point(&dir)?;
     let failed = |e: io::Error| MountError::Failed(dir.clone(), e.to_string());
+    let shared = shared(client, config, &options, &dir);
+    let (device, place) = attach::attach(&dir, &source, &options).map_err(|e| match e.kind() {
+        io::ErrorKind::PermissionDenied => MountError::NoRights,
+        _ => failed(e),
+    })?;
+    drop(reserved);
+    // If a later step fails, dropping this value unmounts.
+    let mounted = Mounted::new(&shared, place, true);
+    let mounted = mounted
+        .serve(session(&shared, runtime, device, config).map_err(failed)?, |_| {})
+        .map_err(failed)?;
+    raise_read_ahead(&mounted.place);
+    Ok(mounted)
+}
+
+/// Gives the client its options, and makes the state of its mount at `dir`.
+pub(crate) fn shared(
+    client: Arc<Client>,
+    config: &MountConfig,
+    options: &Options,
+    dir: &Path,
+) -> Arc<Shared> {
     let notifier = Arc::new(KernelNotifier::new());
     let locks = !options.local_locks && client.has_locks();
     if !locks && !options.local_locks {
@@ -180,9 +233,10 @@ pub fn mount(
     if options.exact {
         client.set_exact();
     }
-    let shared = Arc::new(Shared {
+    Arc::new(Shared {
+        gate: crate::gate::Gate::new(threads(config)),
         root: crate::convert::Root(client.root()),
-        about: about(&client, config, &dir),
+        about: about(&client, config, dir),
         frontend: Frontend::new(client.clone(), config.ttl, notifier.clone()),
         locks,
         client,
@@ -192,32 +246,7 @@ pub fn mount(
         lock_waits: Default::default(),
         place: OnceLock::new(),
         refusal: Default::default(),
-    });
-    let filesystem = MooseFilesystem::new(shared.clone(), runtime);
-    let (device, place) = attach::attach(&dir, &source, &options).map_err(|e| match e.kind() {
-        io::ErrorKind::PermissionDenied => MountError::NoRights,
-        _ => failed(e),
-    })?;
-    drop(reserved);
-    let _ = shared.place.set(place.clone());
-    // If a later step fails, dropping this value unmounts.
-    let mut mounted = Mounted { place, thread: None, ended: None, shared: Arc::downgrade(&shared) };
-    // The kernel already checks which users may access the mount. With another value, fuser would check the user of
-    // each request too, and so refuse a process that got an open file from an allowed user.
-    let access = SessionACL::All;
-    let session = Session::from_fd(filesystem, device, access, session_config(config));
-    let session = session.map_err(failed)?;
-    let (device, place) =
-        (session.as_fd().try_clone_to_owned().map_err(failed)?, mounted.place.clone());
-    let link = Link { notifier: session.notifier(), device, root: shared.root, place };
-    let _ = notifier.link.set(Arc::new(link));
-    let (end, ended) = oneshot::channel();
-    let builder = std::thread::Builder::new().name("fuse-session".into());
-    let run = move || drop(end.send(session.run()));
-    mounted.thread = Some(builder.spawn(run).map_err(failed)?);
-    mounted.ended = Some(ended);
-    raise_read_ahead(&mounted.place);
-    Ok(mounted)
+    })
 }
 
 /// JSON for [`crate::MOUNT`].
@@ -233,12 +262,28 @@ fn about(client: &Client, config: &MountConfig, dir: &Path) -> String {
     .to_string()
 }
 
-fn session_config(config: &MountConfig) -> Config {
-    let mut out = Config::default();
+fn threads(config: &MountConfig) -> usize {
     let processors = || std::thread::available_parallelism().map_or(1, usize::from);
-    out.n_threads = Some(if config.threads == 0 { processors() } else { config.threads });
-    out.clone_fd = true;
-    out
+    if config.threads == 0 { processors() } else { config.threads }
+}
+
+/// Answers the INIT that `device` has.
+pub(crate) fn session(
+    shared: &Arc<Shared>,
+    runtime: tokio::runtime::Handle,
+    device: OwnedFd,
+    config: &MountConfig,
+) -> io::Result<Session<MooseFilesystem>> {
+    let mut settings = Config::default();
+    (settings.n_threads, settings.clone_fd) = (Some(threads(config)), true);
+    // The kernel already checks which users may access the mount. With another value, fuser would check the user of
+    // each request too, and so refuse a process that got an open file from an allowed user.
+    Session::from_fd(
+        MooseFilesystem::new(shared.clone(), runtime),
+        device,
+        SessionACL::All,
+        settings,
+    )
 }
 
 /// Raises the kernel's read-ahead, which also makes its read requests larger: 1024 instead of 8192 for each GiB. Only

@@ -31,6 +31,7 @@ pub(crate) struct Shared {
     pub(crate) locks: bool,
     pub(crate) kernel: Arc<KernelNotifier>,
     pub(crate) orphans: Orphans,
+    pub(crate) gate: crate::gate::Gate,
     pub(crate) lock_waits: LockWaits,
     /// Where the filesystem is mounted, as soon as it is.
     pub(crate) place: OnceLock<Place>,
@@ -45,6 +46,8 @@ pub(crate) struct Granted {
     pub(crate) max_write: u32,
     pub(crate) max_background: u16,
     pub(crate) protocol: String,
+    /// Has the fields that describe the kernel.
+    pub(crate) greeting: mooseng::pb::Greeting,
 }
 
 impl Shared {

@@ -182,6 +182,9 @@ async fn sync(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoi
 async fn read(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
     let question = request.decode::<calls::Read>()?;
     check_ticket(shared, peer, &question.ticket, question.replica, Right::Read)?;
+    if !crate::trust::ticket::opens(&question.ticket, question.offset, question.len) {
+        return Err(Refusal::new(RefusalCode::Unproven, "the ticket is for other bytes"));
+    }
     let id = replica(question.replica.as_ref())?;
     let (offset, len) = (question.offset, question.len);
     let writer = shared.found(id)?;

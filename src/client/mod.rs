@@ -115,12 +115,29 @@ impl Client {
 
     /// [`Client::connect`] with a credential or another way into the cluster. Without any the client talks in clear.
     pub fn connect_with(
+        config: ClientConfig,
+        admission: Option<Admission>,
+    ) -> seam::BoxFuture<'static, Result<Arc<Client>, ConnectError>> {
+        Client::connect_after(config, admission, None)
+    }
+
+    /// [`Client::connect_with`] for the successor of a mount's process. If that still runs, the client joins its session, and
+    /// must do nothing until [`kernel::Frontend::take_over`]. The greeting of a process that has crashed has no nonce.
+    pub fn connect_after(
         mut config: ClientConfig,
         admission: Option<Admission>,
+        predecessor: Option<crate::pb::Greeting>,
     ) -> seam::BoxFuture<'static, Result<Arc<Client>, ConnectError>> {
         Box::pin(async move {
             let (pool, keeper) = enter(&mut config, admission).await?;
-            Client::connect_over(config, pool, keeper).await
+            let crate::pb::Greeting { nonce, root, crashes, .. } = predecessor.unwrap_or_default();
+            let inherited = (nonce != 0).then_some(nonce);
+            let client = Client::connect_over(config, pool, keeper, inherited).await?;
+            client.queries.views.follow_crashes(crashes);
+            if inherited.is_some() && root != client.root().get() {
+                client.subdir.get_or_init(|| crate::ids::InodeId(root));
+            }
+            Ok(client)
         })
     }
 
@@ -130,13 +147,14 @@ impl Client {
         trust: Arc<crate::trust::Trust>,
     ) -> Result<Arc<Client>, ConnectError> {
         let pool = Pool::with_trust(identity(&config), config.limits.clone(), trust);
-        Client::connect_over(config, pool, None).await
+        Client::connect_over(config, pool, None, None).await
     }
 
     async fn connect_over(
         config: ClientConfig,
         pool: Arc<Pool>,
         keeper: Option<Keeper>,
+        inherited: Option<u64>,
     ) -> Result<Arc<Client>, ConnectError> {
         let limits = config.limits.clone();
         let nonce_of: Arc<OnceLock<Weak<Session>>> = Arc::default();
@@ -152,7 +170,8 @@ impl Client {
                 reason: other.to_string(),
             },
         };
-        let session = Session::open(masters.clone(), cache.clone(), config.host.clone(), until);
+        let session =
+            Session::open(masters.clone(), cache.clone(), (config.host.clone(), inherited), until);
         let session = session.await.map_err(unreachable)?;
         let _ = nonce_of.set(Arc::downgrade(&session));
         let queries = Queries::new(masters.clone());
@@ -162,7 +181,9 @@ impl Client {
         let client = Arc::new_cyclic(|me| {
             Client::new(me, masters, cache, session, queries, keeping, cluster)
         });
-        client.start();
+        if inherited.is_none() {
+            client.start();
+        }
         let ready = client.classes.refresh(&client.queries).await;
         ready.map_err(|errno| {
             ConnectError::Refused(format!("cannot read storage classes: {errno}"))

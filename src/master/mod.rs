@@ -143,6 +143,7 @@ pub(crate) struct Shared {
     latencies: Latencies,
     backups: admin::Backups,
     taking: jobs::snapshots::Taking,
+    volume_work: jobs::volumes::Work,
     /// Held while a change of the roster is under way.
     roster_turn: tokio::sync::Mutex<()>,
 }
@@ -286,6 +287,7 @@ impl Shared {
             latencies: Latencies::default(),
             backups: Default::default(),
             taking: Default::default(),
+            volume_work: Default::default(),
             roster_turn: Default::default(),
         }))
     }

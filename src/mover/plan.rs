@@ -5,8 +5,8 @@ use crate::client::Destination;
 use crate::erasure::Layout;
 use crate::ids::{ChunkId, InodeId, ServerId};
 use crate::limits::{BLOCK_BYTES, Limits};
-use crate::namespace::tables::{Classes, Garbage, Holes, Inodes, Refs, Servers};
-use crate::namespace::{hole_unit, next_holes};
+use crate::namespace::tables::{Classes, Garbage, Holes, Inodes, Refs, Servers, Volumes};
+use crate::namespace::{hole_unit, loans_of, next_holes};
 use crate::pb::{self, MovedRun};
 use crate::placement::{Conversion, conversion};
 use crate::tables::{Read, TableError, View};
@@ -22,6 +22,8 @@ pub(super) struct Group {
     pub to: Destination,
     /// They stay where they are if they are too few to save space as k+m.
     pub is_optional: bool,
+    /// The other volumes that may read them. No block or stripe gets bytes that some of its readers may not have (rule Y5).
+    pub lent_to: Vec<u64>,
 }
 
 impl Group {
@@ -180,6 +182,10 @@ impl Search<'_> {
     ) -> Result<(), TableError> {
         let first = ServerId(chunk.replicas.first().map_or(0, |replica| replica.server));
         let labels = self.view.get::<Servers>(&first)?.unwrap_or_default().labels;
+        let loans = loans_of(self.view, chunk.id).collect::<Result<Vec<_>, _>>()?;
+        let has_outlived =
+            !loans.is_empty() && !self.view.contains::<Volumes>(&InodeId(chunk.volume))?;
+        let volume = if has_outlived { 0 } else { chunk.volume };
         let group = |class, conversion| {
             let has = chunk.layout.unwrap_or_default();
             let (data, parity, is_optional) = match conversion {
@@ -188,9 +194,9 @@ impl Search<'_> {
                 Some(Conversion::Saves(data, parity)) => (data, parity, true),
                 None => return None,
             };
-            let (volume, region) = (chunk.volume, pb::region_of(&labels).to_owned());
+            let region = pb::region_of(&labels).to_owned();
             let to = Destination { volume, class, layout: Layout::new(data, parity).ok()?, region };
-            Some(Group { to, is_optional })
+            Some(Group { to, is_optional, lent_to: Vec::new() })
         };
         // The references of snapshots name no inode, and count as those of a file that asks for nothing.
         let (mut last, mut has_donor) = ((InodeId(u64::MAX), None), false);
@@ -205,7 +211,10 @@ impl Search<'_> {
                 last = (reference.2, group(class, wanted));
             }
             if let Some(group) = &last.1 {
-                add(found.runs.entry(group.clone()).or_default(), chunk.id, *reference);
+                let readers = loans.iter().filter(|(_, loan)| loan.has(reference.0, reference.1));
+                let group =
+                    Group { lent_to: readers.map(|(key, _)| key.1).collect(), ..group.clone() };
+                add(found.runs.entry(group).or_default(), chunk.id, *reference);
             }
         }
         if has_donor {

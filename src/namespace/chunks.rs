@@ -6,6 +6,7 @@
 
 mod adoption;
 mod copies;
+pub(super) mod loans;
 mod moves;
 pub(super) mod totals;
 

@@ -42,12 +42,13 @@ impl State<'_> {
         let pieces: Vec<Extent> =
             found.iter().take_while(|extent| extent.file_off < source_end).map(moved).collect();
         let lost = self.displaced(&file, (op.off, end), &mut { usize::MAX })?;
-        if !self.has_room(&file, &lost, &pieces) {
+        if !op.across && !self.has_room(&file, &lost, &pieces) {
             // A copy needs fewer extents, and puts no bytes inline that do not fit there.
             return Err(if op.source == 0 { Errno::EFBIG } else { Errno::EXDEV }.into());
         }
         let added: u64 = pieces.iter().map(|piece| piece.len).sum();
         self.vet_quota(file.attr.volume, Amount::new(added.saturating_sub(lost.bytes), 0), 0)?;
+        self.counters.has_lent |= op.across;
         if op.source == 0 || guard!(CLONE_KEEPS_BYTES_UNDER_HOLE, true) {
             self.clear_range(&mut file, (op.off, end))?;
         }
@@ -76,14 +77,16 @@ impl State<'_> {
         if op.source == op.inode && op.snapshot == 0 && op.off.abs_diff(from) < len {
             return Err(Errno::EINVAL.into());
         }
-        // A ticket opens a whole replica, so a chunk holds bytes of one volume only.
-        refuse_if(source.attr.volume != file.attr.volume, Errno::EXDEV)?;
+        // A loan opens whole blocks and stripes, so only the clone of a whole volume makes one.
+        refuse_if(source.attr.volume != file.attr.volume && !op.across, Errno::EXDEV)?;
         let mut found = match op.snapshot {
             0 => live_extents(self.db, &source, (from, from + len), most + 1)?,
             id => live_extents(&Then::new(self.db, id), &source, (from, from + len), most + 1)?,
         };
         let mut taken = 0;
-        while taken < found.len().min(most) && self.fits_class(file, &found[taken])? {
+        while taken < found.len().min(most)
+            && (op.across || self.fits_class(file, &found[taken])?)
+        {
             taken += 1;
         }
         let end = found.get(taken).map_or(from + len, |next| next.file_off.max(from));

@@ -172,6 +172,7 @@ impl State<'_> {
             inode.row.last_snapshot = self.counters.newest_snapshot;
         }
         if inode.attr.volume == inode.attr.inode {
+            self.end_stage(inode.id())?;
             self.close_account(inode.attr.volume)?;
             self.end_history(inode.attr.volume)?;
             self.delete_row::<Volumes>(self.scope(&inode), &inode.id())?;

@@ -118,6 +118,7 @@ impl State<'_> {
                 let key = (ChunkId(range.chunk), range.off, id, extent.file_off);
                 self.db
                     .insert::<Refs>(&key, &pb::RefRow { len: extent.len, ..Default::default() })?;
+                self.borrow(inode.attr.volume, range, extent.len)?;
             }
             _ => inode.row.inline_bytes += extent.len,
         }
@@ -142,6 +143,7 @@ impl State<'_> {
             Some(Source::Chunk(range)) => {
                 let key = (ChunkId(range.chunk), range.off, id, extent.file_off);
                 self.db.delete::<Refs>(&key)?;
+                self.end_borrowing(inode.attr.volume, range)?;
             }
             _ => inode.row.inline_bytes -= extent.len,
         }

@@ -42,6 +42,7 @@ mod volumes;
 mod xattrs;
 
 pub use check::{VIOLATIONS_MAX, Violation, check, violations};
+pub use chunks::loans::{lent_to, loans_of};
 pub use chunks::totals::chunk_totals;
 pub use history::{
     MARKS, SNAPSHOTS_MAX, due_ahead, history_of, marked_ns, query_past, snapshot_sizes,
@@ -58,6 +59,7 @@ pub use regions::{EPOCHS, first_id};
 pub use servers::DEFAULT_CLASS;
 pub use state::apply_limits;
 pub use usage::{account, is_limited, quotas, room};
+pub use volumes::snapshot_for;
 
 use crate::errno::Errno;
 use crate::ids::{LogIndex, Term};
@@ -174,6 +176,7 @@ impl State<'_> {
                 return self.raise_acls(*volume, pb::Acls::Allowed).map(|()| None);
             }
             Kind::Snapshot(cmd) => Reply::Id(self.snapshot(cmd)?),
+            Kind::Stage(cmd) => return self.set_stage(cmd).map(|()| None),
             Kind::Usage(cmd) => Reply::Id(self.usage(cmd)?),
             Kind::Upkeep(cmd) => return self.upkeep(cmd).map(|()| None),
             Kind::InheritReplicas(cmd) => Reply::Id(self.inherit_replicas(cmd)?),

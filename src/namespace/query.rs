@@ -130,7 +130,7 @@ pub fn chunk_info(read: &impl Read, id: ChunkId) -> Result<Option<ChunkInfo>, Ta
             });
         }
     }
-    Ok(Some(ChunkInfo { chunk: Some(chunk), servers }))
+    Ok(Some(ChunkInfo { lent: Vec::new(), chunk: Some(chunk), servers }))
 }
 
 fn answer(

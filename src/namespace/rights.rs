@@ -5,7 +5,7 @@ mod acls;
 use super::leases::is_held;
 use super::query::{query_as, query_by};
 use super::state::{Outcome, State, inode, settle};
-use super::tables::Refs;
+use super::tables::{Loans, Refs};
 use crate::errno::{Errno, refuse_if};
 use crate::guard;
 use crate::ids::{ChunkId, InodeId, SessionId};
@@ -24,7 +24,9 @@ impl State<'_> {
     /// Refuses an operation that the grant does not allow. Inodes outside of it seem not to exist (ESTALE).
     pub(super) fn vet_rights(&self, grant: &Grant, op: &Op, by_root: bool) -> Outcome<()> {
         match op {
-            Op::MakeVolume(_) => return Err(Errno::EPERM.into()),
+            Op::MakeVolume(_) | Op::Clone(pb::CloneOp { across: true, .. }) => {
+                return Err(Errno::EPERM.into());
+            }
             Op::Reserve(op) if grant.read_only || !grant.covers(self.db, op.volume)? => {
                 return Err(Errno::ESTALE.into());
             }
@@ -160,15 +162,13 @@ pub fn query_within(
             {
                 conceal(found);
             }
+            narrow(grant, read, found)?;
         }
         Some(query_result::Result::Chunks(found)) => {
             let mut refs_left = REFS_MAX;
-            for info in std::mem::take(&mut found.chunks) {
-                let Some(chunk) = &info.chunk else { continue };
-                if !guard!(
-                    TICKET_FOR_OTHER_VOLUME,
-                    !may_read_chunk(grant, read, chunk, &mut refs_left)?
-                ) {
+            for mut info in std::mem::take(&mut found.chunks) {
+                let is_readable = may_read_chunk(grant, read, &mut info, &mut refs_left)?;
+                if !guard!(TICKET_FOR_OTHER_VOLUME, !is_readable) {
                     found.chunks.push(info);
                 }
             }
@@ -206,20 +206,60 @@ fn conceal(found: &mut pb::ExtentsResult) {
     }
 }
 
+impl pb::ChunkInfo {
+    /// Restricts the tickets to these ranges. A client reads ahead as far as the chunk seems committed.
+    fn lend(&mut self, ranges: Vec<pb::Hole>) {
+        let open_to = ranges.first().filter(|first| first.from == 0).map_or(0, |first| first.end);
+        self.chunk
+            .iter_mut()
+            .for_each(|chunk| chunk.committed_len = chunk.committed_len.min(open_to));
+        if guard!(CLONE_OPENS_WHOLE_CHUNK, true) {
+            self.lent = ranges;
+        }
+    }
+}
+
+/// Restricts the tickets for those chunks of a file that belong to a volume outside of the grant (rule Y5).
+fn narrow(
+    grant: &Grant,
+    read: &impl Read,
+    found: &mut pb::ExtentsResult,
+) -> Result<(), TableError> {
+    let own = found.attr.map_or(0, |attr| attr.volume);
+    for info in &mut found.chunks {
+        let Some(pb::Chunk { id, volume, .. }) = info.chunk else { continue };
+        if volume != own && !grant.covers(read, volume)? {
+            info.lend(
+                read.get::<Loans>(&(ChunkId(id), own))?
+                    .map_or(vec![pb::Hole::default()], |loan| loan.ranges),
+            );
+        }
+    }
+    Ok(())
+}
+
 /// Whether the chunk has bytes of a file that the grant may read. Each reference that is searched lowers `refs_left`.
 fn may_read_chunk(
     grant: &Grant,
     read: &impl Read,
-    chunk: &pb::Chunk,
+    info: &mut pb::ChunkInfo,
     refs_left: &mut usize,
 ) -> Result<bool, TableError> {
-    let is_covered = grant.covers(read, chunk.volume)?;
+    let Some(pb::Chunk { id, volume, .. }) = info.chunk else { return Ok(false) };
+    let mut is_covered = grant.covers(read, volume)?;
+    if !is_covered
+        && let ranges = super::lent_to(grant, read, id)?
+        && !ranges.is_empty()
+    {
+        info.lend(ranges);
+        is_covered = true;
+    }
     let Some(user) = grant.caller(false).filter(|_| guard!(TICKET_FOR_UNREADABLE_FILE, is_covered))
     else {
         return Ok(is_covered);
     };
     let first = |chunk| (ChunkId(chunk), 0, InodeId(0), 0);
-    for row in read.range::<Refs>(&first(chunk.id), Some(&first(chunk.id + 1))).take(*refs_left) {
+    for row in read.range::<Refs>(&first(id), Some(&first(id + 1))).take(*refs_left) {
         *refs_left -= 1;
         let ((_, _, file, _), _) = row?;
         if may_have_bytes(user, read, file)? {

@@ -152,4 +152,8 @@ tables! {
     Digests = 62: (u64, ServerId, u64) => pb::DigestRow;
     /// The keys of access for S3, by their ids.
     AccessKeys = 63: Vec<u8> => pb::AccessKeyRow;
+    /// The volumes whose stage is not READY.
+    Unready = 64: InodeId => pb::EmptyRow;
+    /// (chunk, volume) -> the references of that volume to a chunk of another one.
+    Loans = 65: (ChunkId, u64) => pb::LoanRow;
 }

@@ -2,11 +2,11 @@
 //! no link crosses the border of a volume, so the number of an inode never changes once it has content.
 
 use super::history::past_key;
-use super::state::{Outcome, State};
-use super::tables::{Past, Volumes};
+use super::state::{Outcome, State, settle};
+use super::tables::{Past, Schedules, Unready, Volumes};
 use crate::errno::{Errno, refuse_if};
 use crate::ids::{InodeId, ROOT};
-use crate::pb::{self, OpResult};
+use crate::pb::{self, History, OpResult, VolumeStage, snapshot_cmd};
 use crate::tables::{Read, TableError, decode_row};
 
 /// Most volumes inside each other.
@@ -41,13 +41,61 @@ impl pb::Grant {
     }
 }
 
+/// The name of the snapshot that the leader takes to fill this volume.
+pub fn snapshot_for(volume: u64) -> bytes::Bytes {
+    format!("for-clone-{volume}").into()
+}
+
 impl State<'_> {
+    fn put_volume(&mut self, row: &pb::VolumeRow) -> Result<(), TableError> {
+        self.write_accounts()?;
+        if row.stage != 0 {
+            self.db.put::<Unready>(&InodeId(row.volume), &pb::EmptyRow {})?;
+        }
+        self.db.put::<Volumes>(&InodeId(row.volume), row)
+    }
+
+    /// Records how far the leader's work on a volume has come (rules Y4 and Y6). ESTALE if the volume is gone.
+    pub fn set_stage(&mut self, cmd: &pb::StageCmd) -> Outcome<()> {
+        use VolumeStage::*;
+        let id = InodeId(cmd.volume);
+        let mut row = self.db.get::<Volumes>(&id)?.ok_or(Errno::ESTALE)?;
+        match (row.stage(), cmd.stage()) {
+            (Filling, Filling) => {}
+            (Filling, Ready) => self.end_stage(id)?,
+            (_, Removing) => {
+                self.end_stage(id)?;
+                self.db.delete::<Schedules>(&cmd.volume)?;
+                row.set_history(row.history().min(History::Removals));
+            }
+            _ => return Err(Errno::EINVAL.into()),
+        }
+        Ok(self.put_volume(&pb::VolumeRow {
+            stage: cmd.stage().into(),
+            filling: cmd.filling,
+            ..row
+        })?)
+    }
+
+    /// Must be called before a volume leaves its stage, or goes.
+    pub fn end_stage(&mut self, id: InodeId) -> Outcome<()> {
+        let Some(row) = self.db.get::<Volumes>(&id)?.filter(|row| row.stage != 0) else {
+            return Ok(());
+        };
+        if let Some(source) = row.descent.filter(|source| source.name.is_empty()) {
+            let kind = Some(snapshot_cmd::Kind::Delete(snapshot_for(id.get())));
+            let _ = settle(self.snapshot(&pb::SnapshotCmd { volume: source.volume, kind }))?;
+        }
+        Ok(self.db.delete::<Unready>(&id)?)
+    }
+
     /// Makes an empty directory the root of a volume. Changes nothing if it is one already.
     pub fn make_volume(&mut self, op: &pb::MakeVolumeOp) -> Outcome<OpResult> {
         let mut dir = self.live_dir(op.inode)?;
         if dir.attr.volume != op.inode && dir.id() != ROOT {
             refuse_if(dir.row.entries > 0, Errno::ENOTEMPTY)?;
             refuse_if(outwards(self.db, dir.attr.volume)?.len() >= DEPTH_MAX, Errno::ELOOP)?;
+            refuse_if(op.limit.is_some() && !self.counters.counted, Errno::EBUSY)?;
             let has_acl = dir.attr.has_acl() || dir.attr.default_acl.is_some();
             let acls = if has_acl { pb::Acls::Used } else { pb::Acls::Unspecified }.into();
             let row = pb::VolumeRow {
@@ -55,10 +103,18 @@ impl State<'_> {
                 parent: dir.attr.volume,
                 path: op.path.clone(),
                 acls,
-                history: 0,
+                ..op.like.as_deref().cloned().unwrap_or_default()
             };
-            self.write_accounts()?;
-            self.db.put::<Volumes>(&dir.id(), &row)?;
+            self.put_volume(&row)?;
+            if let Some(pb::Amount { bytes, inodes }) = op.limit {
+                // A mount that sees the new volume may not know yet that there are quotas (rule Q3).
+                self.set_limit(&pb::LimitCmd {
+                    volume: op.inode,
+                    bytes: Some(bytes),
+                    inodes: Some(inodes),
+                    lenient: true,
+                })?;
+            }
             dir.attr.volume = op.inode;
             self.at.touch(&mut dir.attr);
         }

@@ -113,7 +113,8 @@ pub fn describe(op: &Op) -> Description<'_> {
         }
         Op::Rewrite(op) => (one(op.inode, Touch::Content), Keeps, free, Some(Feature::Rewrites)),
         Op::Clone(op) => {
-            (one(op.inode, Touch::Content), grows_if(op.source != 0), free, Some(Feature::Clones))
+            let needs = if op.across { Feature::WholeVolumes } else { Feature::Clones };
+            (one(op.inode, Touch::Content), grows_if(op.source != 0), free, Some(needs))
         }
         Op::Setxattr(op) => {
             (one(op.inode, Touch::Attributes), Grows, root_if(is_reserved(&op.name)), ALWAYS)

@@ -83,6 +83,8 @@ pub enum Feature {
     Clocks,
     /// Files are objects with ETags, exports have keys of access, and snapshots can be listed by their times.
     Objects,
+    /// The leader clones and removes whole volumes, and an export can manage those inside its own.
+    WholeVolumes,
 }
 
 impl Feature {
@@ -96,7 +98,7 @@ impl Feature {
                 RULES_0_3
             }
             PrivateTrash | Room | RisingCtime | LateConversion | Digests | CookieTargets
-            | DefaultMoveLimit | Disks | Clocks | Objects => RULES_0_4,
+            | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes => RULES_0_4,
         }
     }
 

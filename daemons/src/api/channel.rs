@@ -44,9 +44,20 @@ pub(super) struct Login {
 
 impl Login {
     fn keeper(&self, admission: Admission) -> Result<Keeper, String> {
+        // The masters decide what the key of an export may administer.
+        let given = admission.credential.as_ref().and_then(|place| place.load().ok().flatten());
+        let role = if given.is_some_and(|it| it.role() == NodeRole::Client) {
+            Role::Client
+        } else {
+            Role::Tool
+        };
         Keeper::load(
             admission,
-            Process::new(TOOL, self.masters.clone(), Arc::new(Limits::production())),
+            Process::new(
+                Identity { role, ..TOOL },
+                self.masters.clone(),
+                Arc::new(Limits::production()),
+            ),
         )
     }
 
@@ -76,7 +87,15 @@ impl Login {
     /// The masters want another credential than the program has shown. Returns whether it has shown one; then it goes
     /// on without.
     pub fn refused(&mut self) -> Result<bool, Fail> {
-        if self.is_named {
+        if self
+            .keeper
+            .as_ref()
+            .is_some_and(|it| it.pool().trust().credential().role() == NodeRole::Client)
+        {
+            return Err(Fail::new(
+                "this credential is that of a mount, or was revoked: use an administrator's, or that of an export with --manage",
+            ));
+        } else if self.is_named {
             return Err(Fail::new("the masters have revoked this credential: use another one"));
         }
         self.is_refused = true;

@@ -176,7 +176,7 @@ impl Masters {
     }
 
     /// Makes a call about identity, volumes or exports.
-    pub(super) async fn access(
+    pub(crate) async fn access(
         &self,
         kind: pb::access_request::Kind,
     ) -> Result<pb::AccessReply, Fail> {
@@ -186,7 +186,27 @@ impl Masters {
 
     /// All admitted keys, exports and volumes.
     pub(super) async fn list_access(&self) -> Result<pb::AccessReply, Fail> {
-        self.access(pb::access_request::Kind::List(pb::EmptyRow {})).await
+        use pb::access_request::Kind;
+        let mut all = pb::AccessReply::default();
+        loop {
+            let page = match self
+                .access(Kind::ListPage(pb::Page { from: all.next, ..Default::default() }))
+                .await
+            {
+                // The masters before 0.4.0 know no pages.
+                Err(fail) if fail.refusal == Some(Code::InvalidArgument) => {
+                    return self.access(Kind::List(pb::EmptyRow {})).await;
+                }
+                page => page?,
+            };
+            all.parties.extend(page.parties);
+            all.exports.extend(page.exports);
+            all.volumes.extend(page.volumes);
+            all.next = page.next;
+            if all.next.is_empty() {
+                return Ok(all);
+            }
+        }
     }
 
     /// Whether the user has named one of these masters.
@@ -272,7 +292,7 @@ impl Masters {
                             "the master at {grpc} does not know this command: upgrade it"
                         )));
                     }
-                    Err(status) => return Err(Fail::new(status.message())),
+                    Err(status) => return Err(status.into()),
                 }
             }
             if let Some((by, why)) = refusal.filter(|_| !has_shown) {

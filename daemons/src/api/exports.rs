@@ -12,11 +12,19 @@ pub(crate) struct Volume {
     pub volume: u64,
     /// Where it was made.
     pub path: String,
+    /// `ready`, `cloning`, `removed` or `view`.
+    pub state: &'static str,
 }
 
 impl From<pb::VolumeRow> for Volume {
     fn from(row: pb::VolumeRow) -> Volume {
-        Volume { volume: row.volume, path: String::from_utf8_lossy(&row.path).into_owned() }
+        let state = match row.stage() {
+            pb::VolumeStage::Ready => "ready",
+            pb::VolumeStage::Filling => "cloning",
+            pb::VolumeStage::Removing => "removed",
+            pb::VolumeStage::View => "view",
+        };
+        Volume { state, volume: row.volume, path: String::from_utf8_lossy(&row.path).into_owned() }
     }
 }
 
@@ -35,6 +43,8 @@ pub(crate) struct Export {
     pub from: Vec<String>,
     /// Mounts need no credential.
     pub open: bool,
+    /// Its credential may make volumes, quotas, snapshots and exports inside its volume.
+    pub manage: bool,
 }
 
 impl Export {
@@ -48,6 +58,7 @@ impl Export {
             all_as: grant.all_as.map(|Owner { uid, gid }| format!("{uid}:{gid}")),
             from: export.from.clone(),
             open: export.key.is_empty(),
+            manage: export.manages,
         }
     }
 }
@@ -103,7 +114,9 @@ pub(crate) struct FoundExport {
 }
 
 /// A change of the fields of an [`Export`]. Those that are `None` stay as they are.
+#[derive(Default)]
 pub(crate) struct RightsChange {
+    pub manage: Option<bool>,
     pub read_only: Option<bool>,
     pub root: Option<bool>,
     pub all_as: Option<Owner>,
@@ -116,6 +129,7 @@ impl RightsChange {
         grant.read_only = self.read_only.unwrap_or(grant.read_only);
         grant.squash = self.root.map_or(grant.squash, |root| !root);
         grant.all_as = self.all_as.or(grant.all_as);
+        export.manages = self.manage.unwrap_or(export.manages);
         export.from = self.from.unwrap_or(export.from);
         export
     }
@@ -242,7 +256,12 @@ impl Target {
             };
             place.store(&new.signed(reply.certificate, roster)).map_err(failed)?;
         }
-        let volumes = self.masters.list_access().await?.volumes;
+        // The masters before 0.4.0 do not name the volume.
+        let volumes = if reply.volumes.is_empty() {
+            self.masters.list_access().await?.volumes
+        } else {
+            reply.volumes
+        };
         let export = Export::new(&reply.exports.pop().unwrap_or_default(), &volumes);
         Ok(NewExport { export, credential: place.map(Place::to_string), masters })
     }
@@ -264,7 +283,7 @@ fn copies_of(name: &str, all: &[pb::ExportRow], reached: &[pb::ExportRow]) -> Ve
 }
 
 fn path_of(volume: u64, volumes: &[pb::VolumeRow]) -> String {
-    match volumes.iter().find(|row| row.volume == volume) {
+    match volumes.binary_search_by_key(&volume, |row| row.volume).ok().map(|at| &volumes[at]) {
         Some(row) => String::from_utf8_lossy(&row.path).into_owned(),
         None if volume == 0 => "/".to_owned(),
         None => "a removed volume".to_owned(),

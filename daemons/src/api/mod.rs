@@ -27,6 +27,7 @@ pub(crate) mod snapshots;
 pub(crate) mod status;
 mod target;
 pub(crate) mod usage;
+pub(crate) mod volumes;
 pub(crate) mod warm;
 
 pub(crate) use connect::{Locator, Masters};

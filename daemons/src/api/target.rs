@@ -167,7 +167,7 @@ impl Target {
     }
 
     /// Whether the path's mount belongs to the cluster of these masters.
-    async fn is_in(&self, masters: &Masters) -> bool {
+    pub(super) async fn is_in(&self, masters: &Masters) -> bool {
         let own: Vec<String> =
             serde_json::from_value(self.about["masters"].clone()).unwrap_or_default();
         if masters.names_any(&own) {

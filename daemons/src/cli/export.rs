@@ -1,41 +1,17 @@
-//! `mooseng volume` and `mooseng export`.
+//! `mooseng export`.
 
 use super::{Common, out};
 use crate::api::exports::{Export, ExportCopy, RightsChange};
 use crate::credentials;
 use crate::fail::Fail;
+use crate::units::owner;
 use clap::{Args, Subcommand};
-use mooseng::pb::Owner;
 use mooseng::trust::credential::Place;
 use std::path::{Path, PathBuf};
 
 /// The help of `export set --all-as`, which can do less than the same flag of `export create`.
 const SET_ALL_AS: &str =
     "Another user for an export that was created with --all-as; no other export can get the flag";
-
-#[derive(Subcommand)]
-pub(super) enum VolumeCommand {
-    /// Make a volume of a new or empty directory
-    Create {
-        /// A directory on a mount, or its path from the root of the cluster's filesystem
-        dir: PathBuf,
-        /// Give the directory to this user and group; a new one belongs to root
-        #[arg(long, value_name = "UID:GID")]
-        owner: Option<String>,
-    },
-    /// Remove an empty volume that has neither exports nor snapshots, with its directory
-    Remove {
-        /// The volume on a mount, or its path from the root of the cluster's filesystem
-        dir: PathBuf,
-    },
-    /// Allow POSIX ACLs in a volume and those inside it; from the first ACL on, mounts before 0.3.0 are refused there
-    Acls {
-        /// The volume on a mount, or its path from the root of the cluster's filesystem; / is all of that
-        dir: PathBuf,
-    },
-    /// Show all volumes
-    List,
-}
 
 #[derive(Subcommand)]
 pub(super) enum ExportCommand {
@@ -78,6 +54,9 @@ pub(super) struct CreateArgs {
     volume: PathBuf,
     #[command(flatten)]
     rights: Rights,
+    /// The credential may also make volumes, quotas, snapshots and exports inside the volume; implies --root
+    #[arg(long, conflicts_with_all = ["open", "ro", "no_root", "all_as", "from"])]
+    manage: bool,
     /// Mounts need no credential, only an address of --from
     #[arg(long, conflicts_with = "out")]
     open: bool,
@@ -124,46 +103,10 @@ impl Rights {
             read_only: (self.ro || self.rw).then_some(self.ro),
             root: (self.root || self.no_root).then_some(self.root),
             all_as,
+            manage: None,
             from,
         })
     }
-}
-
-fn owner(text: &str) -> Result<Owner, Fail> {
-    let (uid, gid) = text.split_once(':').unwrap_or((text, text));
-    let both = uid.trim().parse().ok().zip(gid.trim().parse().ok());
-    let malformed = || {
-        Fail::usage(format!("`{text}` is no user and group: give their numbers, such as 1000:1000"))
-    };
-    both.map(|(uid, gid)| Owner { uid, gid }).ok_or_else(malformed)
-}
-
-pub(super) async fn volume(common: &Common, command: VolumeCommand) -> Result<(), Fail> {
-    match command {
-        VolumeCommand::Create { dir, owner: typed } => {
-            let owner = typed.as_deref().map(owner).transpose()?;
-            let made = common.locator().resolve_directory(&dir)?.create_volume(owner).await?;
-            common.print(&made, &format!("{} is a volume", dir.display()));
-        }
-        VolumeCommand::Remove { dir } => {
-            let removed = common.locator().resolve_directory(&dir)?.remove_volume().await?;
-            common.print(&removed, &format!("volume {} is removed", dir.display()));
-        }
-        VolumeCommand::Acls { dir } => {
-            let done = common.locator().resolve_directory(&dir)?.allow_acls().await?;
-            common.print(&done, &format!("{} allows ACLs", dir.display()));
-        }
-        VolumeCommand::List => {
-            let volumes = common.connect()?.list_volumes().await?;
-            if common.json {
-                out::json(&volumes);
-            } else {
-                let rows = volumes.into_iter().map(|one| vec![one.volume.to_string(), one.path]);
-                out::table(&["VOLUME", "PATH"], rows);
-            }
-        }
-    }
-    Ok(())
 }
 
 pub(super) async fn export(common: &Common, command: ExportCommand) -> Result<(), Fail> {
@@ -217,12 +160,18 @@ fn note_copies(name: &str, copies: &[ExportCopy], verb: &str) {
 }
 
 async fn create(common: &Common, args: CreateArgs) -> Result<(), Fail> {
-    let (name, rights) = (args.name, args.rights.parse()?);
+    let (name, mut rights) = (args.name, args.rights.parse()?);
+    if args.manage {
+        (rights.manage, rights.root) = (Some(true), Some(true));
+    }
     let file = args.out.unwrap_or_else(|| format!("{}.credential", name.replace('/', "_")).into());
     let place = (!args.open).then(|| new_file(&file)).transpose()?;
     let target = common.locator().resolve_directory(&args.volume)?;
     let new = target.create_export(&name, rights, place.as_ref()).await?;
     let how = match place {
+        Some(place) if args.manage => {
+            format!("use it as:  mooseng --credential {place} volume list")
+        }
         Some(place) => {
             format!("copy {place} to each machine, and there:  mooseng-mount {} DIR", place.name)
         }
@@ -248,6 +197,7 @@ pub(super) fn describe(export: &Export) -> String {
     let access = if export.read_only { "read-only" } else { "read and write" };
     let users = match &export.all_as {
         Some(owner) => format!("all as {owner}"),
+        None if export.manage => "manages the volumes inside".to_owned(),
         None if export.root => "root allowed".to_owned(),
         None => "root squashed".to_owned(),
     };

@@ -21,6 +21,7 @@ mod status;
 mod trees;
 mod umount;
 mod usage;
+mod volume;
 
 use crate::api::{Locator, Masters};
 use crate::config::Config;
@@ -191,13 +192,15 @@ enum Command {
     Region(region::RegionCommand),
     /// Create and show volumes: directories that can be exported by themselves
     #[command(subcommand)]
-    Volume(export::VolumeCommand),
+    Volume(volume::VolumeCommand),
     /// Say which machines may mount which volume, and with which rights
     #[command(subcommand)]
     Export(export::ExportCommand),
     /// Serve the files of exports as the objects of S3, and manage the keys for that
     #[command(subcommand)]
     S3(s3::S3Command),
+    /// Run a part of the driver that gives Kubernetes its volumes
+    Csi(crate::csi::Args),
     /// Measure how fast a directory is, on a mount or anywhere else
     Bench(bench::BenchArgs),
     /// Unmount a directory, also after its mount process was killed
@@ -240,6 +243,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Init(args) => init::run(&common, &args),
         Command::Dev(args) => dev::run(&args),
         Command::S3(command) => s3::run(&common, command),
+        Command::Csi(args) => crate::csi::run(common.locator(), args),
         Command::Bench(args) => bench::run(common.json, &args),
         Command::Umount(args) => umount::run(&common, &args),
         Command::Status => wait(status::run(&common)),
@@ -271,7 +275,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Admit(args) => wait(ca::admit(&common, args)),
         Command::Region(command) => wait(region::run(&common, command)),
         Command::Ca(command) => wait(ca::run(&common, command)),
-        Command::Volume(command) => wait(export::volume(&common, command)),
+        Command::Volume(command) => wait(volume::run(&common, command)),
         Command::Export(command) => wait(export::export(&common, command)),
         Command::Class(command) => wait(class::run(&common, command)),
         Command::File(FileCommand::Info { path }) => wait(file::info(&common, &path)),

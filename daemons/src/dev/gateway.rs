@@ -36,8 +36,7 @@ pub async fn start(plan: &Plan, data: &Path, locator: &Locator) -> Result<Runnin
             gid: rustix::process::getegid().as_raw(),
         };
         let all_as = Some(user).filter(|it| it.uid != 0 && it.gid != 0);
-        let rights =
-            RightsChange { read_only: None, root: Some(all_as.is_none()), all_as, from: None };
+        let rights = RightsChange { root: Some(all_as.is_none()), all_as, ..Default::default() };
         locator.at_root(Path::new("/"))?.create_export(EXPORT, rights, Some(&place)).await?;
     } else if !place
         .load()

@@ -37,7 +37,7 @@ impl Drop for Entry {
 }
 
 /// The directory of the lock files: in `/run` for root, otherwise in `XDG_RUNTIME_DIR`. `None` if it is unavailable.
-fn directory() -> Option<PathBuf> {
+pub(crate) fn directory() -> Option<PathBuf> {
     let parent = if rustix::process::geteuid().is_root() {
         PathBuf::from("/run")
     } else {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// How to unmount.
-#[derive(Clone, Copy, clap::Args)]
+#[derive(Clone, Copy, Default, clap::Args)]
 pub(crate) struct Manner {
     /// Detach the mount now even if files are open; these stay usable until they are closed
     #[arg(long, short)]

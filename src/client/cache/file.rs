@@ -4,7 +4,7 @@ use super::extents::ExtentMap;
 use super::truncated_tail::TruncatedTail;
 use super::uncommitted::Uncommitted;
 use crate::errno::Errno;
-use crate::pb::CommitOp;
+use crate::pb::{CommitOp, HandedInode};
 use crate::seam::Mono;
 
 /// What the cache holds of a regular file.
@@ -77,6 +77,24 @@ pub struct Failures {
 }
 
 impl Failures {
+    /// For a successor.
+    pub fn handed(&self) -> HandedInode {
+        let [last_errno, lost_errno] = [self.last, self.lost].map(|it| it.map_or(0, Errno::get));
+        HandedInode {
+            failures: self.count,
+            last_errno,
+            lost_errno,
+            is_untold: self.untold,
+            ..Default::default()
+        }
+    }
+
+    /// The reverse of [`Failures::handed`].
+    pub fn taken(from: &HandedInode) -> Failures {
+        let [last, lost] = [from.last_errno, from.lost_errno].map(|it| Errno::check(it).err());
+        Failures { count: from.failures, last, lost, untold: from.is_untold, ..Failures::default() }
+    }
+
     /// Number of failed write-backs.
     pub fn count(&self) -> u64 {
         self.count

@@ -101,6 +101,18 @@ pub struct HeldLocks {
 }
 
 impl HeldLocks {
+    /// All locks that are doubtful, or all others.
+    pub fn all(&self, doubtful: bool) -> Vec<Lock> {
+        let files = self.files.lock();
+        let all = files.values().flat_map(|file| &file.locks);
+        all.filter(|held| held.doubtful == doubtful).map(|held| held.lock).collect()
+    }
+
+    /// Records a lock that the masters have given to a predecessor.
+    pub fn inherit(&self, lock: Lock, doubtful: bool) {
+        self.change(InodeId(lock.inode), |file| add(&mut file.locks, lock, doubtful));
+    }
+
     /// Records the masters' answer to an operation. Must be called in the order of the operations: if a lock and an
     /// unlock of one owner were recorded in the wrong order, the lock would never end.
     pub fn applied(&self, op: &op::Op, result: &OpResult) {

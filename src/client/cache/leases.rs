@@ -157,6 +157,8 @@ pub struct Leases {
     /// Length of `held`.
     count: AtomicUsize,
     held_max: usize,
+    /// The client prepares for a takeover, and requests no leases.
+    pub is_leaving: AtomicBool,
     /// Held by [`Leases::sweep`], which must see all held inodes.
     sweeping: Mutex<()>,
     backoff: Mutex<LeaseBackoff>,
@@ -197,7 +199,9 @@ impl Leases {
 
     /// Whether the client may request more leases.
     pub fn may_grow(&self) -> bool {
-        self.count.load(Ordering::Relaxed) < self.held_max && !self.current.lock().is_full()
+        self.count.load(Ordering::Relaxed) < self.held_max
+            && !self.is_leaving.load(Ordering::Relaxed)
+            && !self.current.lock().is_full()
     }
 
     /// Whether the client holds more than half of the inodes that it may hold.

@@ -264,7 +264,12 @@ impl Cache {
 pub struct Losses(Mutex<BTreeSet<InodeId>>);
 
 impl Losses {
-    fn add(&self, inode: InodeId) {
+    /// The inodes with an unreported loss.
+    pub fn all(&self) -> Vec<u64> {
+        self.0.lock().iter().map(|inode| inode.get()).collect()
+    }
+
+    pub fn add(&self, inode: InodeId) {
         let mut lost = self.0.lock();
         lost.insert(inode);
         if lost.len() > crate::shrunk!(LOSSES_MAX) {

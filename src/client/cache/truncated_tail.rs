@@ -39,6 +39,11 @@ pub struct TruncatedTail {
 }
 
 impl TruncatedTail {
+    /// Whether the kernel may still have the old size.
+    pub fn is_needed(&self, now: Mono) -> bool {
+        now < self.until
+    }
+
     /// Whether this read proves that the kernel has applied the new size: the thread that cut the file reads again. The
     /// kernel reads ahead on behalf of that thread too, so a read proves nothing if it began before the cut ended.
     fn is_applied_for(&self, read: PageRead) -> bool {

@@ -110,7 +110,10 @@ impl Writers {
 
     /// Most dirty bytes of the mount now. On a slow link they are fewer than the limit.
     pub fn dirty_bytes_max(&self) -> usize {
-        self.limits.dirty_bytes_max.min(self.dirty_allowed.load(Ordering::Relaxed))
+        let most = self.limits.dirty_bytes_max.min(self.dirty_allowed.load(Ordering::Relaxed));
+        // Programs pause at a takeover until all is stored.
+        let is_leaving = self.session.leases.is_leaving.load(Ordering::Relaxed);
+        if is_leaving { most.min(self.limits.flush_bytes * 8) } else { most }
     }
 
     /// Logical bytes that suit the slowest link to a server of the chunk (rule N2).
@@ -408,8 +411,13 @@ impl Writers {
 
     /// Seals the chunks whose time is over, so that the masters can copy them to other regions (rule R3).
     pub fn retire_due(&self) {
-        let (now, mut groups) = (seam::now(), self.groups.lock());
-        let is_due = |chunk: &mut Arc<OpenChunk>| chunk.seal_at.is_some_and(|at| at <= now);
+        let now = seam::now();
+        self.retire_if(|chunk| chunk.seal_at.is_some_and(|at| at <= now));
+    }
+
+    /// Seals the open chunks that pass the test.
+    pub fn retire_if(&self, is_due: impl Fn(&mut Arc<OpenChunk>) -> bool + Copy) {
+        let mut groups = self.groups.lock();
         let lanes = groups.values_mut().flat_map(|group| &mut group.lanes);
         let due: Vec<_> = lanes.filter_map(|lane| lane.chunk.take_if(is_due)).collect();
         drop(groups);
@@ -429,6 +437,11 @@ impl Writers {
         let mut groups = self.groups.lock();
         let lane = &mut groups.entry(key).or_default().lanes[lane];
         *lane.request.get_or_insert_with(|| self.next_request())
+    }
+
+    /// A predecessor has used the numbers of requests up to this one.
+    pub fn skip_requests(&self, last: u64) {
+        self.requests.fetch_max(last, Ordering::Relaxed);
     }
 
     /// A new number for a request for a chunk.

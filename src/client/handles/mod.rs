@@ -5,11 +5,12 @@ pub mod open_dirs;
 pub mod removals;
 pub mod reported_errors;
 
-use crate::client::cache::inode::{Inode, InodeState};
+use crate::client::cache::inode::{Inode, InodeState, Table};
 use crate::client::chunks::readahead::ReadAhead;
 use crate::client::types::{Handle, Manner};
 use crate::errno::Errno;
-use crate::ids::NthSession;
+use crate::ids::{InodeId, NthSession};
+use crate::pb;
 use crate::seam::{Mono, Mutex};
 use open_dirs::OpenDirs;
 use reported_errors::{Reporter, Reports};
@@ -113,6 +114,8 @@ impl OpenFile {
 pub struct Handles {
     open: Mutex<BTreeMap<u64, Arc<OpenFile>>>,
     next: AtomicU64,
+    /// Handles up to this one are those of processes that have crashed.
+    last_lost: AtomicU64,
     /// Open directories.
     pub dirs: OpenDirs,
 }
@@ -142,7 +145,48 @@ impl Handles {
 
     /// The open file of a handle.
     pub fn get(&self, handle: Handle) -> Result<Arc<OpenFile>, Errno> {
-        self.open.lock().get(&handle.0).cloned().ok_or(Errno::EBADF)
+        let is_lost = || (1..=self.last_lost.load(Ordering::Relaxed)).contains(&handle.0);
+        let unknown = || if is_lost() { Errno::EIO } else { Errno::EBADF };
+        self.open.lock().get(&handle.0).cloned().ok_or_else(unknown)
+    }
+
+    /// Adds the open files to what a successor of this session gets.
+    pub fn hand_over(&self, session: NthSession, to: &mut pb::Handover) {
+        [to.last_file, to.last_lost_file] =
+            [&self.next, &self.last_lost].map(|it| it.load(Ordering::Relaxed));
+        to.files.extend(self.open.lock().iter().map(|(handle, file)| {
+            let locked_in = file.locked_in.load(Ordering::Acquire);
+            pb::HandedFile {
+                handle: *handle,
+                inode: file.inode.id.get(),
+                flags: file.flags,
+                is_direct: file.direct.load(Ordering::Relaxed),
+                has_lock: (locked_in != NO_LOCK).then_some(locked_in >= session.get()),
+                ..file.reports.lock().handed()
+            }
+        }));
+    }
+
+    /// Opens the files of a predecessor under their handles.
+    pub fn take_over(&self, session: NthSession, from: &pb::Handover, table: &Table, now: Mono) {
+        self.next.store(from.last_file, Ordering::Relaxed);
+        self.last_lost.store(from.last_lost_file, Ordering::Relaxed);
+        for old in &from.files {
+            let inode = table.get_or_new(InodeId(old.inode));
+            inode.lock().file().opens.open(now, old.flags);
+            let file = OpenFile {
+                inode,
+                flags: old.flags,
+                direct: old.is_direct.into(),
+                reports: Mutex::new(Reports::taken(old)),
+                locked_in: old
+                    .has_lock
+                    .map_or(NO_LOCK, |has| session.get() * u64::from(has))
+                    .into(),
+                ahead: Mutex::default(),
+            };
+            self.open.lock().insert(old.handle, Arc::new(file));
+        }
     }
 
     /// Closes a handle. Returns its open file, and whether that was the inode's last one on this mount.

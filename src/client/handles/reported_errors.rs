@@ -5,6 +5,7 @@
 
 use crate::client::cache::file::FileData;
 use crate::errno::Errno;
+use crate::pb::HandedFile;
 
 /// The kind of call that reports a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +28,21 @@ pub struct Reports {
 }
 
 impl Reports {
+    /// For a successor.
+    pub fn handed(&self) -> HandedFile {
+        let Reports { by_any: reported_by_any, by_sync: reported_by_sync, owes_changes } = *self;
+        HandedFile { reported_by_any, reported_by_sync, owes_changes, ..Default::default() }
+    }
+
+    /// The reverse of [`Reports::handed`].
+    pub fn taken(from: &HandedFile) -> Reports {
+        Reports {
+            by_any: from.reported_by_any,
+            by_sync: from.reported_by_sync,
+            owes_changes: from.owes_changes,
+        }
+    }
+
     /// The reports of a description that need not report the first `failures` failed write-backs.
     pub fn after(failures: u64) -> Reports {
         Reports { by_any: failures, by_sync: failures, owes_changes: false }

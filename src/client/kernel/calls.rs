@@ -155,6 +155,12 @@ pub struct Callers {
 }
 
 impl Callers {
+    /// Whether a call has got ESTALE a moment ago, and may be in its second attempt.
+    pub(super) fn is_repeating(&self) -> bool {
+        let is_young = |retry: &Retry| now().since(retry.since) < unnumbered::REPEATED_WITHIN;
+        self.retries.lock().values().any(is_young) || self.unnumbered.during(|_| ()).is_some()
+    }
+
     fn any_retries(&self) -> bool {
         self.count.load(Relaxed) > 0
     }

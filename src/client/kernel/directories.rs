@@ -29,6 +29,16 @@ impl Directories {
         open.unwrap_or_else(|| Arc::new(OpenDir::new(ino)))
     }
 
+    /// The open directories by their handles, and the next handle.
+    pub fn all(&self) -> (BTreeMap<u64, Arc<OpenDir>>, u64) {
+        (self.open.lock().clone(), self.next_handle.load(Relaxed))
+    }
+
+    /// Makes this the next handle.
+    pub fn go_on_at(&self, handle: u64) {
+        self.next_handle.store(handle, Relaxed);
+    }
+
     /// Forgets a closed directory.
     pub fn close(&self, handle: u64) {
         self.open.lock().remove(&handle);

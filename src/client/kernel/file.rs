@@ -13,6 +13,8 @@
 //! The kernel fills a page with zeros behind the end of the file. So it gets no end while its size may be larger, and no
 //! larger size while it has a page with such a [`Tail`].
 
+mod handed;
+
 use crate::client::Handle;
 use crate::pb::Attr;
 use std::ops::Range;

@@ -5,6 +5,8 @@ use super::file::Wait;
 use super::{Call, Frontend};
 use crate::client::{Handle, LockFound, LockRequest, SetAttr};
 use crate::errno::Errno;
+use futures_util::future::{FusedFuture, FutureExt, select};
+use std::pin::pin;
 
 impl Frontend {
     /// Locks or unlocks a range of a file. If another owner has a conflicting lock, this waits or fails with EAGAIN.
@@ -20,7 +22,16 @@ impl Frontend {
         if request.inode.is_past() {
             return self.settle(call, Ok(()));
         }
-        let outcome = self.client.set_lock(request, waits, signal).await;
+        let mut signal = pin!(signal.fuse());
+        let outcome = loop {
+            let ends = async {
+                select(&mut signal, pin!(self.waiters.are_stopped())).await;
+            };
+            match self.client.set_lock(request, waits, ends).await {
+                Err(Errno::EINTR) if !signal.is_terminated() => self.waiters.stand_by().await,
+                outcome => break outcome,
+            }
+        };
         if outcome.is_ok() && request.kind.is_some() {
             self.note_lock(request.inode);
             self.files.lock(request.inode, request.handle).await;

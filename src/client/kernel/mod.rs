@@ -24,6 +24,7 @@ mod reads;
 mod requests;
 mod revoking;
 mod snapshots;
+mod takeover;
 mod unapplied;
 mod view;
 mod writes;
@@ -39,6 +40,7 @@ pub use opening::Opened;
 pub use reads::ReadRequest;
 pub use requests::{Counters, Request};
 pub use snapshots::is_always_asked;
+pub use takeover::Requests;
 pub use writes::{WriteRequest, Writing};
 
 use crate::client::Client;
@@ -107,6 +109,7 @@ pub struct Frontend {
     directories: Directories,
     parts: parts::Parts,
     warned: hazards::Warned,
+    waiters: takeover::Waiters,
     cache: Arc<dyn KernelCache>,
     /// How many requests of each kind the kernel has sent.
     pub counters: Counters,
@@ -134,6 +137,7 @@ impl Frontend {
             directories: Directories::default(),
             parts: parts::Parts::default(),
             warned: hazards::Warned::default(),
+            waiters: takeover::Waiters::default(),
             cache,
             counters: Counters::default(),
         }
@@ -181,8 +185,12 @@ impl Frontend {
 
     /// Counts an answer that names an inode, for [`Frontend::forget`].
     fn names(&self, ino: InodeId) {
+        self.view.names(ino, &self.pruning());
+    }
+
+    fn pruning(&self) -> Pruning<impl Fn(InodeId) -> bool> {
         let (limits, is_open) = (&self.client.limits, |ino| self.files.opens(ino).any());
         let (records_max, age_min) = (limits.inodes_cached_max * 3 / 4, limits.name_use_max());
-        self.view.names(ino, &Pruning { records_max, age_min, is_open });
+        Pruning { records_max, age_min, is_open }
     }
 }

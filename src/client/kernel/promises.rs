@@ -152,6 +152,9 @@ impl Frontend {
         let ttl = match self.standing(name, attr, now) {
             Standing::Fleeting => return Duration::ZERO,
             Standing::Unshared => return self.ttl.min(self.client.cache.timed_for(dir, ino)),
+            _ if self.client.session.leases.is_leaving.load(Ordering::Relaxed) => {
+                return Duration::ZERO;
+            }
             Standing::Shared(_) if lasts && has_room => SHARED_TTL,
             Standing::Shared(until) | Standing::Changing(until) => {
                 self.ttl.min(Duration::from_secs(1)).min(now.until(until))

@@ -200,6 +200,13 @@ impl Revoker {
         self.is_doubtful(ino).then(|| Doubt::new(self, vec![ino]))
     }
 
+    /// Whether the kernel relies on no promise.
+    pub fn is_clear(&self) -> bool {
+        let (promises, now) = (self.entered(), now());
+        promises.attrs.values().chain(promises.names.values()).all(|promise| promise.until <= now)
+            && self.doubtful.lock().values().all(|(count, until)| *count == 0 && *until <= now)
+    }
+
     fn expiry(&self) -> Option<NameChange> {
         self.can_expire.load(Ordering::Relaxed).then_some(NameChange::Expired)
     }

@@ -20,9 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub(super) struct Claims {
     /// Virtual directories, with the real ones that they have become.
-    real: Mutex<BTreeMap<InodeId, InodeId>>,
+    pub real: Mutex<BTreeMap<InodeId, InodeId>>,
     /// Directories that an overlay has asked for its attributes.
-    layers: Mutex<BTreeSet<InodeId>>,
+    pub layers: Mutex<BTreeSet<InodeId>>,
 }
 
 /// Whether the kernel must ask for these attributes at each check of permissions. Only then can access(2) learn that the past is

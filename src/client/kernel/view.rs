@@ -11,7 +11,7 @@ use super::file::{FileState, Present, Shown, Version};
 use super::promises::Name;
 use crate::client::Handle;
 use crate::ids::InodeId;
-use crate::pb::Attr;
+use crate::pb::{Attr, KernelRecord};
 use crate::seam::{Mono, Mutex, MutexGuard, now};
 use bytes::Bytes;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -135,6 +135,51 @@ impl KernelView {
         if !crate::guard!(ANY_FORGET_ENDS_INODE, is_kept) {
             shard.records.remove(&ino);
         }
+    }
+
+    /// The records that a successor needs: those that `pruning` must keep, and those with the name of a directory.
+    pub fn hand_over(
+        &self,
+        pruning: &Pruning<impl Fn(InodeId) -> bool>,
+        present: impl Fn(InodeId) -> Present,
+    ) -> Vec<KernelRecord> {
+        let (mut all, now) = (Vec::new(), now());
+        for shard in &self.shards {
+            for (ino, known) in &mut shard.lock().records {
+                let is_open = matches!(known.content, Content::File(_)) && (pruning.is_open)(*ino);
+                if !is_open && known.name.is_none() && now.since(known.named_at) > pruning.age_min {
+                    continue;
+                }
+                let (shown, pages) = match &mut known.content {
+                    Content::File(file) => (Some(file.shown), Some(file.hand_over())),
+                    Content::Attributes(shown) => (Some(*shown), None),
+                    Content::Listing(..) | Content::Unknown => (None, None),
+                };
+                let (parent, name) = known.name.as_deref().cloned().unwrap_or_default();
+                let shown = shown.map(|it| it.handed(&present(*ino)));
+                all.push(KernelRecord {
+                    inode: ino.get(),
+                    lookups: known.lookups,
+                    parent: parent.get(),
+                    name,
+                    shown,
+                    pages,
+                });
+            }
+        }
+        all
+    }
+
+    /// Adds a record of a predecessor.
+    pub fn take_over(&self, from: &KernelRecord) {
+        let content = match (from.shown.map(Shown::taken), &from.pages) {
+            (Some(shown), Some(pages)) => Content::File(Box::new(FileState::taken(shown, pages))),
+            (shown, _) => shown.map_or(Content::Unknown, Content::Attributes),
+        };
+        let name = (from.parent != 0)
+            .then(|| Box::new((InodeId(from.parent), Bytes::copy_from_slice(&from.name))));
+        let known = Known { lookups: from.lookups, named_at: now(), directories: 0, name, content };
+        self.shard(InodeId(from.inode)).records.insert(InodeId(from.inode), known);
     }
 
     // ---- files ----

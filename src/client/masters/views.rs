@@ -47,6 +47,8 @@ struct State {
     above: BTreeMap<InodeId, Arc<[Guarded]>>,
     /// Those who have entered a trash. The first one has the number 1.
     users: Vec<Person>,
+    /// The number of the first view.
+    first: u64,
 }
 
 /// The views of one mount.
@@ -54,11 +56,44 @@ struct State {
 pub struct Views(Mutex<State>);
 
 impl Views {
+    /// Chooses numbers far from those of the mount's processes that have crashed, which the kernel may still use.
+    pub fn follow_crashes(&self, crashes: u32) {
+        self.0.lock().first = (crashes.reverse_bits() >> (u32::BITS - VIEWS_MAX.ilog2())).into();
+    }
+
+    /// Adds the views to what a successor gets.
+    pub fn hand_over(&self, to: &mut pb::Handover) {
+        let state = self.0.lock();
+        to.views.extend(state.views.iter().map(|&Past { snapshot, top, inode, door, user }| {
+            pb::HandedView { snapshot, top, inode, door: door.to_owned(), user: user as u64 }
+        }));
+        to.users.extend(
+            state
+                .users
+                .iter()
+                .cloned()
+                .map(|Person { uid, groups }| pb::HandedUser { uid, groups }),
+        );
+    }
+
+    /// Gives the views of a predecessor their numbers again. There must be none yet.
+    pub fn take_over(&self, from: &pb::Handover) {
+        for &pb::HandedView { snapshot, top, inode, ref door, user } in &from.views {
+            let door =
+                crate::posix::PAST_DIRS.into_iter().find(|it| it == door).unwrap_or_default();
+            let _ = self.number(Past { snapshot, top, inode, door, user: user as usize });
+        }
+        let users =
+            from.users.iter().cloned().map(|pb::HandedUser { uid, groups }| Person { uid, groups });
+        self.0.lock().users.extend(users);
+    }
+
     /// What a number stands for. ESTALE if this mount has not given it.
     pub fn past(&self, id: InodeId) -> Result<Past, Errno> {
         let bits = (id.get() ^ InodeId::PAST_BITS) >> LOW_BITS;
         let number = ((bits >> (SPLIT + 1)) << SPLIT) | (bits % (1 << SPLIT));
-        let view = self.0.lock().views.get(number as usize).copied().ok_or(Errno::ESTALE)?;
+        let state = self.0.lock();
+        let view = *state.views.get((number ^ state.first) as usize).ok_or(Errno::ESTALE)?;
         Ok(Past { inode: view.inode | (id.get() & LOW), ..view })
     }
 
@@ -101,21 +136,22 @@ impl Views {
     }
 
     fn number(&self, past: Past) -> Result<u64, Errno> {
-        let (view, State { views, numbers, .. }) =
+        let (view, State { views, numbers, first, .. }) =
             (Past { inode: past.inode & !LOW, ..past }, &mut *self.0.lock());
-        let number = match numbers.entry(view) {
-            Entry::Occupied(known) => *known.get(),
-            Entry::Vacant(_) if views.len() >= VIEWS_MAX => {
-                tracing::warn!(
-                    "this mount has shown {VIEWS_MAX} snapshots of directories: mount it again to see more"
-                );
-                return Err(Errno::EOVERFLOW);
-            }
-            Entry::Vacant(new) => {
-                views.push(view);
-                *new.insert(views.len() as u64 - 1)
-            }
-        };
+        let number = *first
+            ^ match numbers.entry(view) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(_) if views.len() >= VIEWS_MAX => {
+                    tracing::warn!(
+                        "this mount has shown {VIEWS_MAX} snapshots of directories: mount it again to see more"
+                    );
+                    return Err(Errno::EOVERFLOW);
+                }
+                Entry::Vacant(new) => {
+                    views.push(view);
+                    *new.insert(views.len() as u64 - 1)
+                }
+            };
         let bits = ((number >> SPLIT) << (SPLIT + 1)) | (number % (1 << SPLIT));
         Ok(InodeId::PAST_BITS | bits << LOW_BITS | (past.inode & LOW))
     }

@@ -45,8 +45,17 @@ impl Client {
             }
             _ => (0, source),
         };
-        let op =
-            CloneOp { inode, off, len, source, source_off, keep_size: false, kill_priv, snapshot };
+        let op = CloneOp {
+            across: false,
+            inode,
+            off,
+            len,
+            source,
+            source_off,
+            keep_size: false,
+            kill_priv,
+            snapshot,
+        };
         match self.cover(session, op).await {
             (0, Err(errno)) => Err(errno),
             (done, _) => Ok(done),

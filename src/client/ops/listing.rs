@@ -77,6 +77,13 @@ impl OpenDir {
         self.inode
     }
 
+    /// For a successor, without the handle.
+    pub(in crate::client) fn handed(&self) -> pb::HandedDir {
+        let Reading { bounds, begun } = *self.lock();
+        let (parent, last) = bounds.map_or((0, 0), |it| (it.parent.get(), it.last));
+        pb::HandedDir { inode: self.inode.get(), parent, last, begun, ..Default::default() }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Reading> {
         self.state.lock()
     }
@@ -105,6 +112,14 @@ impl Client {
     pub(in crate::client) fn open_dir_cached(&self, ino: InodeId) -> Option<OpenDir> {
         let (parent, last) = self.cache.names_of(ino, Dir::end).flatten()?;
         self.is_current(ino).then(|| self.opened_dir(ino, Bounds { parent, last }))
+    }
+
+    /// The reverse of [`OpenDir::handed`].
+    pub(in crate::client) fn taken_dir(&self, from: &pb::HandedDir) -> OpenDir {
+        let bounds = Bounds { parent: InodeId(from.parent), last: from.last };
+        let dir = self.opened_dir(InodeId(from.inode), bounds);
+        *dir.lock() = Reading { bounds: (from.parent != 0).then_some(bounds), begun: from.begun };
+        dir
     }
 
     fn opened_dir(&self, ino: InodeId, bounds: Bounds) -> OpenDir {

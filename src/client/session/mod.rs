@@ -119,15 +119,16 @@ enum Next {
 }
 
 impl Session {
-    /// Opens a session. Gives up at `until`.
+    /// Opens a session, or finds the one with the nonce `inherited`. Gives up at `until`.
     pub async fn open(
         masters: Arc<Masters>,
         cache: Arc<Cache>,
-        host: String,
+        (host, inherited): (String, Option<u64>),
         until: Mono,
     ) -> Result<Arc<Session>, MasterError> {
         let limits = masters.limits.clone();
-        let (opened, nonce, asked) = renewal::open_session(&masters, &host, until).await?;
+        let (opened, nonce, asked) =
+            renewal::open_session(&masters, &host, inherited, until).await?;
         let mut state = Stream::new();
         state.begin(&opened, nonce);
         masters.opened(&opened);

@@ -187,6 +187,23 @@ impl Stream {
         self.urgent = !self.queue.is_empty();
     }
 
+    /// Closes the stream for a successor, unless an operation has not ended.
+    pub fn hand_over(&mut self) -> Option<pb::Handover> {
+        let is_idle = self.queue.is_empty() && !(self.streaming || self.ended || self.closed);
+        self.closed |= is_idle;
+        is_idle.then(|| pb::Handover {
+            next_seq: self.next_seq,
+            inode_range: self.range,
+            ..Default::default()
+        })
+    }
+
+    /// Goes on where a predecessor has stopped. That may have used all inode ids of the session.
+    pub fn take_over(&mut self, from: &pb::Handover) {
+        (self.next_seq, self.range) = (from.next_seq, from.inode_range.max(1));
+        self.ids.clear();
+    }
+
     /// Closes the queue. Returns its operations, which are not sent any more.
     pub fn shut(&mut self) -> Vec<Queued> {
         self.closed = true;

@@ -11,6 +11,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl Session {
+    /// Leaves the session with this nonce to a successor, unless it is over or an operation has not ended (rule J1).
+    pub fn leave(&self, nonce: u64) -> Option<pb::Handover> {
+        let mut state = self.state.lock();
+        let handed = (state.nonce == nonce).then(|| state.hand_over())??;
+        Some(pb::Handover { next_lock_request: self.grants.draw().1, ..handed })
+    }
+
+    /// Goes on with the session of a predecessor.
+    pub fn take_over(&self, from: &pb::Handover) {
+        self.state.lock().take_over(from);
+        self.grants.begin_at(from.next_lock_request);
+    }
+
     /// The masters ended this session. Everything that belongs to it is lost: dirty bytes, pins, queued commits.
     pub fn expire(self: &Arc<Session>, nth: NthSession) {
         let bound: Vec<Queued> = {
@@ -49,7 +62,7 @@ impl Session {
                 return false;
             }
             let until = seam::now() + self.limits.operation_deadline;
-            match open_session(&self.masters, &self.host, until).await {
+            match open_session(&self.masters, &self.host, None, until).await {
                 Ok((opened, nonce, asked)) => {
                     if opened.epoch > self.masters.epoch() {
                         self.cache.forget_history();
@@ -110,12 +123,13 @@ impl Session {
 pub(super) async fn open_session(
     masters: &Masters,
     host: &str,
+    inherited: Option<u64>,
     until: Mono,
 ) -> Result<(pb::OpenSessionReply, u64, Mono), MasterError> {
     loop {
         let asked = seam::now();
         // The masters recognise a repeated request by this number. They refuse 0.
-        let client_nonce = seam::rng::random_u64() | 1;
+        let client_nonce = inherited.unwrap_or_else(|| seam::rng::random_u64() | 1);
         let host = host.to_owned();
         let request = pb::OpenSessionRequest {
             client_nonce,
@@ -127,6 +141,9 @@ pub(super) async fn open_session(
         let reply = masters.call::<calls::OpenSession>(&request, until).await?;
         if reply.errno == 0 {
             return Ok((reply, client_nonce, asked));
+        } else if inherited.is_some() {
+            let why = "the running mount has another export, or has just lost its session";
+            return Err(MasterError::Refused(why.to_owned()));
         }
         crate::mark!("a session was over before its client knew of it");
     }

@@ -78,6 +78,12 @@ impl Grants {
         (state.session, state.next - 1)
     }
 
+    /// A predecessor has used the numbers below this one.
+    pub fn begin_at(&self, number: u64) {
+        let mut state = self.0.lock();
+        (state.first, state.next) = (number, number);
+    }
+
     /// Waits until the leader reports that this request was granted. Call this once for each number, before or after
     /// the request is sent.
     pub fn expect(&self, request: u64) -> Waiting {

@@ -270,12 +270,13 @@ pub(crate) fn add_tickets(
     chunks: &mut [pb::ChunkInfo],
     right: Right,
 ) {
-    for pb::ChunkInfo { chunk, servers } in chunks {
+    for pb::ChunkInfo { chunk, servers, lent } in chunks {
         let Some(chunk) = chunk else { continue };
         for server in servers {
             if let Some(replica) = chunk.stored().find(|replica| replica.server == server.server) {
                 let replica = replicas::replica_id(chunk, replica);
-                server.ticket = key.of_server(server.server).issue(holder, &replica, right);
+                server.ticket =
+                    key.of_server(server.server).issue_for(holder, &replica, right, lent);
             }
         }
     }

@@ -6,11 +6,11 @@ use crate::ids::SessionId;
 use crate::master::Shared;
 use crate::master::access::authority::{self, Change};
 use crate::master::chunkservers;
-use crate::namespace::tables::{Exports, Parties, Sessions};
+use crate::namespace::tables::{Exports, Parties, Sessions, Volumes};
 use crate::pb::{self, AccessReply, NodeRole, access_cmd::Kind as Command, access_request::Kind};
 use crate::posix::Feature;
 use crate::seam::{self, rng};
-use crate::tables::{Read, Table, View};
+use crate::tables::{Key, Read, Table, TableError, View};
 use crate::trust::{fingerprint, keys};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -18,6 +18,9 @@ use tonic::Code;
 
 /// Length of a token's secret.
 const TOKEN_BYTES: usize = 16;
+/// A page of a list ends after so many rows of its table, or when it is longer than so many bytes.
+const PAGE_ROWS: usize = 1000;
+const PAGE_BYTES: usize = 512 << 10;
 
 pub(super) async fn carry_out(
     shared: &Arc<Shared>,
@@ -40,6 +43,7 @@ pub(super) async fn carry_out(
             ));
         }
         Kind::List(_) => return list(shared, &view),
+        Kind::ListPage(page) => return list_page(shared, &view, &page),
         Kind::Token(request) => return token(shared, request).await,
         Kind::Admit(request) => return admission::admit_by_code(shared, request).await,
         Kind::CreateVolume(request) => return exports::create_volume(shared, request).await,
@@ -180,9 +184,71 @@ fn list(shared: &Shared, view: &View) -> Result<AccessReply, Failure> {
         roster: authority::read(shared)?.roster,
         parties: rows::<Parties>(shared, view, &Vec::new())?,
         exports: rows::<Exports>(shared, view, &Vec::new())?,
-        volumes: exports::volumes(shared, view)?,
+        volumes: rows::<Volumes>(shared, view, &Default::default())?
+            .into_iter()
+            .map(|row| exports::located(shared, view, row))
+            .collect(),
         ..Default::default()
     })
+}
+
+/// What `shown` makes of a page of a table, and where the next one begins: the table's id and a key.
+pub(super) fn page<T: Table<Key: Default>, M: prost::Message>(
+    shared: &Shared,
+    view: &View,
+    page: &pb::Page,
+    shown: impl Fn(T::Row) -> Result<Option<M>, TableError>,
+) -> Result<(Vec<M>, Bytes), Failure> {
+    let from = match &page.from[..] {
+        [] | [_] => Some(T::Key::default()),
+        [id, key @ ..] => T::Key::decode(key).filter(|_| *id == T::ID),
+    };
+    let from = from
+        .ok_or_else(|| Failure::invalid("no page begins there: pass on the `next` of a reply"))?;
+    let (mut all, mut bytes) = (Vec::new(), 0);
+    for (nth, row) in view.range::<T>(&from, None).enumerate() {
+        let (key, row) = row.map_err(shared.stops())?;
+        if nth == crate::shrunk!(PAGE_ROWS)
+            || bytes > PAGE_BYTES
+            || (page.limit > 0 && all.len() == page.limit as usize)
+        {
+            let mut next = vec![T::ID];
+            key.encode(&mut next);
+            return Ok((all, next.into()));
+        }
+        all.extend(shown(row).map_err(shared.stops())?.inspect(|it| bytes += it.encoded_len()));
+    }
+    Ok((all, Bytes::new()))
+}
+
+/// The keys, then the exports, then the volumes.
+fn list_page(shared: &Shared, view: &View, asked: &pb::Page) -> Result<AccessReply, Failure> {
+    let (whole, mut reply) =
+        (pb::Grant { volume: asked.within, ..Default::default() }, AccessReply::default());
+    let next_table: &[u8] = match asked.from.first().copied().unwrap_or(Parties::ID) {
+        Parties::ID => {
+            (reply.parties, reply.next) = page::<Parties, _>(shared, view, asked, |row| {
+                Ok((asked.within == 0).then_some(row))
+            })?;
+            &[Exports::ID]
+        }
+        Exports::ID => {
+            let shown = |row: pb::ExportRow| {
+                Ok(whole.covers(view, row.grant.unwrap_or_default().volume)?.then_some(row))
+            };
+            (reply.exports, reply.next) = page::<Exports, _>(shared, view, asked, shown)?;
+            &[Volumes::ID]
+        }
+        _ => {
+            let shown = |row: pb::VolumeRow| {
+                Ok(whole.covers(view, row.volume)?.then(|| exports::located(shared, view, row)))
+            };
+            (reply.volumes, reply.next) = page::<Volumes, _>(shared, view, asked, shown)?;
+            &[]
+        }
+    };
+    let next = if reply.next.is_empty() { Bytes::from_static(next_table) } else { reply.next };
+    Ok(AccessReply { roster: authority::read(shared)?.roster, next, ..reply })
 }
 
 /// Adds to a status whether the cluster has an identity, and which processes have none.

@@ -1,5 +1,7 @@
 //! Who may make which call of the administration.
 
+mod managers;
+
 use super::failure::Failure;
 use super::ops;
 use crate::ids::{InodeId, ROOT};
@@ -58,6 +60,7 @@ impl Caller {
             }
             Standing::Anyone | Standing::Administrator => Ok(Caller::Key(peer.key())),
             Standing::Mount(export) if is_for_mounts(shared, &export, call)? => Ok(Caller::Trusted),
+            Standing::Mount(export) if export.manages => Ok(Caller::Key(peer.key())),
             _ => Err(gate::denied("this call needs an administrator's credential")),
         })
         .await
@@ -67,13 +70,17 @@ impl Caller {
     pub(super) async fn carry_out(
         &self,
         shared: &Arc<Shared>,
-        call: Call,
+        mut call: Call,
         user: &str,
     ) -> Result<Answer, Failure> {
-        if self.key(&call).is_some() {
+        let (change, mut manager) = (ops::describe(&call), None);
+        if let Some(key) = self.key(&call) {
             admin::linearizable_view(shared).await?;
+            manager = managers::Manager::of(shared, &key).map_err(shared.stops())?;
         }
-        if !self.may(shared, &call)? {
+        if let Some(manager) = manager {
+            manager.confine(&mut call)?;
+        } else if !self.may(shared, &call)? {
             let text = "this call needs an administrator's credential: name it with \
              --credential, or run `mooseng` on a master's machine as root or as the master's \
              user; a master with `[limits] trust_local_users = 1` \
@@ -88,7 +95,7 @@ impl Caller {
             (user, Some(key)) if user.is_empty() => format!(" (key {key})"),
             (user, Some(key)) => format!(" ({user}, key {key})"),
         };
-        ops::carry_out(shared, call, &by).await
+        ops::carry_out(shared, call, change.map(|change| change + &by)).await
     }
 
     /// Lets the caller see what this master knows by itself, while no leader answers for the reason `why`.

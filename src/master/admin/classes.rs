@@ -157,14 +157,20 @@ pub(super) async fn set_class(
     request: pb::SetClassRequest,
 ) -> Result<u64, Failure> {
     let (view, attr) = resolve(shared, request.base, &request.path).await?;
-    let broken = shared.stops();
-    let id = find(shared, &view, &request.class)?;
-    let class = view.get::<Classes>(&id).map_err(broken)?.unwrap_or_default();
-    vet_width(shared, &class, None)?;
-    let setattr = pb::SetattrOp { inode: attr.inode, class: Some(class.id), ..Default::default() };
+    let class = usable(shared, &view, &request.class)?;
+    let setattr = pb::SetattrOp { inode: attr.inode, class: Some(class), ..Default::default() };
     let what = String::from_utf8_lossy(&request.path).into_owned();
     one_operation(shared, pb::op::Op::Setattr(setattr), &what).await?;
-    Ok(class.id.into())
+    Ok(class.into())
+}
+
+/// The id of the class with this name, if the cluster can store it.
+pub(super) fn usable(shared: &Shared, view: &View, name: &str) -> Result<u32, Failure> {
+    let class = view
+        .get::<Classes>(&find(shared, view, name)?)
+        .map_err(shared.stops())?
+        .unwrap_or_default();
+    vet_width(shared, &class, None).map(|()| class.id)
 }
 
 /// Refuses a class that needs more chunkservers than the cluster has, or would have without the server `without`.

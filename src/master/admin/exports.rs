@@ -53,7 +53,7 @@ pub(super) async fn create_volume(
     let path = Bytes::from([&above[..], &names.join(&b'/')].join(&b'/'));
     let made = files::one_operation(
         shared,
-        Op::MakeVolume(pb::MakeVolumeOp { inode, path: path.clone() }),
+        Op::MakeVolume(pb::MakeVolumeOp { inode, path: path.clone(), ..Default::default() }),
         &what,
     )
     .await;
@@ -92,7 +92,7 @@ pub(super) async fn allow_acls(
 }
 
 /// The path of a directory at which a mount begins. With `subdir=` that is no volume.
-fn path_of(view: &View, mut dir: InodeId) -> Result<Vec<u8>, TableError> {
+pub(super) fn path_of(view: &View, mut dir: InodeId) -> Result<Vec<u8>, TableError> {
     let mut below = Vec::new();
     while dir > ROOT {
         if let Some(volume) = view.get::<Volumes>(&dir)? {
@@ -139,7 +139,9 @@ pub(super) async fn remove_volume(
     }
     let row = view.get::<Inodes>(&InodeId(attr.inode)).map_err(broken)?.unwrap_or_default();
     if row.entries > 0 {
-        return refused(format!("volume /{what} is not empty: remove its files first"));
+        return refused(format!(
+            "volume /{what} is not empty: remove its files first, or add --recursive"
+        ));
     }
     if !crate::namespace::snapshots_of(&view, attr.inode).map_err(broken)?.is_empty() {
         return refused(format!("volume /{what} has snapshots: delete them first"));
@@ -170,16 +172,13 @@ pub(super) async fn add_credential(
     Ok(AccessReply { exports: vec![export], parties: vec![party], ..reply })
 }
 
-/// All volumes. The path of one that has moved since it was made says so.
-pub(super) fn volumes(shared: &Shared, view: &View) -> Result<Vec<pb::VolumeRow>, Failure> {
-    let mut all = access::rows::<Volumes>(shared, view, &InodeId(0))?;
-    for row in &mut all {
-        if !matches!(files::walk(shared, view, 0, &row.path, false), Ok(Walk::End(attr)) if attr.inode == row.volume)
-        {
-            row.path = [b"moved from ", &row.path[..]].concat().into();
-        }
+/// The row for a list. The path of a volume that has moved since it was made says so.
+pub(super) fn located(shared: &Shared, view: &View, mut row: pb::VolumeRow) -> pb::VolumeRow {
+    if !matches!(files::walk(shared, view, 0, &row.path, false), Ok(Walk::End(attr)) if attr.inode == row.volume)
+    {
+        row.path = [b"moved from ", &row.path[..]].concat().into();
     }
-    Ok(all)
+    row
 }
 
 /// The export with its networks in one spelling.
@@ -214,6 +213,13 @@ fn checked(export: Option<pb::ExportRow>) -> Result<pb::ExportRow, Failure> {
             "--all-as needs a user and a group other than 0, and excludes --root".to_owned(),
         ));
     }
+    let is_limited =
+        export.grant.is_some_and(|it| it.squash || it.read_only) || !export.from.is_empty();
+    if export.manages && is_limited {
+        return Err(Failure::invalid(
+            "an export with --manage can make others, so it takes no --ro, --no-root, --all-as or --from",
+        ));
+    }
     Ok(export)
 }
 
@@ -222,7 +228,10 @@ pub(super) async fn create(
     request: pb::CreateExportRequest,
 ) -> Result<AccessReply, Failure> {
     let mut export = checked(request.export)?;
-    let (_, attr) = files::resolve(shared, request.base, &request.path).await?;
+    if export.manages {
+        super::vet_rules(shared, Feature::WholeVolumes)?;
+    }
+    let (view, attr) = files::resolve(shared, request.base, &request.path).await?;
     if attr.volume != attr.inode && attr.inode != ROOT.get() {
         let text = format!(
             "{} is no volume: see `mooseng volume create`",
@@ -230,7 +239,13 @@ pub(super) async fn create(
         );
         return Err(Failure::not_now(text));
     }
-    export.grant.get_or_insert_default().volume = attr.volume;
+    let grant = export.grant.get_or_insert_default();
+    grant.volume = attr.volume;
+    let row = view.get::<Volumes>(&InodeId(attr.volume)).map_err(shared.stops())?;
+    let shows_snapshots =
+        |row: &pb::VolumeRow| grant.read_only && row.stage() == pb::VolumeStage::Removing;
+    row.iter().filter(|row| !shows_snapshots(row)).try_for_each(super::volumes::vet_ready)?;
+    let volumes = Vec::from_iter(row.map(|row| located(shared, &view, row)));
     let mut reply = AccessReply { roster: authority::read(shared)?.roster, ..Default::default() };
     export.key.clear();
     if !request.public_key.is_empty() {
@@ -243,7 +258,7 @@ pub(super) async fn create(
         Kind::PutExport(pb::PutExportCmd { export: Some(export.clone()), old: None }),
     )
     .await?;
-    Ok(AccessReply { exports: vec![export], ..reply })
+    Ok(AccessReply { exports: vec![export], volumes, ..reply })
 }
 
 /// The copies that share the fate of this export: those with exactly its rights. See [`pb::ExportRow::is_copy`].
@@ -268,9 +283,9 @@ pub(super) async fn set(
     let fixed = |export: &pb::ExportRow| {
         export.grant.map_or((0, false), |grant| (grant.volume, grant.all_as.is_some()))
     };
-    if fixed(&new) != fixed(&old) {
+    if fixed(&new) != fixed(&old) || new.manages != old.manages {
         return Err(Failure::invalid(
-            "an export keeps its volume, and whether it has --all-as: create another one"
+            "an export keeps its volume, and whether it has --all-as or --manage: create another one"
                 .to_owned(),
         ));
     }

@@ -1,6 +1,7 @@
 //! Why an administrator's call has failed, and which gRPC code says so.
 
 use crate::errno::Errno;
+use crate::master::mounts::own_session::Stop;
 use crate::raft::ProposeError;
 use crate::wire::{Refusal, RefusalCode};
 use tonic::{Code, Status};
@@ -30,6 +31,14 @@ impl Failure {
     /// The request names something that does not exist.
     pub(super) fn not_found(message: impl Into<String>) -> Failure {
         Failure::new(Code::NotFound, message)
+    }
+
+    /// The leader's own operations on `what` have stopped.
+    pub(super) fn of(what: &str, stop: Stop) -> Failure {
+        match stop {
+            Stop::Failed(errno) => Failure::errno(what, errno),
+            Stop::Refused(refusal) => refusal.into(),
+        }
     }
 
     /// The namespace has refused an operation on `what`, for example a path.

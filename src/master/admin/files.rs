@@ -6,10 +6,11 @@ use crate::errno::Errno;
 use crate::ids::{InodeId, ROOT, SessionId};
 use crate::limits::CELL_BYTES;
 use crate::master::Shared;
-use crate::master::mounts::{queries, recall, sessions, settle};
+use crate::master::mounts::own_session::{OwnSession, RECALL_DEADLINE};
+use crate::master::mounts::{queries, recall};
 use crate::namespace;
 use crate::namespace::tables::{Classes, Inodes};
-use crate::pb::{self, outcome, proposal};
+use crate::pb::{self, op::Op};
 use crate::placement::{Conversion, conversion};
 use crate::seam;
 use crate::tables::{Read, TableError, View};
@@ -17,9 +18,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::Code;
 
-/// How long a change of a file or directory waits for a mount that holds it. If the mount is gone, its session ends
-/// before.
-const RECALL_DEADLINE: Duration = Duration::from_secs(12);
 /// Most extents that `file_info` lists. It leaves out the rest.
 const EXTENTS_MAX: usize = 8192;
 
@@ -155,61 +153,22 @@ fn waiting_bytes(
 }
 
 /// Carries out one operation in a session that is opened for it.
-pub(super) async fn one_operation(
-    shared: &Shared,
-    mut op: pb::op::Op,
-    what: &str,
-) -> Result<(), Failure> {
-    let open = pb::OpenSessionCmd {
-        client_nonce: seam::rng::random_u64() | 1,
-        host: "administration".to_owned(),
-        leases: true,
-        ..Default::default()
-    };
-    let (_, _, opened) = shared.propose(proposal::Kind::OpenSession(open)).await?;
-    let Some(outcome::Kind::Session(session)) = opened.kind else {
-        return Err(Failure::errno("session", Errno::new(opened.errno)));
-    };
-    if let pb::op::Op::Create(create) = &mut op {
-        create.inode = session.first_inode;
-    }
-    let id = SessionId(session.session);
-    // If this call is dropped before it ends the session, the session expires like any other.
-    shared.leader_state().sessions.heard(id);
-    let errno = in_session(shared, id, op).await?;
-    let end = pb::EndSessionCmd { session: id.get(), expired: false };
-    shared.propose(proposal::Kind::EndSession(end)).await?;
-    shared.leader_state().sessions.forget(id);
-    Errno::check(errno).map_err(|errno| Failure::errno(what, errno))
+pub(super) async fn one_operation(shared: &Shared, op: Op, what: &str) -> Result<(), Failure> {
+    operations(shared, what, |inode| match op {
+        Op::Create(create) => vec![Op::Create(pb::CreateOp { inode, ..create })],
+        other => vec![other],
+    })
+    .await
 }
 
-/// Carries out one operation in this session; returns its errno. If a mount holds the inode, it must give that back
-/// first: it computes the results of its own operations from the attributes that it knows, and these must not change
-/// beside it.
-async fn in_session(shared: &Shared, session: SessionId, op: pb::op::Op) -> Result<i32, Failure> {
-    let give_up = seam::now() + RECALL_DEADLINE;
-    let mut seq = 0;
-    loop {
-        seq += 1;
-        let batch = pb::Batch {
-            session: session.get(),
-            first_seq: seq,
-            acked_seq: seq - 1,
-            ops: vec![pb::Op { op: Some(op.clone()), ..pb::Op::default() }],
-            settles: false,
-        };
-        let (_, index, outcome) = shared.propose(proposal::Kind::Batch(batch)).await?;
-        let Some(outcome::Kind::Batch(mut reply)) = outcome.kind else {
-            return Ok(Errno::new(outcome.errno).get());
-        };
-        let result = reply.results.first().copied().unwrap_or_default();
-        if result.held == 0 || seam::now() >= give_up {
-            // When the command has returned, every mount sees its change.
-            settle::finish(shared, (session, false), index, &mut reply).await?;
-            return Ok(if reply.errno == 0 { result.errno } else { reply.errno });
-        }
-        sessions::renew(shared, session);
-        let until = give_up.min(seam::now() + Duration::from_secs(1));
-        recall::wait(shared, session, &[result.held], until).await?;
-    }
+/// The same for the operations that `make` returns for the id of a new inode.
+pub(super) async fn operations(
+    shared: &Shared,
+    what: &str,
+    make: impl FnOnce(u64) -> Vec<Op>,
+) -> Result<(), Failure> {
+    let failed = |stop| Failure::of(what, stop);
+    let mut session = OwnSession::open(shared).await.map_err(failed)?;
+    let outcome = session.run(&make(session.ids.start)).await;
+    outcome.and(session.end().await).map_err(failed)
 }

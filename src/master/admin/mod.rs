@@ -28,6 +28,7 @@ mod snapshots;
 mod tests;
 mod unreadable;
 mod upkeep;
+mod volumes;
 
 #[cfg(not(feature = "sim"))]
 pub use grpc::AdminServer;

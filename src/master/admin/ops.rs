@@ -3,7 +3,7 @@
 use super::failure::Failure;
 use super::{
     access, admission, chunkservers, classes, drains, files, linearizable_view, masters, monitor,
-    mounts, quotas, regions, scrubs, snapshots, status, unreadable, upkeep,
+    mounts, quotas, regions, scrubs, snapshots, status, unreadable, upkeep, volumes,
 };
 use crate::ids::{NodeId, ServerId, SessionId, Uuid};
 use crate::master::Shared;
@@ -12,26 +12,25 @@ use crate::pb::admin_answer::Answer;
 use crate::pb::admin_call::Call;
 use std::sync::Arc;
 
-/// Carries out a call on the leader. A change of the cluster becomes an event, which names the caller as `by` does.
+/// Carries out a call on the leader. If it succeeds, `change` becomes an event.
 pub(super) async fn carry_out(
     shared: &Arc<Shared>,
     call: Call,
-    by: &str,
+    change: Option<String>,
 ) -> Result<Answer, Failure> {
-    let change = describe(&call);
     let answer = dispatch(shared, call).await?;
     if let Some(change) = change {
         shared.monitor.happened(
             "command",
             pb::Severity::Note,
-            &format!("an administrator has {change}{by}"),
+            &format!("an administrator has {change}"),
         );
     }
     Ok(answer)
 }
 
 /// What the call does to the cluster; `None` if it only reads, or is about one file.
-fn describe(call: &Call) -> Option<String> {
+pub(super) fn describe(call: &Call) -> Option<String> {
     use pb::access_request::Kind;
     let export = |row: &Option<pb::ExportRow>| row.clone().unwrap_or_default().name;
     Some(match call {
@@ -69,7 +68,9 @@ fn describe(call: &Call) -> Option<String> {
             Kind::RemoveExport(it) => format!("removed export {}", it.name),
             Kind::AddAccessKey(it) => format!("made the S3 key {} for export {}", it.id, it.export),
             Kind::RevokeAccessKey(id) => format!("revoked the S3 key {id}"),
-            Kind::List(_) | Kind::Token(_) | Kind::ListAccessKeys(_) => return None,
+            Kind::List(_) | Kind::ListPage(_) | Kind::Token(_) | Kind::ListAccessKeys(_) => {
+                return None;
+            }
         },
         Call::DrainDisk(it) => {
             let (verb, disk) =
@@ -84,6 +85,7 @@ fn describe(call: &Call) -> Option<String> {
         Call::SetUpkeep(it) => upkeep::describe(it)?,
         Call::FinishRestore(it) => it.confirmed.then(|| "finished the restore".to_owned())?,
         Call::Snapshot(it) => snapshots::describe(it)?,
+        Call::Volume(it) => volumes::describe(it)?,
         Call::Quota(it) => quotas::describe(it)?,
         Call::ChangeDisk(it) => drains::describe(it)?,
         Call::SetClass(_) | Call::Enrol(_) | Call::Backup(_) | Call::Scrub(_) => return None,
@@ -146,6 +148,9 @@ async fn dispatch(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
             Answer::Snapshots(Box::pin(snapshots::carry_out(shared, request)).await?)
         }
         Call::Quota(request) => Answer::Quota(Box::pin(quotas::carry_out(shared, request)).await?),
+        Call::Volume(request) => {
+            Answer::Volumes(Box::pin(volumes::carry_out(shared, request)).await?)
+        }
         Call::OrderRegions(request) => done(regions::order(shared, request).await?),
         Call::LimitRegion(request) => done(regions::limit(shared, request).await?),
         Call::Access(request) => {

@@ -57,12 +57,12 @@ fn status(view: &View, volume: u64, row: pb::AccountRow) -> Result<pb::QuotaStat
 
 /// The fullest quotas first.
 pub(super) fn all(view: &View) -> Result<Vec<pb::QuotaStatus>, TableError> {
-    let all = crate::namespace::quotas(view)
-        .map(|row| row.and_then(|(volume, row)| status(view, volume, row)));
-    let mut all = all.collect::<Result<Vec<_>, _>>()?;
-    all.sort_by_key(|quota| std::cmp::Reverse(quota.percents().into_iter().max()));
-    all.truncate(LISTED_MAX);
-    Ok(all)
+    let mut all = crate::namespace::quotas(view).collect::<Result<Vec<_>, _>>()?;
+    let percents = |row: &pb::AccountRow| {
+        pb::QuotaStatus { used: row.used, limit: row.limit, ..Default::default() }.percents()
+    };
+    all.sort_by_cached_key(|(_, row)| std::cmp::Reverse(percents(row).into_iter().max()));
+    all.into_iter().take(LISTED_MAX).map(|(volume, row)| status(view, volume, row)).collect()
 }
 
 impl pb::QuotaStatus {

@@ -84,6 +84,7 @@ service! {
     snapshot: Snapshot(SnapshotRequest) -> Snapshots(SnapshotReply);
     quota: Quota(QuotaRequest) -> Quota(QuotaStatus);
     change_disk: ChangeDisk(ChangeDiskRequest) -> Done(AdminReply);
+    volume: Volume(VolumeRequest) -> Volumes(VolumeReply);
     scrub: Scrub(ScrubRequest) -> Scrubbed(ScrubReply);
 }
 
@@ -102,7 +103,11 @@ impl Admin {
     async fn ask(&self, call: Call) -> Result<Result<Answer, String>, Status> {
         let why = match tokio::time::timeout(STATUS_DEADLINE, self.call(call.clone())).await {
             Ok(Ok(answer)) => return Ok(Ok(answer)),
-            Ok(Err(failure)) if failure.code == Code::Unauthenticated => return Err(failure.into()),
+            Ok(Err(failure))
+                if matches!(failure.code, Code::Unauthenticated | Code::PermissionDenied) =>
+            {
+                return Err(failure.into());
+            }
             Ok(Err(failure)) => failure.message,
             Err(_) => "the leader is silent".to_owned(),
         };

@@ -5,7 +5,7 @@ use super::{files, vet_rules};
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::master::Shared;
-use crate::master::jobs::snapshots;
+use crate::master::jobs::{snapshots, volumes};
 use crate::master::leadership::is_restoring;
 use crate::master::mounts::space;
 use crate::namespace::tables::{Counters, Schedules, Volumes};
@@ -62,10 +62,23 @@ pub(super) async fn carry_out(
             );
         }
         Kind::Take(new) => {
+            super::volumes::vet_ready(
+                &shared
+                    .raft
+                    .view()
+                    .get::<Volumes>(&InodeId(volume))
+                    .map_err(shared.stops())?
+                    .unwrap_or_default(),
+            )?;
             let new = pb::SnapshotRow { name: new.name, nonce: new.nonce, ..Default::default() };
             (new.name.clone(), snapshots::take(shared, volume, new).await?)
         }
         Kind::Delete(ref name) => {
+            list()?
+                .snapshots
+                .iter()
+                .filter(|one| one.name == name)
+                .try_for_each(|one| vet_unused(shared, one))?;
             (name.clone(), (snapshots::commit(shared, volume, kind).await?, Vec::new()))
         }
         other => {
@@ -76,6 +89,17 @@ pub(super) async fn carry_out(
     let id = outcome.map_err(|errno| failure(errno, &reply.volume, &name))?;
     reply.snapshots.retain(|one| one.id == id);
     Ok(reply)
+}
+
+fn vet_unused(shared: &Shared, snapshot: &pb::SnapshotRow) -> Result<(), Failure> {
+    let Some(user) = volumes::user_of(&shared.raft.view(), snapshot.id).map_err(shared.stops())?
+    else {
+        return Ok(());
+    };
+    let [name, path] = [&snapshot.name, &user.path].map(|it| String::from_utf8_lossy(it));
+    Err(Failure::not_now(format!(
+        "volume {path} uses the snapshot {name}: wait until it is cloned, or remove it"
+    )))
 }
 
 fn listed(view: &View, volume: u64) -> Result<pb::SnapshotReply, TableError> {
@@ -91,7 +115,7 @@ fn listed(view: &View, volume: u64) -> Result<pb::SnapshotReply, TableError> {
     })
 }
 
-fn failure(errno: Errno, volume: &[u8], name: &[u8]) -> Failure {
+pub(super) fn failure(errno: Errno, volume: &[u8], name: &[u8]) -> Failure {
     let [volume, name] = [volume, name].map(String::from_utf8_lossy);
     let (code, text) = match errno {
         Errno::EEXIST => (

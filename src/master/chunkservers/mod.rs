@@ -388,10 +388,16 @@ pub(crate) async fn report_chunk(
     must_lead(shared)?;
     let chunk =
         shared.raft.view().get::<Chunks>(&ChunkId(request.chunk)).map_err(shared.stops())?;
+    let lent = || {
+        crate::namespace::lent_to(&pass.grant, &shared.raft.view(), request.chunk)
+            .map_err(shared.stops())
+    };
     let mut errno = 0;
     match chunk {
         None => errno = Errno::ENOENT.get(),
-        Some(chunk) if !pass.covers(shared, chunk.volume)? => errno = Errno::ENOENT.get(),
+        Some(chunk) if !pass.covers(shared, chunk.volume)? && lent()?.is_empty() => {
+            errno = Errno::ENOENT.get()
+        }
         Some(chunk) if request.writing => {
             if chunk.session == request.session && chunk.state() == pb::ChunkState::Open {
                 seals::seal(shared, &chunk).await?;

@@ -17,6 +17,7 @@ pub(super) mod snapshots;
 pub(super) mod tiers;
 pub(super) mod transfer;
 pub(super) mod usage;
+pub(super) mod volumes;
 
 use crate::errno::Errno;
 use crate::master::Shared;
@@ -46,7 +47,7 @@ struct Job {
 }
 
 /// The jobs, in the order in which a round takes their steps.
-const JOBS: [Job; 13] = [
+const JOBS: [Job; 14] = [
     Job { name: "dead servers", step: |shared| Box::pin(chunkservers::declare_dead(shared)) },
     Job { name: "silent sessions", step: |shared| Box::pin(sessions::expire(shared)) },
     Job { name: "reports", step: |shared| Box::pin(reports::step(shared)) },
@@ -56,6 +57,10 @@ const JOBS: [Job; 13] = [
     Job { name: "room", step: |shared| Box::pin(room::step(shared)) },
     Job { name: "usage", step: |shared| Box::pin(usage::step(shared)) },
     Job { name: "snapshots", step: |shared| Box::pin(snapshots::step(shared)) },
+    Job {
+        name: "volumes",
+        step: |shared| Box::pin(async { volumes::step(shared).map_err(shared.stops()) }),
+    },
     Job { name: "garbage", step: |shared| Box::pin(garbage::step(shared)) },
     Job { name: "holes", step: |shared| Box::pin(punch::step(shared)) },
     Job { name: "tiers", step: |shared| Box::pin(tiers::step(shared)) },

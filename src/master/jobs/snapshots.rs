@@ -93,7 +93,10 @@ fn writers(shared: &Shared, volume: u64) -> Result<Vec<(SessionId, String)>, Tab
         let (id, session) = row?;
         let grant = session.grant.unwrap_or_default();
         let writes = crate::guard!(SNAPSHOT_WAITS_FOR_NO_MOUNT, !session.ended && !grant.read_only);
-        if writes && (grant.covers(&view, volume)? || whole.covers(&view, grant.volume)?) {
+        if writes
+            && !session.is_of_leader()
+            && (grant.covers(&view, volume)? || whole.covers(&view, grant.volume)?)
+        {
             found.push((id, session.host));
         }
     }

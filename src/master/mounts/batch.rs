@@ -60,12 +60,13 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
 }
 
 /// Refuses operations that older masters in the group do not know: those would remember another errno in their tables
-/// than this master (rule V1). Also refuses to make a volume, which only the administration may.
+/// than this master (rule V1). Also refuses to make or clone a volume, which only the administration may.
 fn refuse_unknown(shared: &Shared, batch: &mut pb::Batch) {
     use pb::op::Op;
     let is_known = |op: &Op| {
         let needs = crate::posix::describe(op).needs;
-        !matches!(op, Op::MakeVolume(_)) && needs.is_none_or(|feature| shared.raft.has(feature))
+        !matches!(op, Op::MakeVolume(_) | Op::Clone(pb::CloneOp { across: true, .. }))
+            && needs.is_none_or(|feature| shared.raft.has(feature))
     };
     let is_unknown = |op: &&mut pb::Op| op.op.as_ref().is_some_and(|op| !is_known(op));
     for op in batch.ops.iter_mut().filter(is_unknown) {

@@ -6,6 +6,7 @@ pub(super) mod loads;
 pub(super) mod lock_waits;
 pub(super) mod logged;
 pub(super) mod open_chunk;
+pub(super) mod own_session;
 pub(super) mod queries;
 pub(super) mod reading;
 pub(super) mod recall;

@@ -71,7 +71,7 @@ fn with<T>(
         let mut sessions = Vec::new();
         for row in shared.raft.view().range::<Sessions>(&SessionId(0), None) {
             let (session, row) = row.map_err(shared.stops())?;
-            sessions.extend((!row.ended && row.leases).then_some(session));
+            sessions.extend((!row.ended && row.leases && !row.is_of_leader()).then_some(session));
         }
         shared.sharing.shares.lock().inherit(&sessions);
     }

@@ -7,8 +7,8 @@ use crate::namespace::chunks::totals::Counts;
 use crate::namespace::holes::hole_unit;
 use crate::namespace::tables::{
     ChunkTotals, Chunks, ClassNames, Classes, Counters, Degraded, Deletable, Deleting, Digests,
-    Doomed, Garbage, Holes, OpenChunks, PendingReplicas, Punching, Refs, ServerChunks, ServerUuids,
-    Servers,
+    Doomed, Garbage, Holes, Loans, OpenChunks, PendingReplicas, Punching, Refs, ServerChunks,
+    ServerUuids, Servers,
 };
 use crate::pb::{Chunk, ChunkState, ChunkTotalsRow, Hole, PendingReplicaRow, Replica, ServerRow};
 use crate::tables::{Read, Table};
@@ -126,8 +126,26 @@ fn indexes(read: &impl Read, tally: &mut Tally, chunk: &Chunk) -> Verdict {
     Ok(())
 }
 
+/// An extent needs its reference, to a chunk of its own volume or to bytes that are lent to that.
+pub(super) fn refers(
+    read: &impl Read,
+    tally: &mut Tally,
+    key: <Refs as Table>::Key,
+    len: u64,
+    (mut volume, has_lent): (u64, bool),
+) -> Verdict {
+    if has_lent && read.get::<Loans>(&(key.0, volume))?.is_some_and(|loan| loan.has(key.1, len)) {
+        tally.stored(Loans::NAME, (key.0, volume));
+        volume = chunk(read, key.0)?.volume;
+    }
+    tally.due(REFERENCE, (key, len, volume), 1);
+    Ok(())
+}
+
 /// Each reference lies within its chunk's committed length, and in none of its holes.
 fn references(read: &impl Read, tally: &mut Tally) -> Verdict {
+    each::<Loans>(read)?
+        .try_for_each(|row| row.map(|(key, loan)| tally.due(Loans::NAME, key, loan.refs.max(1))))?;
     let mut known = (None, Chunk::default(), Vec::new());
     for row in each::<Refs>(read)? {
         let (key @ (id, off, inode, at), row) = row?;

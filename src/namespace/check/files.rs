@@ -23,6 +23,7 @@ struct Content {
 }
 
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
+    let counters = read.get::<Counters>(&0)?.unwrap_or_default();
     let (all_cuts, mut extents) = (all::<Cuts>(read)?, each::<Extents>(read)?);
     let (mut next, mut count, mut bytes) = (extents.next().transpose()?, 0, 0_u64);
     for row in each::<Inodes>(read)? {
@@ -40,7 +41,13 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
             tally.note(content.add(&inode, off, &extent, &cuts));
             if let Some(Source::Chunk(range)) = &extent.source {
                 let key = (ChunkId(range.chunk), range.off, id, off);
-                tally.due(chunks::REFERENCE, (key, extent.len, inode.attr.volume), 1);
+                chunks::refers(
+                    read,
+                    tally,
+                    key,
+                    extent.len,
+                    (inode.attr.volume, counters.has_lent),
+                )?;
             }
         }
         tally.note(content.fits(&inode, &cuts));
@@ -61,7 +68,6 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
         tally.due(XATTR_BYTES, id, row.counted_bytes(&name).wrapping_neg());
     }
     each::<Orphans>(read)?.try_for_each(|row| row.map(|(id, _)| tally.stored(ORPHAN, id)))?;
-    let counters = read.get::<Counters>(&0)?.unwrap_or_default();
     hold!(counters.inodes == count, "{} inodes counted, there are {count}", counters.inodes);
     hold!(counters.bytes == bytes, "{} bytes counted, files hold {bytes}", counters.bytes);
     Ok(())

@@ -31,7 +31,7 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
             bytes = bytes.saturating_add(extent.len);
             if let Some(Source::Chunk(at)) = extent.source {
                 let key = (ChunkId(at.chunk), at.off, PAST, past.serial);
-                tally.due(chunks::REFERENCE, (key, extent.len, past.volume), 1);
+                chunks::refers(read, tally, key, extent.len, (past.volume, counters.has_lent))?;
                 tally.due(
                     chunks::PAST_EXTENT,
                     (past.serial, inode.get(), extent.file_off, until),

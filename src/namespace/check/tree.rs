@@ -4,10 +4,10 @@ use super::{Tally, Verdict, all, each, hold, leases, sessions};
 use crate::ids::{InodeId, ROOT};
 use crate::limits::LINKS_MAX;
 use crate::namespace::state::Inode;
-use crate::namespace::tables::{Cookies, Dentries, Inodes, Volumes};
+use crate::namespace::tables::{Cookies, Dentries, Inodes, Unready, Volumes};
 use crate::pb::{DentryRow, FileKind};
 use crate::posix::FIRST_COOKIE;
-use crate::tables::Read;
+use crate::tables::{Read, Table};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +20,8 @@ const VOLUME: &str = "roots of the volume";
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     let (volumes, mut parents) = (all::<Volumes>(read)?, BTreeMap::new());
     volumes.keys().for_each(|id| tally.due(VOLUME, id, 1));
+    volumes.iter().for_each(|(id, row)| tally.due(Unready::NAME, id, (row.stage != 0).into()));
+    all::<Unready>(read)?.keys().for_each(|id| tally.stored(Unready::NAME, id));
     for row in each::<Inodes>(read)? {
         let (id, row) = row?;
         let inode = Inode::from_row(row);

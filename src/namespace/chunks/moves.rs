@@ -127,6 +127,15 @@ impl State<'_> {
             found.iter().map(|extent| placed(clip(extent, from, to))).collect();
         let is_stored = |part: &&Extent| matches!(part.source, Some(Source::Chunk(_)));
         let is_whole = parts.iter().filter(is_stored).map(|part| part.len).sum::<u64>() == old.len;
-        if is_whole && volume == donor.attr.volume { Ok(parts) } else { Err(Errno::EINVAL.into()) }
+        let fits = volume == donor.attr.volume || self.may_lend(old, donor.attr.volume)?;
+        if is_whole && fits { Ok(parts) } else { Err(Errno::EINVAL.into()) }
+    }
+
+    /// Whether bytes may move into a chunk of another volume than their file's: of the one that has them now, or of the root.
+    fn may_lend(&self, old: &Extent, to: u64) -> Outcome<bool> {
+        let (Some(Source::Chunk(at)), true) = (&old.source, self.counters.has_lent) else {
+            return Ok(false);
+        };
+        Ok(to == 0 || self.db.get::<Chunks>(&ChunkId(at.chunk))?.is_some_and(|it| it.volume == to))
     }
 }

@@ -42,6 +42,13 @@ impl State<'_> {
 
     fn take(&mut self, volume: u64, new: &SnapshotRow) -> Outcome<u64> {
         vet_name(&new.name)?;
+        if self.has(crate::posix::Feature::WholeVolumes)
+            && new.name == crate::namespace::snapshot_for(new.nonce)
+        {
+            // The end of the filling deletes such a snapshot, so a later one would stay.
+            let clone = self.db.get::<Volumes>(&InodeId(new.nonce))?.unwrap_or_default();
+            refuse_if(clone.stage() != pb::VolumeStage::Filling, Errno::ESTALE)?;
+        }
         let others = snapshots_of(self.db, volume)?;
         if let Some(old) = others.iter().find(|old| old.name == new.name) {
             return if old.nonce == new.nonce { Ok(old.id) } else { Err(Errno::EEXIST.into()) };
@@ -49,10 +56,23 @@ impl State<'_> {
         refuse_if(others.len() >= SNAPSHOTS_MAX, Errno::ENOSPC)?;
         // An earlier proposal of this command may have changed a directory.
         self.write_dir()?;
-        let id = self.next_id();
+        let (id, mut used) = (self.next_id(), None);
+        if self.has(crate::posix::Feature::WholeVolumes) {
+            self.each_account(volume, |account| {
+                _ = used.get_or_insert(account.row.used.unwrap_or_default())
+            })?;
+        }
+        let used_bytes = used.unwrap_or_default().bytes;
         self.db.insert::<Snapshots>(
             &(volume, id),
-            &SnapshotRow { id, volume, time_ns: self.now, frees_bytes: None, ..new.clone() },
+            &SnapshotRow {
+                id,
+                volume,
+                time_ns: self.now,
+                frees_bytes: None,
+                used_bytes,
+                ..new.clone()
+            },
         )?;
         self.counters.newest_snapshot = id;
         self.counted(1);

@@ -202,6 +202,7 @@ impl State<'_> {
                 let (inode, file_off) = (inode.get(), extent.file_off);
                 let row = pb::RefRow { len: extent.len, inode, file_off, until: scope.until };
                 self.db.insert::<Refs>(&(ChunkId(at.chunk), at.off, PAST, serial), &row)?;
+                self.borrow(scope.volume, &at, extent.len)?;
             }
         }
         self.db.insert::<Past>(&key, &past)?;
@@ -221,6 +222,7 @@ impl State<'_> {
         self.counters.past_bytes -= extent.len;
         if let Some(Source::Chunk(at)) = &extent.source {
             self.db.delete::<Refs>(&(ChunkId(at.chunk), at.off, PAST, past.serial))?;
+            self.end_borrowing(past.volume, at)?;
         }
         Ok(Some(extent))
     }

@@ -47,6 +47,7 @@ fn needed_by(kind: &Kind) -> Option<Feature> {
         Regions(_) | BeginEpoch(_) | PromoteCopy(_) => Feature::Regions,
         Monitor(_) | Maintain(_) | DrainDisk(_) | RemoveClass(_) => Feature::Monitor,
         Upkeep(_) | AdoptReplicas(_) | InheritReplicas(_) => Feature::Upkeep,
+        Stage(_) => Feature::WholeVolumes,
         CountChunks(_) => Feature::Digests,
         Move(_) => Feature::Moves,
         AllowAcls(_) => Feature::Acls,

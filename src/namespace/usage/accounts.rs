@@ -158,7 +158,7 @@ impl State<'_> {
     }
 
     /// EBUSY while names are not counted yet, ESTALE if the volume is gone.
-    pub(super) fn set_limit(&mut self, cmd: &pb::LimitCmd) -> Outcome<()> {
+    pub(in crate::namespace) fn set_limit(&mut self, cmd: &pb::LimitCmd) -> Outcome<()> {
         refuse_if(!self.counters.counted, Errno::EBUSY)?;
         let row = &mut self.account(cmd.volume)?.ok_or(Errno::ESTALE)?.row;
         let (had, old) = (row.has_limit(), row.limit.unwrap_or_default());

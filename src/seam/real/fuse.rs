@@ -1,7 +1,8 @@
-//! A notification to the kernel's FUSE driver that no safe call can express.
+//! Calls to the kernel's FUSE driver that no safe function can express.
 
+use rustix::fs::{Mode, OFlags};
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 
 const FUSE_NOTIFY_STORE: u32 = 4;
 
@@ -25,4 +26,21 @@ pub fn raise_fuse_size(device: BorrowedFd, node: u64, size: u64) -> io::Result<(
     }
     let error = io::Error::last_os_error();
     if error.raw_os_error() == Some(libc::EFAULT) { Ok(()) } else { Err(error) }
+}
+
+/// Another descriptor of a mount's connection. The connection lasts while one is open. When a descriptor is closed, the kernel fails
+/// the unanswered requests that were read from it.
+pub fn clone_fuse_device(device: BorrowedFd) -> io::Result<OwnedFd> {
+    let new = rustix::fs::open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
+    let (fuse_dev_ioc_clone, old) = (libc::_IOR::<u32>(229, 0), device.as_raw_fd());
+    // SAFETY: the kernel reads the four bytes of `old`.
+    let is_done = unsafe { libc::ioctl(new.as_raw_fd(), fuse_dev_ioc_clone, &raw const old) } == 0;
+    if is_done { Ok(new) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Makes the descriptor `old` refer to the file of `new`, for an owner that offers no way to exchange it.
+pub fn replace_descriptor(old: BorrowedFd, new: OwnedFd) -> io::Result<()> {
+    // SAFETY: the call takes no pointers, and `old` is open at every moment.
+    let is_done = unsafe { libc::dup3(new.as_raw_fd(), old.as_raw_fd(), libc::O_CLOEXEC) } >= 0;
+    if is_done { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

@@ -9,7 +9,7 @@ mod paths;
 mod watched;
 
 pub use disk::RealDisk;
-pub use fuse::raise_fuse_size;
+pub use fuse::{clone_fuse_device, raise_fuse_size, replace_descriptor};
 pub use host::{boot_id, interfaces, is_own_user, tcp_peer_user};
 pub use paths::Linux;
 #[cfg(test)]

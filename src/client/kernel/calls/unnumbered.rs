@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// The kernel has repeated a call within this time after ESTALE, unless a lookup was slow.
-const REPEATED_WITHIN: Duration = Duration::from_millis(500);
+pub(super) const REPEATED_WITHIN: Duration = Duration::from_millis(500);
 /// A lookup that takes longer is slow.
 const LOOKED_UP_WITHIN: Duration = Duration::from_millis(50);
 /// An open that waits for another thread's lookup checks this often whether it has come.
@@ -26,7 +26,7 @@ const LOOKUP_CHECKED: Duration = Duration::from_millis(10);
 const INODES_MAX: usize = 100_000;
 
 /// A time in which the kernel may be repeating calls.
-struct Period {
+pub(super) struct Period {
     /// When the last request got ESTALE.
     since: Mono,
     until: Mono,
@@ -56,7 +56,7 @@ pub struct Unnumbered {
 
 impl Unnumbered {
     /// Calls `then` if a period is under way.
-    fn during<T>(&self, then: impl FnOnce(&mut Period) -> T) -> Option<T> {
+    pub(super) fn during<T>(&self, then: impl FnOnce(&mut Period) -> T) -> Option<T> {
         if !self.any.load(Relaxed) {
             return None;
         }

@@ -1,0 +1,270 @@
+//! `mooseng csi`: the driver for Kubernetes. A claim is a volume inside that of the driver's credential.
+//!
+//! **Invariant:** no call relies on an earlier one of the same process. The masters, the mount table and the files of [`staged`] have
+//! all state.
+
+/// Implements a service by the methods of the same names, which take the message and return the reply.
+macro_rules! service {
+    ($service:ty, $server:ty: $($method:ident($request:ty) -> $reply:ty;)*) => {
+        #[tonic::async_trait]
+        impl $service for $server {
+            $(async fn $method(&self, request: tonic::Request<$request>) -> Result<tonic::Response<$reply>> {
+                let outcome = <$server>::$method(self, request.into_inner()).await;
+                outcome.map(tonic::Response::new).inspect_err(|status| $crate::csi::log(stringify!($method), status))
+            })*
+        }
+    };
+}
+
+mod cluster;
+mod controller;
+mod keeper;
+mod mounts;
+mod node;
+mod snapshots;
+mod staged;
+
+/// The messages and services of `proto/csi.proto`.
+#[allow(missing_docs, clippy::all, clippy::pedantic)]
+pub mod pb {
+    tonic::include_proto!("csi.v1");
+}
+#[allow(clippy::all, clippy::pedantic)]
+mod kubelet {
+    tonic::include_proto!("pluginregistration");
+}
+
+use crate::api::Locator;
+use crate::config::Config;
+use crate::fail::Fail;
+use crate::signals::Stop;
+use crate::{credentials, logging, mount::socket};
+use pb::{
+    controller_server::ControllerServer, identity_server::IdentityServer, node_server::NodeServer,
+};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::service::Routes;
+use tonic::{Code, Status};
+
+type Result<T, E = Status> = std::result::Result<T, E>;
+
+/// Longest time for a call. Kubernetes repeats it.
+const CALL_DEADLINE: Duration = Duration::from_secs(50);
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Name of the driver; the drivers for two clusters need two names
+    #[arg(long, global = true, default_value = "csi.mooseng")]
+    name: String,
+    #[command(subcommand)]
+    part: Part,
+}
+
+#[derive(clap::Subcommand)]
+enum Part {
+    /// Make, expand, clone and remove volumes and snapshots; needs the --credential of an export with --manage
+    Controller {
+        /// The socket for Kubernetes' sidecars
+        #[arg(long, value_name = "PATH")]
+        socket: PathBuf,
+    },
+    /// Give the pods of one node their volumes; needs the same credential
+    Node {
+        /// The socket for the kubelet
+        #[arg(long, value_name = "PATH")]
+        socket: PathBuf,
+        /// Name of this node
+        #[arg(long, value_name = "NAME")]
+        node: String,
+        /// The kubelet's directory plugins_registry
+        #[arg(long, value_name = "DIR")]
+        registry: Option<PathBuf>,
+    },
+    /// Run the mounts of one node, and take over those that run there already
+    Mounts {
+        /// Make this file when all mounts are taken over
+        #[arg(long, value_name = "FILE")]
+        ready: Option<PathBuf>,
+    },
+}
+
+/// Serves until a signal.
+pub(crate) fn run(locator: Locator, Args { name, part }: Args) -> Result<(), Fail> {
+    let is_label =
+        |it: &str| !it.is_empty() && it.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    if name.len() > 63 || !name.split('.').all(is_label) {
+        return Err(Fail::usage(format!(
+            "--name {name:?}: give at most 63 letters, digits, dots and dashes"
+        )));
+    }
+    logging::start(&Config::load(locator.config.as_deref())?.log)?;
+    let cluster = || {
+        let missing = || {
+            Fail::usage(
+                "the driver needs --credential: `mooseng export create --manage` writes one",
+            )
+        };
+        credentials::load(locator.credential.as_deref().ok_or_else(missing)?)?;
+        Ok::<_, Fail>(cluster::Cluster(Locator { no_wait: true, ..locator }))
+    };
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .map_err(Fail::runtime)?;
+    let outcome = runtime.block_on(async {
+        let (stop, mut routes, mut sockets) = (Stop::catch()?, Routes::builder(), Vec::new());
+        match part {
+            Part::Mounts { ready } => {
+                return mounts::run(staged::Shelf::of(&name)?, ready, stop).await;
+            }
+            Part::Controller { socket } => {
+                routes.add_service(ControllerServer::new(controller::Controller(cluster()?)));
+                sockets.push(socket);
+            }
+            Part::Node { socket, node, registry } => {
+                let (cluster, keeper) =
+                    (cluster()?, keeper::Keeper::start(staged::Shelf::of(&name)?));
+                routes.add_service(NodeServer::new(node::Node {
+                    name: node,
+                    cluster: Arc::new(cluster),
+                    keeper,
+                }));
+                sockets.extend(
+                    [socket]
+                        .into_iter()
+                        .chain(registry.map(|dir| dir.join(format!("{name}.sock")))),
+                );
+            }
+        }
+        let sockets = Vec::from_iter(sockets.iter().map(|it| {
+            it.strip_prefix("unix:").map_or(it.clone(), |path| Path::new("/").join(path))
+        }));
+        let identity = Identity { name, socket: sockets[0].display().to_string() };
+        routes.add_service(kubelet::registration_server::RegistrationServer::new(identity.clone()));
+        serve(routes.routes().add_service(IdentityServer::new(identity)), &sockets, stop).await
+    });
+    runtime.shutdown_timeout(Duration::from_secs(1));
+    outcome
+}
+
+async fn serve(routes: Routes, sockets: &[PathBuf], mut stop: Stop) -> Result<(), Fail> {
+    let mut incoming = futures_util::stream::SelectAll::new();
+    for path in sockets {
+        let listener = path
+            .parent()
+            .map_or(Ok(()), std::fs::create_dir_all)
+            .and_then(|()| socket::listen(path));
+        let listener = listener.map_err(|e| {
+            Fail::at(path, format!("cannot listen: {e}; name a socket in a writable directory"))
+        })?;
+        incoming.push(futures_util::stream::poll_fn(move |context| {
+            listener.poll_accept(context).map_ok(|it| it.0).map(Some)
+        }));
+    }
+    tracing::info!(socket = %sockets[0].display(), "the driver serves");
+    tokio::select! {
+        signal = stop.wait() => tracing::info!(signal, "signal received: the driver ends, and all mounts stay"),
+        ended = tonic::transport::Server::builder().timeout(CALL_DEADLINE).serve_with_incoming(routes, incoming) => ended.map_err(Fail::new)?,
+    }
+    sockets.iter().for_each(|path| drop(std::fs::remove_file(path)));
+    Ok(())
+}
+
+fn log(call: &str, status: &Status) {
+    tracing::warn!(call, code = ?status.code(), reason = status.message(), "a call has failed");
+}
+
+/// Refuses a request that lacks this field.
+fn given<'a>(value: &'a str, what: &str) -> Result<&'a str> {
+    if value.is_empty() {
+        Err(Status::invalid_argument(format!("the request names no {what}")))
+    } else {
+        Ok(value)
+    }
+}
+
+/// `None` in place of the masters' answer that there is no such thing.
+fn if_found<T>(outcome: Result<T, Fail>) -> Result<Option<T>> {
+    match outcome {
+        Err(fail) if fail.refusal == Some(Code::NotFound) => Ok(None),
+        other => Ok(Some(other?)),
+    }
+}
+
+/// The groups of calls with these numbers.
+fn capabilities(numbers: &[i32]) -> pb::Capabilities {
+    let one = |&number| pb::Capability { calls: Some(pb::Number { number }), expansion: None };
+    pb::Capabilities { all: numbers.iter().map(one).collect() }
+}
+
+impl pb::Use {
+    fn only_reads(&self) -> bool {
+        matches!(self.mode, Some(pb::Number { number: 2 | 3 }))
+    }
+
+    fn mount(&self) -> Result<&pb::Mount> {
+        self.mount.as_ref().ok_or_else(|| {
+            Status::invalid_argument("a volume is no block device: use volumeMode Filesystem")
+        })
+    }
+}
+
+#[derive(Clone)]
+struct Identity {
+    name: String,
+    socket: String,
+}
+
+service! { pb::identity_server::Identity, Identity:
+    get_plugin_info(pb::Empty) -> pb::PluginInfo;
+    get_plugin_capabilities(pb::Empty) -> pb::Capabilities;
+    probe(pb::Empty) -> pb::Empty;
+}
+service! { kubelet::registration_server::Registration, Identity:
+    get_info(kubelet::Empty) -> kubelet::Plugin;
+    notify_registration_status(kubelet::Outcome) -> kubelet::Empty;
+}
+
+impl Identity {
+    async fn get_plugin_info(&self, _: pb::Empty) -> Result<pb::PluginInfo> {
+        Ok(pb::PluginInfo { name: self.name.clone(), version: mooseng::limits::VERSION.to_owned() })
+    }
+
+    /// The driver has a controller, and expands volumes that are in use.
+    async fn get_plugin_capabilities(&self, _: pb::Empty) -> Result<pb::Capabilities> {
+        let mut found = capabilities(&[1]);
+        found.all.push(pb::Capability { calls: None, expansion: Some(pb::Number { number: 1 }) });
+        Ok(found)
+    }
+
+    /// A restart would not bring silent masters back, so the answer is only about this process.
+    async fn probe(&self, empty: pb::Empty) -> Result<pb::Empty> {
+        Ok(empty)
+    }
+
+    async fn get_info(&self, _: kubelet::Empty) -> Result<kubelet::Plugin> {
+        let Identity { name, socket } = self.clone();
+        Ok(kubelet::Plugin {
+            kind: "CSIPlugin".to_owned(),
+            name,
+            socket,
+            versions: vec!["1.0.0".to_owned()],
+        })
+    }
+
+    async fn notify_registration_status(
+        &self,
+        outcome: kubelet::Outcome,
+    ) -> Result<kubelet::Empty> {
+        match outcome.is_registered {
+            true => tracing::info!("the kubelet has registered the driver"),
+            false => {
+                tracing::error!(error = outcome.error, "the kubelet has not registered the driver")
+            }
+        }
+        Ok(kubelet::Empty {})
+    }
+}

@@ -1,0 +1,155 @@
+//! `csi mounts`: the parent of a node's mount processes. The newest one has the socket, and takes the mounts of the others over. An
+//! older one ends with its last child.
+
+use super::staged::{Shelf, outcome};
+use crate::fail::Fail;
+use crate::mount::socket;
+use crate::signals::Stop;
+use mooseng::seam::{Mutex, blocking};
+use mooseng_fuse::mountinfo;
+use std::collections::BTreeSet;
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often it looks for the mounts of others, and for the end of its own.
+const LOOKED_EVERY: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+struct Parent {
+    shelf: Shelf,
+    program: PathBuf,
+    /// The exports of its processes.
+    children: Arc<Mutex<BTreeSet<String>>>,
+}
+
+pub async fn run(shelf: Shelf, mut ready: Option<PathBuf>, mut stop: Stop) -> Result<(), Fail> {
+    let path = shelf.socket();
+    let (listener, inode) = (socket::listen(&path).map_err(|e| Fail::at(&path, e))?, || {
+        path.metadata().ok().map(|it| it.ino())
+    });
+    let program = std::env::current_exe().map_err(Fail::new)?.with_file_name("mooseng-mount");
+    let (parent, own) = (Parent { shelf, program, children: Arc::default() }, inode());
+    tokio::spawn(parent.clone().serve(listener));
+    let adopting = async {
+        loop {
+            let parent = parent.clone();
+            if inode() == own
+                && blocking(move || parent.adopt()).await
+                && let Some(file) = ready.take()
+            {
+                if let Err(error) = std::fs::write(&file, "") {
+                    return Fail::at(&file, error);
+                }
+                tracing::info!("all mounts of the node run here");
+            }
+            tokio::time::sleep(LOOKED_EVERY).await;
+        }
+    };
+    let outcome = tokio::select! { fail = adopting => Err(fail), _ = stop.wait() => Ok(()) };
+    tracing::info!(
+        mounts = parent.children.lock().len(),
+        "this process ends when its mounts are unstaged or taken over"
+    );
+    while !parent.children.lock().is_empty() {
+        tokio::time::sleep(LOOKED_EVERY / 10).await;
+    }
+    outcome
+}
+
+impl Parent {
+    /// Starts the processes that `csi node` asks for.
+    async fn serve(self, listener: tokio::net::UnixListener) {
+        loop {
+            let (stream, parent) = (socket::accept(&listener).await, self.clone());
+            std::thread::spawn(move || {
+                stream.set_read_timeout(Some(LOOKED_EVERY * 10))?;
+                let (export, has_crashed): (String, bool) =
+                    (socket::receive(&stream)?, socket::receive(&stream)?);
+                parent.attend(&export, has_crashed.then_some("--after-crash"), stream)
+            });
+        }
+    }
+
+    /// Takes over the running mounts of other parents, one after the other. Returns whether none is left.
+    fn adopt(&self) -> bool {
+        let (Ok(table), mut is_done) = (mountinfo::read(), true) else { return false };
+        for record in self.shelf.all() {
+            let runs = |device| socket::path(device).and_then(UnixStream::connect).is_ok();
+            if self.children.lock().contains(&record.export)
+                || !record.among(&table).is_some_and(|it| runs(&it.device))
+            {
+                continue;
+            }
+            let parent = self.clone();
+            let taken = UnixStream::pair().and_then(|(ours, theirs)| {
+                std::thread::spawn(move || {
+                    parent.attend(&record.export, Some("--takeover"), theirs)
+                });
+                outcome(&ours)
+            });
+            is_done &= taken
+                .inspect_err(
+                    |error| tracing::warn!(%error, "a mount stays with its old process for now"),
+                )
+                .is_ok();
+        }
+        is_done
+    }
+
+    /// Runs one process to its end. The stream gets its report, or the reason for its end.
+    fn attend(&self, export: &str, flag: Option<&str>, mut stream: UnixStream) -> io::Result<()> {
+        if !self.children.lock().insert(export.to_owned()) {
+            return writeln!(stream, "another process of this volume still runs");
+        }
+        let last_line = self
+            .run_child(export, flag, &stream)
+            .unwrap_or_else(|error| format!("cannot start {}: {error}", self.program.display()));
+        self.children.lock().remove(export);
+        writeln!(stream, "{last_line}")
+    }
+
+    fn run_child(
+        &self,
+        export: &str,
+        flag: Option<&str>,
+        stream: &UnixStream,
+    ) -> io::Result<String> {
+        let ((record, _locked), copy) =
+            (self.shelf.take(export)?, || stream.try_clone().map(OwnedFd::from));
+        let mut command = Command::new(&self.program);
+        command
+            .arg(self.shelf.credential(export))
+            .arg(&record.dir)
+            .args(["--foreground", "--report"])
+            .args(flag);
+        command
+            .args(record.options.iter().map(|it| format!("-o={it}")))
+            .arg(format!("-o=fsname={export}"));
+        // In a group of its own the mount gets no signal that is meant for this process.
+        let mut child = command
+            .process_group(0)
+            .stdin(copy()?)
+            .stdout(copy()?)
+            .stderr(Stdio::piped())
+            .spawn()?;
+        let log = child
+            .stderr
+            .take()
+            .into_iter()
+            .flat_map(|it| BufReader::new(it).split(b'\n').map_while(Result::ok));
+        let last =
+            log.inspect(|line| drop(io::stderr().write_all(&[line, &b"\n"[..]].concat()))).last();
+        let status = child.wait()?;
+        if !status.success() {
+            tracing::warn!(dir = %record.dir.display(), %status, "the process of a mount has failed");
+        }
+        Ok(last.map_or(status.to_string(), |line| String::from_utf8_lossy(&line).into_owned()))
+    }
+}

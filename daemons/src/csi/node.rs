@@ -1,0 +1,301 @@
+//! The kubelet's calls. A staged volume is a mount with an export of its own, and each pod gets a bind mount of that.
+//!
+//! **Invariant:** only the mount table says what is mounted, and no call removes more than an empty directory.
+
+use super::cluster::{Cluster, SNAPSHOTS, digest, exports_of, viewed};
+use super::keeper::Keeper;
+use super::pb::{self, *};
+use super::staged::Record;
+use super::{Result, capabilities, given};
+use crate::api::exports::RightsChange;
+use crate::credentials;
+use crate::mount::unmounting;
+use mooseng::posix::HISTORY_DIR;
+use mooseng_fuse::mountinfo::{self, MountEntry};
+use mooseng_fuse::{KIND, is_dead, split_options};
+use rustix::mount::{MountFlags, UnmountFlags};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tonic::Status;
+
+#[derive(Clone)]
+pub struct Node {
+    pub name: String,
+    pub cluster: Arc<Cluster>,
+    pub keeper: Arc<Keeper>,
+}
+
+service! { pb::node_server::Node, Node:
+    node_get_capabilities(Empty) -> Capabilities;
+    node_get_info(Empty) -> Id;
+    node_stage_volume(Staging) -> Empty;
+    node_unstage_volume(Place) -> Empty;
+    node_publish_volume(Publication) -> Empty;
+    node_unpublish_volume(Place) -> Empty;
+    node_get_volume_stats(Place) -> Figures;
+}
+
+fn failed<E: std::fmt::Display>(path: &Path) -> impl Fn(E) -> Status {
+    move |error| Status::internal(format!("{}: {error}", path.display()))
+}
+
+/// The path as the mount table has it. This asks no mount at the path itself, which may not answer.
+fn point(path: &str) -> PathBuf {
+    let path = Path::new(path);
+    let real = || Some(fs::canonicalize(path.parent()?).ok()?.join(path.file_name()?));
+    real().unwrap_or_else(|| path.to_owned())
+}
+
+fn is_of(entry: &MountEntry, volume: &str) -> bool {
+    entry.kind == KIND && entry.source.starts_with(&exports_of(volume))
+}
+
+/// The mount of this volume at a path. Any other mount there is an error.
+fn mount_at(dir: &Path, volume: &str) -> Result<Option<MountEntry>> {
+    match mountinfo::at(dir).map_err(failed(dir))? {
+        Some(other) if !is_of(&other, volume) => Err(Status::already_exists(format!(
+            "{}: {} is mounted there",
+            dir.display(),
+            other.source
+        ))),
+        found => Ok(found),
+    }
+}
+
+fn detach(dir: &Path) -> Result<()> {
+    rustix::mount::unmount(dir, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).map_err(failed(dir))
+}
+
+impl Node {
+    /// Runs work that blocks, after earlier work with this key. So a mount that hangs takes one thread.
+    async fn alone<T: Send + 'static>(
+        &self,
+        key: String,
+        work: impl FnOnce(&Node) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let turn = async {
+            while !self.keeper.busy.lock().insert(key.clone()) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let stuck = |_| {
+            Status::aborted(format!(
+                "{key}: an earlier call still waits for the masters or the mount"
+            ))
+        };
+        tokio::time::timeout(Duration::from_secs(5), turn).await.map_err(stuck)?;
+        let (node, keeper) = (self.clone(), self.keeper.clone());
+        let task = tokio::spawn(async move {
+            let outcome = tokio::task::spawn_blocking(move || work(&node)).await;
+            keeper.busy.lock().remove(&key);
+            outcome
+        });
+        task.await.flatten().map_err(|error| Status::internal(error.to_string()))?
+    }
+
+    /// Staging, figures, and the group of `fsGroup`.
+    async fn node_get_capabilities(&self, _: Empty) -> Result<Capabilities> {
+        Ok(capabilities(&[1, 2, 6]))
+    }
+
+    async fn node_get_info(&self, _: Empty) -> Result<Id> {
+        Ok(Id { id: self.name.clone() })
+    }
+
+    async fn node_stage_volume(&self, request: Staging) -> Result<Empty> {
+        self.alone(request.staged.clone(), move |node| node.stage(&request)).await.map(|_| Empty {})
+    }
+
+    async fn node_unstage_volume(&self, Place { volume, path }: Place) -> Result<Empty> {
+        self.alone(path.clone(), move |node| node.unstage(&volume, &path)).await.map(|()| Empty {})
+    }
+
+    /// The kubelet does not stage again what it has staged once, so this call does if the mount is missing or dead.
+    async fn node_publish_volume(&self, request: Publication) -> Result<Empty> {
+        let Publication { volume, staged, target, usage, .. } = request.clone();
+        given(&target, "target")?;
+        let staged = self
+            .alone(staged.clone(), move |node| node.stage(&Staging { volume, staged, usage }))
+            .await?;
+        self.alone(target, move |_| publish(&staged, &request)).await.map(|()| Empty {})
+    }
+
+    async fn node_unpublish_volume(&self, Place { volume, path }: Place) -> Result<Empty> {
+        let (volume, dir) = (given(&volume, "volume")?.to_owned(), point(given(&path, "target")?));
+        self.alone(path, move |_| {
+            while mount_at(&dir, &volume)?.is_some() {
+                detach(&dir)?;
+            }
+            match fs::remove_dir(&dir) {
+                Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(&dir)(error)),
+                _ => Ok(Empty {}),
+            }
+        })
+        .await
+    }
+
+    async fn node_get_volume_stats(&self, Place { volume, path }: Place) -> Result<Figures> {
+        let (volume, dir) = (given(&volume, "volume")?, point(given(&path, "path")?));
+        mount_at(&dir, volume)
+            .ok()
+            .flatten()
+            .ok_or_else(|| Status::not_found(format!("{path}: the volume is not mounted there")))?;
+        let it = self
+            .alone(format!("figures of {path}"), move |_| {
+                rustix::fs::statvfs(&dir).map_err(failed(&dir))
+            })
+            .await?;
+        let figure = |unit, total: u64, free: u64| {
+            let [total, free] = [total, free].map(|it| it.try_into().unwrap_or(i64::MAX));
+            Figure { free, total, used: total - free, unit }
+        };
+        Ok(Figures {
+            all: vec![
+                figure(1, it.f_blocks * it.f_frsize, it.f_bfree * it.f_frsize),
+                figure(2, it.f_files, it.f_ffree),
+            ],
+        })
+    }
+
+    fn export_for(&self, volume: &str, staged: &str) -> Result<String> {
+        Ok(exports_of(given(volume, "volume")?)
+            + &digest(&format!("{} {}", self.name, given(staged, "staging path")?), 24))
+    }
+
+    /// Makes sure that the volume is mounted at its staging path.
+    fn stage(&self, Staging { volume, staged, usage }: &Staging) -> Result<MountEntry> {
+        let (export, shelf, dir) =
+            (self.export_for(volume, staged)?, &self.keeper.shelf, point(staged));
+        let mount = usage
+            .as_ref()
+            .ok_or_else(|| Status::invalid_argument("the request names no access mode"))?
+            .mount()?;
+        match mount_at(&dir, volume)? {
+            Some(found) if !is_dead(&dir) => return Ok(found),
+            Some(_) => detach(&dir)?,
+            None => fs::create_dir_all(&dir).map_err(failed(&dir))?,
+        }
+        let mut options = Vec::from_iter(mount.options.iter().flat_map(|it| split_options(it)));
+        if let Some(own) = options
+            .iter()
+            .find(|it| matches!(it.split('=').next(), Some("credential" | "export" | "remount")))
+        {
+            return Err(Status::invalid_argument(format!(
+                "the mount option {own} is the driver's own: remove it"
+            )));
+        }
+        options.extend(Handle::current().block_on(self.make_export(volume, &export))?);
+        let dir = point(staged);
+        shelf
+            .put(&Record { export: export.clone(), dir: dir.clone(), options })
+            .map_err(failed(&dir))?;
+        shelf.start(&export, None).map_err(|error| Status::unavailable(error.to_string()))?;
+        let unseen = || {
+            failed(&dir)(
+                "the driver does not see the new mount: both its pods need mountPropagation Bidirectional",
+            )
+        };
+        let found = mount_at(&dir, volume)?.ok_or_else(unseen)?;
+        self.keeper.keep(&export, &found.device).map_err(failed(&dir)).map(|()| found)
+    }
+
+    /// Replaces the export, which ends the session of a mount from before a reboot. Returns the mount option for a snapshot.
+    async fn make_export(&self, id: &str, export: &str) -> Result<Option<String>> {
+        let claims = self.cluster.claims().await?;
+        let snapshot = match id.rsplit_once(SNAPSHOTS) {
+            Some((volume, name)) => Some((volume.to_owned(), name.to_owned())),
+            None => viewed(&claims.get(id).await?),
+        };
+        self.cluster.remove_export(export).await?;
+        let rights = RightsChange {
+            root: Some(true),
+            read_only: Some(snapshot.is_some()),
+            ..Default::default()
+        };
+        let place = credentials::place(&self.keeper.shelf.credential(export))?;
+        claims
+            .at(snapshot.as_ref().map_or(id, |it| &it.0))?
+            .create_export(export, rights, Some(&place))
+            .await?;
+        Ok(snapshot.map(|(_, name)| format!("subdir=\"{HISTORY_DIR}/{name}\"")))
+    }
+
+    /// Ends the mount after its last pod, when all its data is durable.
+    fn unstage(&self, volume: &str, staged: &str) -> Result<()> {
+        let (export, shelf, dir) =
+            (self.export_for(volume, staged)?, &self.keeper.shelf, point(staged));
+        if let Some(own) = mount_at(&dir, volume)? {
+            // The kubelet's directory may show at several paths, and the staged mount in each.
+            let is_of_pod = |it: &MountEntry| {
+                it.device == own.device && it.point.file_name() != dir.file_name()
+            };
+            if let Some(used) = mountinfo::read().map_err(failed(&dir))?.into_iter().find(is_of_pod)
+            {
+                return Err(Status::failed_precondition(format!(
+                    "a pod still has the volume at {}",
+                    used.point.display()
+                )));
+            }
+            match is_dead(&dir) {
+                true => detach(&dir)?,
+                false => drop(unmounting::unmount(&dir, unmounting::Manner::default())?),
+            }
+        }
+        // The process closes its session by itself, and would log the loss of its export.
+        (0..200)
+            .take_while(|_| shelf.has_process(&export))
+            .for_each(|_| std::thread::sleep(Duration::from_millis(10)));
+        shelf.remove(&export);
+        Handle::current().block_on(self.cluster.remove_export(&export))
+    }
+}
+
+fn publish(staged: &MountEntry, request: &Publication) -> Result<()> {
+    let (usage, dir) = (request.usage.clone().unwrap_or_default(), point(&request.target));
+    let has = |entry: &MountEntry, option| entry.options.split(',').any(|it| it == option);
+    let read_only = request.read_only || usage.only_reads() || has(staged, "ro");
+    if let Some(group) = Some(&usage.mount()?.group).filter(|it| !it.is_empty() && !read_only) {
+        let group = group
+            .parse()
+            .map_err(|_| Status::invalid_argument(format!("the group {group:?} is no number")))?;
+        open_to(&staged.point, group).map_err(failed(&staged.point))?;
+    }
+    match mount_at(&dir, &request.volume)? {
+        Some(old) if has(&old, "ro") && !read_only => {
+            return Err(Status::already_exists("the volume is published read-only there"));
+        }
+        Some(old) if old.device == staged.device => {}
+        old => {
+            old.map_or_else(|| fs::create_dir_all(&dir).map_err(failed(&dir)), |_| detach(&dir))?;
+            rustix::mount::mount_bind(&staged.point, &dir).map_err(failed(&dir))?;
+            // The staged mount may just have ended, and the pod must not get the directory below it.
+            mount_at(&point(&request.target), &request.volume)
+                .inspect_err(|_| drop(detach(&dir)))?;
+        }
+    }
+    let kept = [
+        ("nosuid", MountFlags::NOSUID),
+        ("nodev", MountFlags::NODEV),
+        ("noexec", MountFlags::NOEXEC),
+    ];
+    let flags =
+        MountFlags::from_iter(kept.into_iter().filter(|it| has(staged, it.0)).map(|it| it.1));
+    let protect =
+        || rustix::mount::mount_remount(&dir, flags | MountFlags::BIND | MountFlags::RDONLY, "");
+    read_only.then(protect).transpose().map(drop).map_err(failed(&dir))
+}
+
+/// Gives the volume's root to the group of a pod. New files inherit that, so no tree is walked.
+fn open_to(root: &Path, group: u32) -> io::Result<()> {
+    let (found, bits) = (root.metadata()?, 0o2070);
+    if found.gid() != group || found.mode() & bits != bits {
+        std::os::unix::fs::chown(root, None, Some(group))?;
+        fs::set_permissions(root, fs::Permissions::from_mode(found.mode() & 0o7777 | bits))?;
+    }
+    Ok(())
+}

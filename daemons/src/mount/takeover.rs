@@ -1,0 +1,227 @@
+//! Both sides of a takeover: the mount that waits for successors, and the process that becomes one.
+
+use super::socket::{self, Greeted};
+use crate::fail::Fail;
+use mooseng::client::Client;
+use mooseng::pb::{Greeting, TakeoverReply, TakeoverRequest};
+use mooseng::seam::blocking;
+use mooseng_fuse::{KIND, MountConfig, Mounted, Successor, mountinfo};
+use rustix::net::RecvFlags;
+use std::ffi::OsStr;
+use std::io::{self, Read};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// A successor has so long to connect to the masters.
+const READY_WITHIN: Duration = Duration::from_secs(60);
+/// Longest wait for a successor to read the handover, and for a predecessor to end.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Connects to the mount at `dir`. Also returns that path without symbolic links.
+fn reach(dir: &Path) -> Result<(PathBuf, Greeted, UnixStream), Fail> {
+    let point = mooseng_fuse::real_point(dir).map_err(|e| Fail::at(dir, e))?;
+    let entry = mountinfo::at(&point)
+        .map_err(|e| Fail::at(dir, e))?
+        .filter(|it| it.kind == KIND && it.is_whole);
+    let entry =
+        entry.ok_or_else(|| Fail::at(dir, "MooseNG is not mounted there: name a mount point"))?;
+    let (greeted, stream) = Greeted::by(&entry.device).map_err(|e| {
+        Fail::at(dir, format!("cannot reach the mount's process: {e}; if that is dead, another user's or older than 0.4.0, mount anew"))
+    })?;
+    Ok((point, greeted, stream))
+}
+
+/// Has the mount at `dir` start this program as its successor, and waits until that serves.
+pub(super) fn upgrade(dir: &Path) -> Result<(), Fail> {
+    let (.., stream) = reach(dir)?;
+    let asked = || {
+        let program = std::env::current_exe()?.as_os_str().as_bytes().to_vec().into();
+        socket::send(&stream, &TakeoverRequest { program })?;
+        io::read_to_string(&stream)
+    };
+    // The successor has this socket as its output until it serves.
+    match asked().map_err(|e| Fail::at(dir, e))?.lines().last() {
+        Some(super::READY) => Ok(()),
+        Some(why) => Err(Fail::new(why.trim_start_matches("mooseng-mount: "))),
+        None => Err(Fail::at(dir, "the new process has ended without a word: see the mount's log")),
+    }
+}
+
+/// The process whose mount this one is to serve.
+pub(super) struct Predecessor {
+    pub greeted: Greeted,
+    /// `None` if it has crashed.
+    stream: Option<UnixStream>,
+}
+
+impl Predecessor {
+    /// The process that serves `dir`, which becomes the path without symbolic links.
+    pub(super) fn at(dir: &mut PathBuf) -> Result<Predecessor, Fail> {
+        let (point, greeted, stream) = reach(dir)?;
+        *dir = point;
+        Ok(Predecessor { greeted, stream: Some(stream) })
+    }
+
+    /// A process that has crashed, whose greeting comes on the standard input.
+    pub(super) fn crashed() -> Result<Predecessor, Fail> {
+        let received =
+            io::stdin().as_fd().try_clone_to_owned().and_then(|it| Greeted::receive(&it.into()));
+        let mut greeted =
+            received.map_err(|e| Fail::new(format!("the standard input has no mount: {e}")))?;
+        greeted.greeting.nonce = 0;
+        Ok(Predecessor { greeted, stream: None })
+    }
+
+    pub(super) fn runs(&self) -> bool {
+        self.stream.is_some()
+    }
+
+    /// Serves the mount. Returns when the predecessor has ended, and so has left its port and its cache.
+    pub(super) async fn replace(
+        self,
+        client: Arc<Client>,
+        config: &MountConfig,
+    ) -> Result<Mounted, Fail> {
+        let (Greeted { greeting, device }, failed) = (self.greeted, |e| Fail::at(&config.dir, e));
+        let successor =
+            Successor::new(client, config, tokio::runtime::Handle::current(), (&greeting, device))
+                .map_err(Fail::new)?;
+        let Some(mut stream) = self.stream else {
+            return successor.follow_crashes(greeting.crashes).map_err(failed);
+        };
+        socket::send(&stream, &TakeoverRequest::default()).map_err(failed)?;
+        let reply = socket::receive::<TakeoverReply>(&stream);
+        let reply = reply.map_err(|e| {
+            Fail::at(&config.dir, format!("the mount has ended, or has another successor: {e}"))
+        })?;
+        let refused = || {
+            Fail::at(
+                &config.dir,
+                format!("the old process goes on, because {}; try again", reply.refusal),
+            )
+        };
+        let mounted =
+            successor.take_over(reply.handover.as_ref().ok_or_else(refused)?).map_err(failed)?;
+        let _ = blocking(move || {
+            stream.set_read_timeout(Some(PATIENCE)).and_then(|()| stream.read(&mut [0]))
+        })
+        .await;
+        Ok(mounted)
+    }
+}
+
+/// The socket of this process's mount. It is removed when this value is dropped.
+pub(super) struct Door {
+    listener: Option<(tokio::net::UnixListener, PathBuf)>,
+    crashes: u32,
+    /// The directory in which this process has started; `None` if its parent would take its end for that of the mount.
+    started_in: Option<PathBuf>,
+}
+
+impl Door {
+    pub(super) fn open(mounted: &Mounted, crashes: u32, is_in_background: bool) -> Door {
+        let listener =
+            socket::path(&mounted.device()).and_then(|path| Ok((socket::listen(&path)?, path)));
+        let listener = listener.inspect_err(
+            |error| tracing::info!(%error, "this mount cannot be upgraded without an unmount"),
+        );
+        let started_in = is_in_background.then(|| std::env::current_dir().unwrap_or("/".into()));
+        Door { listener: listener.ok(), crashes, started_in }
+    }
+
+    /// Returns when the mount has ended, or with `true` when a successor serves it. Cancel safe.
+    pub(super) async fn wait(&self, mounted: &mut Mounted) -> io::Result<bool> {
+        let mut visitors = JoinSet::new();
+        loop {
+            tokio::select! {
+                ended = mounted.ended() => return ended.map(|()| false),
+                Some(stream) = async { Some(socket::accept(&self.listener.as_ref()?.0).await) } => {
+                    let Ok((greeting, device)) = mounted.greeting() else { continue };
+                    let greeted = Greeted { greeting: Greeting { crashes: self.crashes, ..greeting }, device };
+                    visitors.spawn_blocking(move || greet(greeted, stream));
+                }
+                Some(visitor) = visitors.join_next() => {
+                    let Ok(Ok((nonce, request, stream))) = visitor else { continue };
+                    if !request.program.is_empty() {
+                        self.start(OsStr::from_bytes(&request.program), stream);
+                    } else if hand_over(mounted, nonce, stream).await {
+                        return Ok(true);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Starts a successor with the arguments, the environment and the control group of this process.
+    fn start(&self, program: &OsStr, output: UnixStream) {
+        let started = || {
+            let in_front = || {
+                io::Error::other(
+                    "the mount runs in the foreground: start its command with --takeover instead",
+                )
+            };
+            let dir = self.started_in.as_ref().ok_or_else(in_front)?;
+            let (mut command, copy) =
+                (Command::new(program), || output.try_clone().map(OwnedFd::from));
+            command
+                .args(std::env::args_os().skip(1).filter(|it| it != "--takeover"))
+                .arg("--takeover");
+            command.current_dir(if dir.is_dir() { dir } else { Path::new("/") });
+            command.stdin(Stdio::null()).stdout(copy()?).stderr(copy()?).spawn()
+        };
+        match started() {
+            Ok(mut child) => drop(std::thread::spawn(move || child.wait())),
+            Err(error) => drop(io::Write::write_all(
+                &mut &output,
+                format!("cannot upgrade: {error}\n").as_bytes(),
+            )),
+        }
+    }
+}
+
+impl Drop for Door {
+    fn drop(&mut self) {
+        self.listener.iter().for_each(|(_, path)| drop(std::fs::remove_file(path)));
+    }
+}
+
+fn greet(greeted: Greeted, stream: UnixStream) -> io::Result<(u64, TakeoverRequest, UnixStream)> {
+    stream.set_read_timeout(Some(READY_WITHIN))?;
+    stream.set_write_timeout(Some(PATIENCE))?;
+    greeted.send(&stream)?;
+    Ok((greeted.greeting.nonce, socket::receive(&stream)?, stream))
+}
+
+/// Returns whether the mount is the successor's now.
+async fn hand_over(mounted: &mut Mounted, nonce: u64, stream: UnixStream) -> bool {
+    let has_left = async {
+        // A successor sends nothing more, so this can only find the end of the stream.
+        while rustix::net::recv(&stream, &mut [0], RecvFlags::DONTWAIT).err()
+            == Some(rustix::io::Errno::AGAIN)
+        {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let outcome = tokio::select! {
+        biased;
+        () = has_left => Err("the new process has ended"),
+        outcome = mounted.hand_over(nonce) => outcome,
+    };
+    let refusal = outcome.as_ref().err().copied().unwrap_or_default().to_owned();
+    let reply = TakeoverReply { refusal, handover: outcome.ok() };
+    match (socket::send(&stream, &reply), &reply.handover) {
+        (_, None) => tracing::warn!("this process keeps the mount, because {}", reply.refusal),
+        (Err(error), _) => {
+            tracing::error!(%error, "the new process has failed; all written data is durable, but the mount ends")
+        }
+        // The successor learns of the end of this process from the end of the stream.
+        (Ok(()), _) => std::mem::forget(stream),
+    }
+    reply.handover.is_some()
+}

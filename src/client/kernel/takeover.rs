@@ -1,0 +1,203 @@
+//! Hands a mount to another process while programs use it (rules J).
+//!
+//! First the mount sheds what a successor could not continue, and goes on serving: leases, dirty bytes, and its promises to the
+//! kernel. Then it pauses the kernel's requests, and waits for those under way. One of these may need a request that the pause holds
+//! back, so a pause that does not end soon is given up and tried again.
+
+use super::Frontend;
+use super::files::TRIED_EVERY;
+use crate::client::cache::shares::{Revoke, Revoked};
+use crate::ids::InodeId;
+use crate::pb::{self, Handover};
+use crate::seam;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// Longest time for a takeover, with all its pauses.
+const HANDED_WITHIN: Duration = Duration::from_secs(60);
+/// The longest time of the first pause, and of later ones.
+const PAUSES: [Duration; 2] = [Duration::from_millis(400), Duration::from_millis(800)];
+/// Shortest time between two pauses.
+const REST: Duration = Duration::from_millis(10);
+/// Each process of a mount has so many handles.
+const HANDLES_MAX: u64 = 1 << 44;
+
+/// The way by which the kernel's requests reach a [`Frontend`].
+pub trait Requests: Sync {
+    /// Leaves new requests in the kernel from now on, or ends that.
+    fn set_paused(&self, is_paused: bool);
+    /// The number of requests without an answer; `None` until the pause holds.
+    fn under_way(&self) -> Option<usize>;
+    /// Whether a successor gets the requests that this process leaves without an answer.
+    fn are_resent(&self) -> bool;
+}
+
+/// The requests that wait for a lock. During a pause they leave the masters' queue.
+#[derive(Default)]
+pub(super) struct Waiters {
+    stopped: watch::Sender<bool>,
+    /// Has a receiver for each request that has left the queue.
+    standing_by: watch::Sender<()>,
+}
+
+impl Waiters {
+    pub async fn are_stopped(&self) {
+        let _ = self.stopped.subscribe().wait_for(|is| *is).await;
+    }
+
+    /// Returns if the pause is given up.
+    pub async fn stand_by(&self) {
+        crate::mark!("wait for a lock meets a takeover");
+        let _counted = self.standing_by.subscribe();
+        let _ = self.stopped.subscribe().wait_for(|is| !*is).await;
+    }
+}
+
+/// Lets the mount go on as before when it is dropped.
+struct Attempt<'a>(&'a Frontend, &'a dyn Requests);
+
+impl Attempt<'_> {
+    fn set_paused(&self, is_paused: bool) {
+        self.0.waiters.stopped.send_replace(is_paused && self.1.are_resent());
+        self.1.set_paused(is_paused);
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        self.set_paused(false);
+        self.0.client.session.leases.is_leaving.store(false, SeqCst);
+    }
+}
+
+impl Frontend {
+    /// Stops the mount for the successor that has joined the session with this nonce. The requests stay paused. After an error,
+    /// which is a line for the user, the mount goes on.
+    pub async fn hand_over(
+        &self,
+        nonce: u64,
+        requests: &dyn Requests,
+    ) -> Result<Handover, &'static str> {
+        let attempt = Attempt(self, requests);
+        self.client.session.leases.is_leaving.store(true, SeqCst);
+        let pauses = async {
+            let mut longest = PAUSES[0];
+            while self.client.session.nonce() == nonce {
+                self.shed().await;
+                let began = seam::now();
+                attempt.set_paused(true);
+                if let Ok(Some(all)) = timeout(longest, self.in_pause(nonce, requests)).await {
+                    return Ok(all);
+                }
+                crate::mark!("pause of a takeover given up");
+                attempt.set_paused(false);
+                sleep(REST + seam::now().since(began) * 3).await;
+                longest = PAUSES[1];
+            }
+            Err("the mount has lost its session meanwhile")
+        };
+        let busy = "the mount has not come to rest within a minute: the cluster is slow or full, or a program waits for a lock on a kernel before 6.9";
+        let all = timeout(HANDED_WITHIN, Box::pin(pauses)).await.unwrap_or(Err(busy))?;
+        std::mem::forget(attempt);
+        Ok(all)
+    }
+
+    async fn shed(&self) {
+        loop {
+            self.client.unload().await;
+            if crate::guard!(PROMISES_OUTLIVE_THEIR_MOUNT, !self.revoker.is_clear()) {
+                futures_util::future::join_all(self.revoker.clone().revoke(Revoked::All)).await;
+            } else if !self.client.session.leases.any() {
+                return;
+            }
+            sleep(REST).await;
+        }
+    }
+
+    /// `None` if a system call is half done, of which a successor would not know.
+    async fn in_pause(&self, nonce: u64, requests: &dyn Requests) -> Option<Handover> {
+        let client = &self.client;
+        loop {
+            if client
+                .cache
+                .dirty
+                .all()
+                .iter()
+                .any(|it| it.lock().file().uncommitted.is_unfinished())
+            {
+                return None;
+            } else if requests.under_way() == Some(self.waiters.standing_by.receiver_count()) {
+                if self.callers.is_repeating() {
+                    return None;
+                }
+                client.wind_up().await;
+                let _no_notice = client.cache.shares.passing_on.lock();
+                let is_changing = |ino| self.files.is(ino, |file| file.is_changing());
+                if !client.handles.inodes().iter().any(|inode| is_changing(inode.id))
+                    && !self.drops_old_name()
+                    && let Some(all) = client.hand_over(nonce)
+                {
+                    return Some(self.with_own_state(all));
+                }
+            }
+            sleep(TRIED_EVERY).await;
+        }
+    }
+
+    fn with_own_state(&self, of_client: Handover) -> Handover {
+        let (dirs, next_dir) = self.directories.all();
+        let dirs = dirs.into_iter().map(|(handle, dir)| pb::HandedDir {
+            handle,
+            caches: self.listings.lists(dir.inode(), handle),
+            ..dir.handed()
+        });
+        Handover {
+            dirs: dirs.collect(),
+            next_dir,
+            records: self.view.hand_over(&self.pruning(), |ino| self.files.present(ino)),
+            real_dirs: self
+                .claims
+                .real
+                .lock()
+                .iter()
+                .map(|(old, real)| (old.get(), real.get()))
+                .collect(),
+            layers: self.claims.layers.lock().iter().map(|dir| dir.get()).collect(),
+            ..of_client
+        }
+    }
+
+    /// Goes on with the mount of a predecessor, for which the client has connected. Must be called before the first request.
+    pub fn take_over(&self, from: &Handover) {
+        from.records.iter().for_each(|record| self.view.take_over(record));
+        for dir in &from.dirs {
+            self.directories.go_on_at(dir.handle);
+            self.directories.open(self.client.taken_dir(dir));
+            self.view.open_directory(InodeId(dir.inode));
+            dir.caches.then(|| self.listings.open_listing(InodeId(dir.inode), dir.handle));
+        }
+        self.directories.go_on_at(from.next_dir);
+        self.claims
+            .real
+            .lock()
+            .extend(from.real_dirs.iter().map(|(old, real)| (InodeId(*old), InodeId(*real))));
+        self.claims.layers.lock().extend(from.layers.iter().copied().map(InodeId));
+        // The client acknowledges notices from now on, so it comes last.
+        self.client.take_over(from);
+    }
+
+    /// Goes on with a mount of which so many processes have crashed. Their open files get EIO (rule J3).
+    pub fn follow_crashes(&self, crashes: u32) {
+        let (client, last) = (&self.client, u64::from(crashes).wrapping_mul(HANDLES_MAX));
+        let lost = Handover { last_file: last, last_lost_file: last, ..Handover::default() };
+        client.handles.take_over(
+            client.session.current().nth,
+            &lost,
+            &client.cache.table,
+            seam::now(),
+        );
+        self.directories.go_on_at(last);
+    }
+}

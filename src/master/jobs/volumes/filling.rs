@@ -1,0 +1,303 @@
+//! Makes the tree of a snapshot again in a new volume, whose files refer to the same bytes (rule Y4).
+//!
+//! The walk through a snapshot always has the same steps. After an interruption it begins anew, only looks up what the recorded
+//! steps have made, and repeats the others.
+
+use super::{Entries, PAGE, ask, row_of, set_stage};
+use crate::errno::{Errno, refuse_if};
+use crate::guard;
+use crate::master::jobs::snapshots;
+use crate::master::leadership::refusal;
+use crate::master::mounts::own_session::{OwnSession, Stop};
+use crate::master::mounts::space;
+use crate::pb::{
+    self, Attr, FileKind, VolumeRow, VolumeStage, op::Op, query::Query,
+    query_result::Result as Found,
+};
+use crate::posix::acl;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// The mode of an inode until it is complete. Such a directory passes nothing on, and keeps users out.
+const CLOSED: u32 = 0o700;
+
+/// A directory on the way to the present entry.
+struct Level {
+    entries: Entries,
+    source: Attr,
+    has_xattrs: bool,
+    target: u64,
+    /// This walk has made the target.
+    is_new: bool,
+}
+
+struct Walk<'a, 'b> {
+    session: &'a mut OwnSession<'b>,
+    volume: u64,
+    /// As in the tables.
+    filling: pb::Filling,
+    steps: u64,
+    /// The classes of the two roots. Files with the first one get the second.
+    classes: (u32, u32),
+    /// The targets of the files that have further names, and how many of these are left.
+    linked: BTreeMap<u64, (u64, u32)>,
+    /// The operations that wait: those for names and bytes, and those for attributes, which the former would change.
+    making: Vec<Op>,
+    finishing: Vec<Op>,
+}
+
+pub(super) async fn fill(session: &mut OwnSession<'_>, row: VolumeRow) -> Result<(), Stop> {
+    let (shared, volume, filling) = (session.shared, row.volume, row.filling.unwrap_or_default());
+    let (steps, classes, linked, making, finishing) = Default::default();
+    let mut walk = Walk { session, volume, filling, steps, classes, linked, making, finishing };
+    match walk.run(row.descent.unwrap_or_default().volume).await {
+        Ok(()) => set_stage(shared, volume, VolumeStage::Ready, None).await,
+        // EAGAIN: a mount has not given an inode back yet.
+        Err(Stop::Failed(errno)) if errno != Errno::EAGAIN => walk.record(errno.get()).await,
+        stopped => stopped,
+    }
+}
+
+impl Walk<'_, '_> {
+    async fn record(&mut self, errno: i32) -> Result<(), Stop> {
+        self.session.go_on()?;
+        set_stage(
+            self.session.shared,
+            self.volume,
+            VolumeStage::Filling,
+            Some(pb::Filling { errno, ..self.filling }),
+        )
+        .await
+    }
+
+    async fn attr(&self, snapshot: Option<u64>, query: Query) -> Result<Attr, Stop> {
+        let Found::Attr(attr) = ask(self.session, snapshot, query).await? else {
+            return Err(Errno::EIO.into());
+        };
+        Ok(attr)
+    }
+
+    async fn data(&self, query: Query) -> Result<Bytes, Stop> {
+        let Found::Data(data) = ask(self.session, Some(self.filling.snapshot), query).await? else {
+            return Err(Errno::EIO.into());
+        };
+        Ok(data)
+    }
+
+    /// Makes sure of the snapshot, and prepares the root.
+    async fn begin(&mut self, source: u64) -> Result<Level, Stop> {
+        let (shared, inode) = (self.session.shared, self.volume);
+        if self.filling.snapshot == 0 {
+            let new = pb::SnapshotRow {
+                name: crate::namespace::snapshot_for(inode),
+                nonce: inode,
+                ..Default::default()
+            };
+            let id = snapshots::take(shared, source, new).await?.0?;
+            // The snapshot of a volume that is being removed lacks files.
+            refuse_if(row_of(shared, source)?.is_none_or(|row| row.stage != 0), Errno::ESTALE)?;
+            self.filling.snapshot = id;
+            self.record(0).await?;
+        }
+        if row_of(shared, source)?.is_some_and(|row| row.acls != 0) {
+            shared.propose(pb::proposal::Kind::AllowAcls(inode)).await.map_err(refusal)?;
+        }
+        let (snapshot, of) =
+            (Some(self.filling.snapshot), |inode| Query::Getattr(pb::GetattrQuery { inode }));
+        let source = self.attr(snapshot, of(source)).await?;
+        self.classes = (source.class, self.attr(None, of(inode)).await?.class);
+        if self.filling.done == 0 {
+            // The root has inherited from the directory around it.
+            let (uid, gid) = (Some(source.uid), Some(source.gid));
+            self.making.extend(
+                [false, true].map(|default| {
+                    Op::SetAcl(pb::SetAclOp { inode, default, ..Default::default() })
+                }),
+            );
+            self.making.push(Op::Setattr(pb::SetattrOp {
+                inode,
+                mode: Some(CLOSED),
+                uid,
+                gid,
+                ..Default::default()
+            }));
+        }
+        Ok(Level {
+            entries: Entries::of(snapshot, source.inode),
+            source,
+            has_xattrs: true,
+            target: inode,
+            is_new: false,
+        })
+    }
+
+    async fn run(&mut self, source: u64) -> Result<(), Stop> {
+        let mut open = vec![self.begin(source).await?];
+        while let Some(level) = open.last_mut() {
+            if self.session.ids.is_empty() {
+                self.flush().await?;
+                let more = self
+                    .session
+                    .run(&[Op::AllocInodes(pb::AllocInodesOp { count: u32::MAX })])
+                    .await?[0];
+                self.session.ids = more.first_inode..more.first_inode + u64::from(more.inode_count);
+            }
+            match level.entries.next(self.session).await? {
+                Some(entry) => {
+                    let below = self.visit(level, entry).await?;
+                    open.extend(below);
+                }
+                None => self.finish(open.pop().expect("the loop has a level")).await?,
+            }
+            self.steps += 1;
+            if self.making.len().max(self.finishing.len()) >= crate::shrunk!(PAGE) {
+                self.flush().await?;
+            }
+        }
+        self.flush().await
+    }
+
+    /// Gives the target the name of an entry. Returns the directory to go on in, if it is one.
+    async fn visit(&mut self, dir: &Level, entry: pb::DirEntry) -> Result<Option<Level>, Stop> {
+        let (source, parent, name, mut found) =
+            (entry.attr.ok_or(Errno::EIO)?, dir.target, entry.name, None);
+        if !dir.is_new {
+            match self
+                .attr(None, Query::Lookup(pb::LookupQuery { parent, name: name.clone() }))
+                .await
+            {
+                Err(Stop::Failed(Errno::ENOENT)) => {}
+                attr => found = Some(attr?),
+            }
+            refuse_if(found.is_some_and(|it| it.kind != source.kind), Errno::EEXIST)?;
+            crate::maybe!(found.is_some(), "clone of a volume goes on after an interruption");
+        }
+        if let Some((inode, left)) = self.linked.remove(&source.inode) {
+            self.linked.extend((left > 1).then_some((source.inode, (inode, left - 1))));
+            self.making.extend(found.is_none().then_some(Op::Link(pb::LinkOp {
+                inode,
+                parent,
+                name,
+            })));
+            return Ok(None);
+        }
+        let target = match found {
+            Some(found) => found.inode,
+            None => self.create(&source, parent, name).await?,
+        };
+        let entries = Entries::of(dir.entries.snapshot, source.inode);
+        let new = Level {
+            entries,
+            source,
+            has_xattrs: !entry.no_xattrs,
+            target,
+            is_new: found.is_none(),
+        };
+        if source.kind() == FileKind::Directory {
+            return Ok(Some(new));
+        }
+        self.linked
+            .extend((source.nlink > 1).then_some((source.inode, (target, source.nlink - 1))));
+        self.finish(new).await.map(|()| None)
+    }
+
+    async fn create(&mut self, source: &Attr, parent: u64, name: Bytes) -> Result<u64, Stop> {
+        let (inode, Attr { kind, uid, gid, rdev, .. }) =
+            (self.session.ids.next().ok_or(Errno::EIO)?, *source);
+        let mut op = pb::CreateOp {
+            parent,
+            name,
+            inode,
+            kind,
+            mode: CLOSED,
+            uid,
+            gid,
+            rdev,
+            ..Default::default()
+        };
+        if source.kind() == FileKind::Symlink {
+            op.target =
+                self.data(Query::Readlink(pb::ReadlinkQuery { inode: source.inode })).await?;
+        }
+        self.making.push(Op::Create(op));
+        Ok(inode)
+    }
+
+    /// Gives an inode its bytes and its attributes, unless a recorded step has.
+    async fn finish(
+        &mut self,
+        Level { source, has_xattrs, target: inode, is_new, .. }: Level,
+    ) -> Result<(), Stop> {
+        if !is_new && !guard!(HALF_CLONED_FILE_COUNTS, self.steps >= self.filling.done) {
+            return Ok(());
+        }
+        let (snapshot, mut names) = (self.filling.snapshot, Vec::new());
+        if source.kind() == FileKind::Regular && source.size > 0 {
+            self.making.push(Op::Clone(pb::CloneOp {
+                inode,
+                len: source.size,
+                source: source.inode,
+                snapshot,
+                across: true,
+                ..Default::default()
+            }));
+        }
+        let list = Query::Listxattr(pb::ListxattrQuery { inode: source.inode });
+        if has_xattrs && let Found::Names(found) = ask(self.session, Some(snapshot), list).await? {
+            names.extend(found.names.into_iter().filter(|name| !acl::is_acl(name)));
+        }
+        names.extend(source.has_acl().then_some(acl::ACCESS.into()));
+        names.extend(source.default_acl.map(|_| acl::DEFAULT.into()));
+        for name in names {
+            let value = self
+                .data(Query::Getxattr(pb::GetxattrQuery {
+                    inode: source.inode,
+                    name: name.clone(),
+                }))
+                .await?;
+            self.finishing.push(match acl::is_acl(&name) {
+                true => Op::SetAcl(pb::SetAclOp {
+                    inode,
+                    default: name == acl::DEFAULT,
+                    value,
+                    kill_setgid: false,
+                }),
+                false => Op::Setxattr(pb::SetxattrOp { inode, name, value, flags: 0 }),
+            });
+        }
+        self.finishing.push(Op::Setattr(pb::SetattrOp {
+            inode,
+            mode: Some(source.mode),
+            atime_ns: Some(source.atime_ns),
+            mtime_ns: Some(source.mtime_ns),
+            class: Some(if source.class == self.classes.0 { self.classes.1 } else { source.class }),
+            ..Default::default()
+        }));
+        Ok(())
+    }
+
+    /// Carries out the steps so far, and records them.
+    async fn flush(&mut self) -> Result<(), Stop> {
+        refuse_if(space::vet_growth(self.session.shared).is_err(), Errno::ENOSPC)?;
+        while !self.making.is_empty() {
+            let results = self.session.run(&self.making).await?;
+            let rest = |(op, result): (Op, pb::OpResult)| match op {
+                Op::Clone(op) if result.covered < op.len => {
+                    let off = op.off + result.covered;
+                    Some(Op::Clone(pb::CloneOp {
+                        off,
+                        source_off: off,
+                        len: op.len - result.covered,
+                        ..op
+                    }))
+                }
+                _ => None,
+            };
+            self.making = self.making.drain(..).zip(results).filter_map(rest).collect();
+        }
+        refuse_if(crate::fault!("master: clone of a volume interrupted"), Errno::EAGAIN)?;
+        self.session.run(&std::mem::take(&mut self.finishing)).await?;
+        self.filling.done = self.filling.done.max(self.steps);
+        self.record(0).await
+    }
+}

@@ -1,0 +1,159 @@
+//! Fills cloned volumes and empties removed ones (rules Y4 and Y6). Each has a task, which uses the operations of a mount. The
+//! tables say what is left to do, so another leader goes on.
+
+mod filling;
+mod removing;
+
+use crate::errno::Errno;
+use crate::ids::InodeId;
+use crate::master::Shared;
+use crate::master::leadership::{is_restoring, refusal};
+use crate::master::mounts::own_session::{OwnSession, Stop};
+use crate::namespace::tables::{Unready, Volumes};
+use crate::pb::{self, VolumeRow, VolumeStage, query::Query, query_result::Result as Found};
+use crate::seam::{self, Mono, Mutex};
+use crate::tables::{Read, TableError, View};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Most volumes of one stage on which the leader works at once.
+const AT_ONCE: usize = 8;
+/// After this time the leader looks again at a volume whose work has stopped.
+const REST: Duration = Duration::from_secs(2);
+/// So many entries of a directory are read and changed together.
+const PAGE: usize = 512;
+
+/// The volumes that have a task, with their stages, and those that rest, with the end of that.
+#[derive(Default)]
+pub(crate) struct Work(Mutex<(BTreeMap<InodeId, VolumeStage>, BTreeMap<InodeId, Mono>)>);
+
+/// Starts the tasks that are due.
+pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
+    let (view, now) = (shared.raft.view(), seam::now());
+    let (running, resting) = &mut *shared.volume_work.0.lock();
+    resting.retain(|_, until| now < *until);
+    for row in view.range::<Unready>(&InodeId(0), None) {
+        let (id, _) = row?;
+        if running.contains_key(&id) || resting.contains_key(&id) || is_restoring(shared) {
+            continue;
+        }
+        let row = view.get::<Volumes>(&id)?.unwrap_or_default();
+        if !has_work(&view, &row)? {
+            resting.insert(id, now + REST);
+        } else if running.values().filter(|stage| **stage == row.stage()).count() < AT_ONCE {
+            running.insert(id, row.stage());
+            seam::spawn(run(shared.clone(), id));
+        }
+    }
+    Ok(())
+}
+
+/// [`step`] after a change of this volume.
+pub(crate) fn hurry(shared: &Arc<Shared>, volume: u64) -> Result<(), TableError> {
+    shared.volume_work.0.lock().1.remove(&InodeId(volume));
+    step(shared)
+}
+
+/// Whether the leader has anything to do for the volume now.
+pub(crate) fn has_work(view: &View, row: &VolumeRow) -> Result<bool, TableError> {
+    match row.stage() {
+        VolumeStage::Ready | VolumeStage::View => Ok(false),
+        VolumeStage::Filling => Ok(true),
+        VolumeStage::Removing => removing::has_work(view, row.volume),
+    }
+}
+
+/// A volume that is being filled from this snapshot, or stands for it.
+pub(crate) fn user_of(view: &View, snapshot: u64) -> Result<Option<VolumeRow>, TableError> {
+    for row in view.range::<Unready>(&InodeId(0), None) {
+        let row = view.get::<Volumes>(&row?.0)?;
+        if row.as_ref().is_some_and(|row| row.filling.is_some_and(|it| it.snapshot == snapshot)) {
+            return Ok(row);
+        }
+    }
+    Ok(None)
+}
+
+async fn run(shared: Arc<Shared>, id: InodeId) {
+    let work = async {
+        let mut session = OwnSession::open(&shared).await?;
+        let row = row_of(&shared, id.get())?.unwrap_or_default();
+        let outcome = match row.stage() {
+            VolumeStage::Filling => filling::fill(&mut session, row).await,
+            VolumeStage::Removing => removing::remove(&mut session, row).await,
+            VolumeStage::Ready | VolumeStage::View => Ok(()),
+        };
+        outcome.and(session.end().await)
+    };
+    if let Err(stop) = work.await {
+        crate::mark!("work on a volume stopped");
+        tracing::debug!(volume = %id, ?stop, "the work on a volume has stopped, and is tried again");
+    }
+    let (running, resting) = &mut *shared.volume_work.0.lock();
+    running.remove(&id);
+    resting.insert(id, seam::now() + REST);
+}
+
+fn row_of(shared: &Shared, volume: u64) -> Result<Option<VolumeRow>, Stop> {
+    Ok(shared.raft.view().get::<Volumes>(&InodeId(volume)).map_err(shared.stops())?)
+}
+
+/// Commits the stage of a volume.
+pub(crate) async fn set_stage(
+    shared: &Shared,
+    volume: u64,
+    stage: VolumeStage,
+    filling: Option<pb::Filling>,
+) -> Result<(), Stop> {
+    let command = pb::proposal::Kind::Stage(pb::StageCmd { volume, stage: stage.into(), filling });
+    Ok(Errno::check(shared.propose(command).await.map_err(refusal)?.2.errno)?)
+}
+
+/// Answers a query about a snapshot, or about the present whatever mounts hold.
+async fn ask(session: &OwnSession<'_>, snapshot: Option<u64>, query: Query) -> Result<Found, Stop> {
+    session.go_on()?;
+    let (view, query) = (session.shared.raft.view(), pb::Query { snapshot, ..query.into() });
+    let read = move || match snapshot {
+        Some(_) => crate::namespace::query_past(&pb::Grant::default(), &view, &query),
+        None => crate::namespace::query(&view, &query),
+    };
+    let result = session.shared.aside(read).await?;
+    Errno::check(result.errno)?;
+    Ok(result.result.ok_or(Errno::EIO)?)
+}
+
+/// The entries of one directory, in pages.
+struct Entries {
+    snapshot: Option<u64>,
+    dir: u64,
+    page: std::vec::IntoIter<pb::DirEntry>,
+    /// Where the next page begins; `None` after the last.
+    cookie: Option<u64>,
+}
+
+impl Entries {
+    fn of(snapshot: Option<u64>, dir: u64) -> Entries {
+        Entries { snapshot, dir, page: Default::default(), cookie: Some(0) }
+    }
+
+    /// Only the entries of a snapshot have attributes.
+    async fn next(&mut self, session: &OwnSession<'_>) -> Result<Option<pb::DirEntry>, Stop> {
+        if let Some(cookie) = self.cookie.filter(|_| self.page.len() == 0) {
+            let (limit, with_attrs) = (crate::shrunk!(PAGE) as u32, self.snapshot.is_some());
+            let query = Query::Readdir(pb::ReaddirQuery {
+                inode: self.dir,
+                cookie,
+                limit,
+                with_attrs,
+                reads_max: 0,
+            });
+            let Found::Readdir(page) = ask(session, self.snapshot, query).await? else {
+                return Err(Errno::EIO.into());
+            };
+            self.cookie = page.entries.last().filter(|_| !page.end).map(|last| last.cookie);
+            self.page = page.entries.into_iter();
+        }
+        Ok(self.page.next())
+    }
+}
