@@ -34,3 +34,5 @@ pub fn all() -> BTreeMap<String, u64> {
 pub const OPERATIONS: &str = "operations";
 /// Acknowledged fsyncs.
 pub const FSYNCS: &str = "fsyncs acked";
+/// The counter of mounts that a new process has taken over.
+pub const TAKEOVERS: &str = "takeovers";

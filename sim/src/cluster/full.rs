@@ -682,6 +682,25 @@ pub async fn connect_to(context: &NodeContext, config: &ClientConfig, export: &s
     }
 }
 
+/// Starts a new process for the mount of this kernel, which `prepare` gives its settings. Returns whether it has taken over.
+pub async fn upgrade(
+    (context, config, export): (&NodeContext, &ClientConfig, &str),
+    kernel: &crate::kernel::Kernel,
+    prepare: impl Fn(&Client),
+) -> bool {
+    let admission = context.admission().map(|it| Admission { export: export.to_owned(), ..it });
+    let (nonce, root) = (kernel.client().session_nonce(), kernel.client().root().get());
+    let (began_ns, greeting) =
+        (crate::trace::now_ns(), pb::Greeting { nonce, root, ..Default::default() });
+    let Ok(client) = Client::connect_after(config.clone(), admission, Some(greeting)).await else {
+        return false;
+    };
+    prepare(&client);
+    let outcome = kernel.hand_over(client.clone()).await;
+    context.did(began_ns, "takeover", &format!("{outcome:?}"));
+    outcome.map(|()| seam::spawn(remember(context.clone(), Arc::downgrade(&client)))).is_ok()
+}
+
 /// Goes on after a long cut, or other mounts would wait for the dead one's leases (`region_names`, seeds 3838 and 5540).
 async fn end_predecessors(context: NodeContext, client: Arc<Client>) {
     let Some(world) = context.world.upgrade() else { return };

@@ -100,12 +100,17 @@ impl Kernel {
         // Linux passes the pid when a process locks, but not when it unlocks or tests a lock.
         let pid = if lock.kind.is_some() { thread } else { 0 };
         let request = LockRequest { pid, ..request(file, thread, lock)? };
-        let call = self.begin(thread, Request::Lock, file.inode.ino);
         let signals = &self.cache.signals.0;
         let signal = Arc::new(Notify::new());
         signals.lock().insert(thread, signal.clone());
-        let outcome =
-            self.waited(self.frontend.lock(call, request, waits, signal.notified())).await;
+        let outcome = loop {
+            let (sent, call) = self.begin(thread, Request::Lock, file.inode.ino).await;
+            tokio::select! {
+                biased;
+                () = sent.is_resent() => crate::stats::count("waits for a lock sent again"),
+                outcome = sent.waited(sent.frontend.lock(call, request, waits, signal.notified())) => break outcome,
+            }
+        };
         signals.lock().remove(&thread);
         outcome
     }
@@ -117,8 +122,8 @@ impl Kernel {
         lock: FileLock,
     ) -> Result<Option<LockFound>, Errno> {
         let request = request(file, thread, lock)?;
-        let call = self.begin(thread, Request::Lock, file.inode.ino);
-        self.waited(self.frontend.test_lock(call, request)).await
+        let (sent, call) = self.begin(thread, Request::Lock, file.inode.ino).await;
+        sent.waited(sent.frontend.test_lock(call, request)).await
     }
 }
 

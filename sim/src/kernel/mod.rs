@@ -13,6 +13,7 @@
 //! | `locks` | locks on files, and signals that interrupt a process which waits for one |
 //! | `cache`, `inode` | cached names, attributes and pages: until when they are valid, and what drops them |
 //! | `requests` | the requests to the client. Sometimes one arrives late, or its thread runs only a while after the answer |
+//! | `connection` | which process of the mount gets them, and the takeover by another one |
 //!
 //! The scenario `conformance` compares the model with the real kernel.
 //!
@@ -22,6 +23,7 @@
 mod attributes;
 mod cache;
 mod commands;
+mod connection;
 mod content;
 mod direct;
 mod inode;
@@ -43,8 +45,8 @@ pub use process::{Fd, Process};
 
 use crate::rng::Rng;
 use cache::Cache;
+use connection::Connection;
 use mooseng::client::Client;
-use mooseng::client::kernel::Frontend;
 use mooseng::pb::Attr;
 use mooseng::seam::Mutex;
 use std::collections::BTreeSet;
@@ -76,8 +78,7 @@ pub const RENAME_EXCHANGE: u32 = 2;
 
 /// The kernel above one mount.
 pub struct Kernel {
-    client: Arc<Client>,
-    frontend: Frontend,
+    connection: Connection,
     cache: Arc<Cache>,
     /// Linux 5.14 keeps cached pages when a write bypasses them, sends FLUSH for every descriptor, cannot expire a name, and
     /// takes the attributes of a late answer for an inode that it has just dropped.
@@ -104,18 +105,12 @@ impl Kernel {
     pub fn new(client: Arc<Client>, ttl: Duration, rng: Rng) -> Arc<Kernel> {
         let is_old = rng.fork("version").chance(1, 3);
         let cache = Arc::new(Cache::new(client.root(), !is_old));
-        let frontend = Frontend::new(client.clone(), ttl, cache.clone());
-        cache.checks_reads.get_or_init(|| frontend.needs_checked_reads());
         if is_old {
             crate::stats::count("old kernels");
-        } else {
-            frontend.allow_direct_io();
-            frontend.allow_expiry();
         }
         let kernel = Arc::new(Kernel {
             is_old,
-            client,
-            frontend,
+            connection: Connection::new(client, ttl, &cache, is_old),
             cache,
             between_directories: tokio::sync::Mutex::new(()),
             rng: Mutex::new(rng),
@@ -138,7 +133,7 @@ impl Kernel {
 
     /// Makes the client forget what it has cached, as `mooseng.drop_caches` does.
     pub fn forget(&self) {
-        self.client.drop_caches();
+        self.client().drop_caches();
     }
 
     /// Drops the pages of all files, as a kernel may that lacks memory.
@@ -184,8 +179,8 @@ impl Kernel {
     /// Number of queries that the client has sent to the masters, without those for targets of symbolic links: the
     /// client does not cache a target, so the kernel asks for it again when it has dropped the link.
     pub fn queries(&self) -> u64 {
-        let requests = self.frontend.counters.snapshot();
+        let requests = self.frontend().counters.snapshot();
         let targets = requests.into_iter().find(|(name, _)| *name == "readlink");
-        self.client.stats().queries.saturating_sub(targets.map_or(0, |(_, count)| count))
+        self.client().stats().queries.saturating_sub(targets.map_or(0, |(_, count)| count))
     }
 }

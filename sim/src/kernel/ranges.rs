@@ -31,10 +31,10 @@ impl Process {
         source.inode.write_pages_back(from.1 / PAGE, u64::MAX).await;
         let alone = inode.lock.write().await;
         inode.write_pages_back(to.1 / PAGE, u64::MAX).await;
-        let call = kernel.begin(self.thread, Request::Other, inode.ino);
+        let (sent, call) = kernel.begin(self.thread, Request::Other, inode.ino).await;
         let copy =
-            kernel.frontend.copy_range(call, (handles.0, from.1), (handles.1, to.1), len, false);
-        match kernel.waited(copy).await {
+            sent.frontend.copy_range(call, (handles.0, from.1), (handles.1, to.1), len, false);
+        match sent.waited(copy).await {
             Err(Errno::EXDEV | Errno::EOPNOTSUPP) => {
                 drop(alone);
                 let data = self.splice(from.0, from.1, len as usize).await?;
@@ -57,8 +57,8 @@ impl Process {
         if zeroes {
             inode.write_pages_back(off / PAGE, u64::MAX).await;
         }
-        let call = kernel.begin(self.thread, Request::Other, inode.ino);
-        kernel.waited(kernel.frontend.allocate(call, handle, (off, len), mode, false)).await?;
+        let (sent, call) = kernel.begin(self.thread, Request::Other, inode.ino).await;
+        sent.waited(sent.frontend.allocate(call, handle, (off, len), mode, false)).await?;
         let end = if mode & libc::FALLOC_FL_KEEP_SIZE == 0 { off + len } else { 0 };
         kernel.written(inode, end, Ok(0))?;
         if zeroes {
@@ -71,7 +71,7 @@ impl Process {
     pub async fn seek(&self, fd: Fd, off: u64, whence: i32) -> Result<u64, Errno> {
         let (kernel, file) = (&self.kernel, self.file(fd)?);
         let _alone = file.inode.lock.write().await;
-        let call = kernel.begin(self.thread, Request::Lseek, file.inode.ino);
-        kernel.waited(kernel.frontend.seek(call, file.opened(-1)?.handle, off, whence)).await
+        let (sent, call) = kernel.begin(self.thread, Request::Lseek, file.inode.ino).await;
+        sent.waited(sent.frontend.seek(call, file.opened(-1)?.handle, off, whence)).await
     }
 }

@@ -4,6 +4,7 @@
 //! A thread that has waited may run only a while after its answer has come. Until then the kernel has not applied the
 //! answer. A request about a file's content or size may also arrive only a while after the kernel has sent it.
 
+use super::connection::Sent;
 use super::locks::process_owner;
 use super::{Kernel, O_CREAT, O_EXCL, O_TRUNC};
 use bytes::Bytes;
@@ -39,31 +40,17 @@ pub(super) enum Reading {
     Ahead,
 }
 
-impl Kernel {
-    pub(super) fn begin(&self, thread: u32, kind: Request, ino: InodeId) -> Call {
-        self.frontend.begin(Caller { thread, user: 0 }, kind, ino)
-    }
-
+impl Sent<'_> {
     /// Counts a request that was answered without waiting.
     fn inline(&self) {
         self.frontend.counters.count(Request::Inline);
     }
 
-    /// Sometimes lets a while pass.
-    pub(super) async fn dawdle(&self) {
-        let late = {
-            let mut rng = self.rng.lock();
-            if rng.chance(1, LATE_ONE_IN) { rng.range(1, LATE_MS) } else { 0 }
-        };
-        if late > 0 {
-            tokio::time::sleep(Duration::from_millis(late)).await;
-        }
-    }
-
     /// Waits for an answer, and then until the thread runs again.
     pub(super) async fn waited<T>(&self, answer: impl Future<Output = T>) -> T {
         let answer = answer.await;
-        self.dawdle().await;
+        self.answered();
+        self.kernel.dawdle().await;
         answer
     }
 
@@ -78,7 +65,7 @@ impl Kernel {
 
     /// Shows the attributes of an answer to the oracle that watches them.
     fn shown(&self, answer: Result<Cacheable, Errno>) -> Result<Cacheable, Errno> {
-        if let (Ok(found), Some(watch)) = (&answer, self.watch.get()) {
+        if let (Ok(found), Some(watch)) = (&answer, self.kernel.watch.get()) {
             watch(&found.attr);
         }
         answer
@@ -91,6 +78,19 @@ impl Kernel {
     ) -> Result<Cacheable, Errno> {
         self.waited(async { self.shown(answer.await) }).await
     }
+}
+
+impl Kernel {
+    /// Sometimes lets a while pass.
+    pub(super) async fn dawdle(&self) {
+        let late = {
+            let mut rng = self.rng.lock();
+            if rng.chance(1, LATE_ONE_IN) { rng.range(1, LATE_MS) } else { 0 }
+        };
+        if late > 0 {
+            tokio::time::sleep(Duration::from_millis(late)).await;
+        }
+    }
 
     // ---- names and attributes ----
 
@@ -100,12 +100,12 @@ impl Kernel {
         dir: InodeId,
         name: &str,
     ) -> Result<Cacheable, Errno> {
-        let call = self.begin(thread, Request::Lookup, dir);
-        if let Some(found) = self.frontend.lookup_cached(call, name.as_bytes()) {
-            self.inline();
-            return self.shown(found);
+        let (sent, call) = self.begin(thread, Request::Lookup, dir).await;
+        if let Some(found) = sent.frontend.lookup_cached(call, name.as_bytes()) {
+            sent.inline();
+            return sent.shown(found);
         }
-        self.waited_for_attributes(self.frontend.lookup(call, name.as_bytes())).await
+        sent.waited_for_attributes(sent.frontend.lookup(call, name.as_bytes())).await
     }
 
     pub(super) async fn ask_attributes(
@@ -116,17 +116,19 @@ impl Kernel {
         if handle.is_some() {
             self.dawdle().await;
         }
-        let call = self.begin(thread, Request::Getattr, ino).through(handle);
-        if let Some(found) = self.frontend.getattr_cached(call) {
-            self.inline();
-            return self.shown(found);
+        let (sent, call) = self.begin(thread, Request::Getattr, ino).await;
+        let call = call.through(handle);
+        if let Some(found) = sent.frontend.getattr_cached(call) {
+            sent.inline();
+            return sent.shown(found);
         }
-        self.waited_for_attributes(self.frontend.getattr(call)).await
+        sent.waited_for_attributes(sent.frontend.getattr(call)).await
     }
 
     pub(super) async fn ask_probed(&self, ino: InodeId) -> Result<Cacheable, Errno> {
         self.dawdle().await;
-        self.waited(async { self.frontend.probed(self.begin(0, Request::Other, ino)) }).await
+        let (sent, call) = self.begin(0, Request::Other, ino).await;
+        sent.waited(async { sent.frontend.probed(call) }).await
     }
 
     pub(super) async fn ask_change(
@@ -135,9 +137,10 @@ impl Kernel {
         (ino, handle): (InodeId, Option<Handle>),
         set: SetAttr,
     ) -> Result<Cacheable, Errno> {
-        let call = self.begin(thread, Request::Setattr, ino).through(handle);
+        let (sent, call) = self.begin(thread, Request::Setattr, ino).await;
+        let call = call.through(handle);
         let set = SetAttr { kill_priv: set.size.is_some() && !self.is_root(thread), ..set };
-        self.waited_for_attributes(self.frontend.setattr(call, set)).await
+        sent.waited_for_attributes(sent.frontend.setattr(call, set)).await
     }
 
     pub(super) async fn ask_xattr(
@@ -146,20 +149,20 @@ impl Kernel {
         ino: InodeId,
         name: &[u8],
     ) -> Result<Bytes, Errno> {
-        let call = self.begin(thread, Request::Getxattr, ino);
+        let (sent, call) = self.begin(thread, Request::Getxattr, ino).await;
         match xattrs::to_get(name)? {
-            Get::Mount => return self.frontend.settle(call, Ok(Bytes::new())),
+            Get::Mount => return sent.frontend.settle(call, Ok(Bytes::new())),
             Get::Sync => {
-                let synced = self.waited(self.client.sync_all()).await;
+                let synced = sent.waited(sent.client.sync_all()).await;
                 return synced.map(|()| Bytes::new()).map_err(|lost| lost.errno);
             }
             _ => {}
         }
-        if let Some(found) = self.client.getxattr_cached(ino, name) {
-            self.inline();
-            return self.frontend.settle(call, found);
+        if let Some(found) = sent.client.getxattr_cached(ino, name) {
+            sent.inline();
+            return sent.frontend.settle(call, found);
         }
-        self.settled(call, self.client.getxattr(ino, name)).await
+        sent.settled(call, sent.client.getxattr(ino, name)).await
     }
 
     pub(super) async fn ask_set_xattr(
@@ -170,11 +173,11 @@ impl Kernel {
         value: Option<&[u8]>,
     ) -> Result<(), Errno> {
         let Some(value) = value else {
-            let call = self.begin(thread, Request::Removexattr, ino);
-            return self.settled(call, self.client.removexattr(ino, name)).await;
+            let (sent, call) = self.begin(thread, Request::Removexattr, ino).await;
+            return sent.settled(call, sent.client.removexattr(ino, name)).await;
         };
-        let call = self.begin(thread, Request::Setxattr, ino);
-        self.settled(call, self.client.setxattr(ino, name, value, 0)).await
+        let (sent, call) = self.begin(thread, Request::Setxattr, ino).await;
+        sent.settled(call, sent.client.setxattr(ino, name, value, 0)).await
     }
 
     pub(super) async fn ask_xattr_names(
@@ -182,7 +185,8 @@ impl Kernel {
         thread: u32,
         ino: InodeId,
     ) -> Result<Vec<Bytes>, Errno> {
-        self.settled(self.begin(thread, Request::Listxattr, ino), self.client.listxattr(ino)).await
+        let (sent, call) = self.begin(thread, Request::Listxattr, ino).await;
+        sent.settled(call, sent.client.listxattr(ino)).await
     }
 
     pub(super) async fn ask_target(&self, thread: u32, ino: InodeId) -> Result<Bytes, Errno> {
@@ -190,8 +194,8 @@ impl Kernel {
         if let Some(target) = inode.state().target.clone() {
             return Ok(target);
         }
-        let call = self.begin(thread, Request::Readlink, ino);
-        let target = self.settled(call, self.client.readlink(ino)).await?;
+        let (sent, call) = self.begin(thread, Request::Readlink, ino).await;
+        let target = sent.settled(call, sent.client.readlink(ino)).await?;
         inode.state().target = Some(target.clone());
         Ok(target)
     }
@@ -204,10 +208,10 @@ impl Kernel {
         dir: InodeId,
         name: &str,
     ) -> Result<Cacheable, Errno> {
-        let call = self.begin(thread, Request::Mkdir, dir);
+        let (sent, call) = self.begin(thread, Request::Mkdir, dir).await;
         let (kind, mode) = (FileKind::Directory, CREATION_MODE);
         let new = NewNode { kind, mode, uid: 0, gid: 0, rdev: 0 };
-        self.waited_for_attributes(self.frontend.mkdir(call, name.as_bytes(), new)).await
+        sent.waited_for_attributes(sent.frontend.mkdir(call, name.as_bytes(), new)).await
     }
 
     pub(super) async fn ask_symlink(
@@ -217,9 +221,9 @@ impl Kernel {
         name: &str,
         target: &str,
     ) -> Result<Cacheable, Errno> {
-        let call = self.begin(thread, Request::Symlink, dir);
+        let (sent, call) = self.begin(thread, Request::Symlink, dir).await;
         let (name, target) = (name.as_bytes(), target.as_bytes());
-        self.waited_for_attributes(self.frontend.symlink(call, name, target, 0, 0)).await
+        sent.waited_for_attributes(sent.frontend.symlink(call, name, target, 0, 0)).await
     }
 
     pub(super) async fn ask_link(
@@ -229,8 +233,8 @@ impl Kernel {
         dir: InodeId,
         name: &str,
     ) -> Result<Cacheable, Errno> {
-        let call = self.begin(thread, Request::Link, ino);
-        self.waited_for_attributes(self.frontend.link(call, dir, name.as_bytes())).await
+        let (sent, call) = self.begin(thread, Request::Link, ino).await;
+        sent.waited_for_attributes(sent.frontend.link(call, dir, name.as_bytes())).await
     }
 
     pub(super) async fn ask_unlink(
@@ -239,8 +243,8 @@ impl Kernel {
         dir: InodeId,
         name: &str,
     ) -> Result<(), Errno> {
-        let call = self.begin(thread, Request::Unlink, dir);
-        self.waited(self.frontend.unlink(call, name.as_bytes())).await
+        let (sent, call) = self.begin(thread, Request::Unlink, dir).await;
+        sent.waited(sent.frontend.unlink(call, name.as_bytes())).await
     }
 
     pub(super) async fn ask_rmdir(
@@ -249,8 +253,8 @@ impl Kernel {
         dir: InodeId,
         name: &str,
     ) -> Result<(), Errno> {
-        let call = self.begin(thread, Request::Rmdir, dir);
-        self.waited(self.frontend.rmdir(call, name.as_bytes())).await
+        let (sent, call) = self.begin(thread, Request::Rmdir, dir).await;
+        sent.waited(sent.frontend.rmdir(call, name.as_bytes())).await
     }
 
     pub(super) async fn ask_rename(
@@ -260,9 +264,9 @@ impl Kernel {
         (new_dir, new_name): (InodeId, &str),
         flags: u32,
     ) -> Result<(), Errno> {
-        let call = self.begin(thread, Request::Rename, dir);
+        let (sent, call) = self.begin(thread, Request::Rename, dir).await;
         let [name, new_name] = [name, new_name].map(|name| Bytes::from(name.to_owned()));
-        self.waited(self.frontend.rename(call, name, (new_dir, new_name), flags, None)).await
+        sent.waited(sent.frontend.rename(call, name, (new_dir, new_name), flags, None)).await
     }
 
     // ---- open files ----
@@ -275,13 +279,13 @@ impl Kernel {
         name: &str,
         flags: i32,
     ) -> Result<(Cacheable, Opened), Errno> {
-        let call = self.begin(thread, Request::Create, dir);
+        let (sent, call) = self.begin(thread, Request::Create, dir).await;
         let new = NewFile { mode: CREATION_MODE, uid: 0, gid: 0, flags };
         let answer = async {
-            let (found, opened) = self.frontend.create(call, name.as_bytes(), new).await?;
-            self.shown(Ok(found)).map(|found| (found, opened))
+            let (found, opened) = sent.frontend.create(call, name.as_bytes(), new).await?;
+            sent.shown(Ok(found)).map(|found| (found, opened))
         };
-        self.waited(answer).await
+        sent.waited(answer).await
     }
 
     /// Opens a file. O_TRUNC is not among the flags: the kernel truncates the file afterwards.
@@ -291,9 +295,9 @@ impl Kernel {
         ino: InodeId,
         flags: i32,
     ) -> Result<Opened, Errno> {
-        let call = self.begin(thread, Request::Open, ino);
+        let (sent, call) = self.begin(thread, Request::Open, ino).await;
         let flags = flags & !(O_CREAT | O_EXCL | O_TRUNC);
-        self.waited(self.frontend.open(call, flags)).await
+        sent.waited(sent.frontend.open(call, flags)).await
     }
 
     pub(super) async fn ask_bytes(
@@ -306,15 +310,15 @@ impl Kernel {
         if reading != Reading::Ahead {
             self.dawdle().await;
         }
-        let call = self.begin(thread, Request::Read, ino);
+        let (sent, call) = self.begin(thread, Request::Read, ino).await;
         let read = ReadRequest { handle, off, len, for_pages: reading != Reading::Directly };
-        if let Some(found) = self.frontend.read_cached(call, read) {
-            self.inline();
+        if let Some(found) = sent.frontend.read_cached(call, read) {
+            sent.inline();
             return Ok(found.concat());
         }
-        let read = self.frontend.read(call, read);
+        let read = sent.frontend.read(call, read);
         let found = if matches!(reading, Reading::Itself | Reading::Directly) {
-            self.waited(read).await
+            sent.waited(read).await
         } else {
             read.await
         };
@@ -330,18 +334,18 @@ impl Kernel {
         data: &[u8],
     ) -> Result<usize, Errno> {
         self.dawdle().await;
-        let call = self.begin(thread, Request::Write, ino);
+        let (sent, call) = self.begin(thread, Request::Write, ino).await;
         let request = WriteRequest { flags, route, clears_setid: !self.is_root(thread) };
-        let writing = self.frontend.begin_write(call, handle, request);
-        if let Some(done) = self.frontend.write_buffered(writing, off, data) {
+        let writing = sent.frontend.begin_write(call, handle, request);
+        if let Some(done) = sent.frontend.write_buffered(writing, off, data) {
             if let Some(outcome) = done.now() {
-                self.inline();
+                sent.inline();
                 return outcome;
             }
-            return self.waited(self.frontend.answer(done)).await;
+            return sent.waited(sent.frontend.answer(done)).await;
         }
         let data = Bytes::copy_from_slice(data);
-        self.waited(self.frontend.write(writing, off, data)).await
+        sent.waited(sent.frontend.write(writing, off, data)).await
     }
 
     pub(super) async fn ask_fsync(
@@ -349,8 +353,8 @@ impl Kernel {
         thread: u32,
         (ino, handle): (InodeId, Handle),
     ) -> Result<(), Errno> {
-        let call = self.begin(thread, Request::Fsync, ino);
-        self.waited(self.frontend.fsync(call, handle, false)).await
+        let (sent, call) = self.begin(thread, Request::Fsync, ino).await;
+        sent.waited(sent.frontend.fsync(call, handle, false)).await
     }
 
     pub(super) async fn ask_flush(
@@ -358,25 +362,25 @@ impl Kernel {
         thread: u32,
         (ino, handle): (InodeId, Handle),
     ) -> Result<(), Errno> {
-        let call = self.begin(thread, Request::Flush, ino);
-        self.waited(self.frontend.flush(call, handle, process_owner(thread))).await
+        let (sent, call) = self.begin(thread, Request::Flush, ino).await;
+        sent.waited(sent.frontend.flush(call, handle, process_owner(thread))).await
     }
 
     /// Tells the client that a file is closed. No thread waits for that.
     pub(super) async fn tell_release(&self, ino: InodeId, handle: Handle) {
-        let call = self.begin(0, Request::Release, ino);
-        self.frontend.release(call, handle).await;
+        let (sent, call) = self.begin(0, Request::Release, ino).await;
+        sent.frontend.release(call, handle).await;
     }
 
     // ---- open directories ----
 
     pub(super) async fn ask_opendir(&self, thread: u32, ino: InodeId) -> Result<OpenedDir, Errno> {
-        let call = self.begin(thread, Request::Opendir, ino);
-        if let Some(opened) = self.frontend.open_directory_cached(call) {
-            self.inline();
-            return self.waited(async { opened }).await;
+        let (sent, call) = self.begin(thread, Request::Opendir, ino).await;
+        if let Some(opened) = sent.frontend.open_directory_cached(call) {
+            sent.inline();
+            return sent.waited(async { opened }).await;
         }
-        self.waited(self.frontend.open_directory(call)).await
+        sent.waited(sent.frontend.open_directory(call)).await
     }
 
     /// The entries after `offset`, as many as fit into an answer, each with its time to live.
@@ -388,8 +392,8 @@ impl Kernel {
         with_attrs: bool,
     ) -> Result<Vec<(ListedEntry, Duration)>, Errno> {
         let kind = if with_attrs { Request::Readdirplus } else { Request::Readdir };
-        let call = self.begin(thread, kind, ino);
-        let (call, dir) = self.frontend.directory(call, handle);
+        let (sent, call) = self.begin(thread, kind, ino).await;
+        let (call, dir) = sent.frontend.directory(call, handle);
         let (mut found, mut room) = (Vec::new(), LISTING_BYTES);
         let mut add = |entry: &ListedEntry, ttl: Duration| {
             let bytes = ENTRY_BYTES[usize::from(with_attrs)] + entry.name.len();
@@ -401,27 +405,31 @@ impl Kernel {
             }
             is_full
         };
-        if let Some(entries) = self.frontend.list_cached(call, &dir, offset) {
-            self.inline();
-            self.frontend.fill(call, &dir, entries, &mut add);
+        if let Some(entries) = sent.frontend.list_cached(call, &dir, offset) {
+            sent.inline();
+            sent.frontend.fill(call, &dir, entries, &mut add);
         } else {
             let answer = async {
-                let entries = self.frontend.list(call, &dir, offset).await?;
-                self.frontend.fill(call, &dir, entries, &mut add);
+                let entries = sent.frontend.list(call, &dir, offset).await?;
+                sent.frontend.fill(call, &dir, entries, &mut add);
                 Ok::<(), Errno>(())
             };
-            self.waited(answer).await?;
+            sent.waited(answer).await?;
         }
         Ok(found)
     }
 
     pub(super) async fn ask_fsyncdir(&self, thread: u32, ino: InodeId) -> Result<(), Errno> {
-        let call = self.begin(thread, Request::Fsyncdir, ino);
-        self.settled(call, self.client.fsync_dir(ino)).await
+        let (sent, call) = self.begin(thread, Request::Fsyncdir, ino).await;
+        sent.settled(call, sent.client.fsync_dir(ino)).await
     }
 
     pub(super) fn tell_releasedir(&self, ino: InodeId, handle: u64) {
-        let call = self.begin(0, Request::Releasedir, ino);
-        self.frontend.close_directory(call, handle);
+        self.tell(move |to| {
+            to.close_directory(
+                to.begin(Caller { thread: 0, user: 0 }, Request::Releasedir, ino),
+                handle,
+            )
+        });
     }
 }

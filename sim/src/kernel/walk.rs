@@ -70,14 +70,14 @@ impl Kernel {
     fn forget_unused(&self) {
         if self.rng.lock().chance(1, 4) {
             for (ino, lookups) in self.cache.shrink() {
-                self.frontend.forget(ino, lookups);
+                self.tell(move |to| to.forget(ino, lookups));
             }
         }
     }
 
     /// A path that begins at the root of the mount, or without a slash at the process' working directory.
     pub(super) fn walk(&self, path: &str, attempt: Try) -> Walk {
-        let from = if path.starts_with('/') { self.client.root() } else { attempt.from };
+        let from = if path.starts_with('/') { self.client().root() } else { attempt.from };
         let dir = self.cache.get(from).expect("the kernel never drops a working directory");
         let mut walk = Walk { dir, left: Vec::new(), links: 0 };
         walk.add(path);
@@ -172,7 +172,7 @@ impl Kernel {
             other => {
                 // The kernel does not use this answer, although it may have the inode under another name, or open.
                 if let Ok(found) = other {
-                    self.frontend.forget(InodeId(found.attr.inode), 1);
+                    self.tell(move |to| to.forget(InodeId(found.attr.inode), 1));
                 }
                 self.cache.drop_entry(dir.ino, name, inode.ino);
                 None

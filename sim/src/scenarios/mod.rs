@@ -19,6 +19,7 @@ macro_rules! planted {
 
 mod access;
 mod chaos;
+mod claims;
 mod coherence;
 mod disks;
 mod everything;
@@ -66,6 +67,7 @@ static SUBJECTS: &[&Subject] = &[
     &upkeep::SUBJECT,
     &scale::SUBJECT,
     &objects::SUBJECT,
+    &claims::SUBJECT,
 ];
 
 /// Every scenario.

@@ -51,6 +51,9 @@ pub struct Options {
     /// The disks of the chunkservers are of the kinds ssd and hdd in turn.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tiered: bool,
+    /// New processes take the mounts over, in scenarios that provide for it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takeovers: bool,
     /// The leader thins out no snapshots for half a minute after its clock has jumped. Otherwise scenarios can let time pass so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub doubts_clocks: bool,
@@ -245,6 +248,7 @@ impl Options {
             no_leader_lease: false,
             monitored: false,
             tiered: false,
+            takeovers: false,
             doubts_clocks: false,
             measured: None,
             trash_s: 0,

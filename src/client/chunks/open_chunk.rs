@@ -469,7 +469,11 @@ mod tests {
             state: pb::ChunkState::Open.into(),
             ..Default::default()
         };
-        pb::ChunkInfo { chunk: Some(chunk), servers: (0..shards).map(server).collect() }
+        pb::ChunkInfo {
+            chunk: Some(chunk),
+            servers: (0..shards).map(server).collect(),
+            lent: Vec::new(),
+        }
     }
 
     #[test]

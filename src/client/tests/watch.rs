@@ -100,7 +100,7 @@ async fn session(rules_known: u32) -> (Arc<Master>, Server, Arc<Masters>, Arc<Se
     let address = server.local_addr().to_string();
     let masters = Arc::new(Masters::new(pool, limits.clone(), vec![address]));
     let cache = Arc::new(Cache::new(limits));
-    let opening = Session::open(masters.clone(), cache, "test".into(), seam::now() + LONG);
+    let opening = Session::open(masters.clone(), cache, ("test".into(), None), seam::now() + LONG);
     let session = opening.await.unwrap();
     (master, server, masters, session)
 }

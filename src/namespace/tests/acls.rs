@@ -16,7 +16,8 @@ impl Rig {
 
     pub(super) fn volume(&mut self, parent: u64, name: &str) -> u64 {
         let inode = self.mkdir(parent, name);
-        self.op(Op::MakeVolume(pb::MakeVolumeOp { inode, path: "/".into() })).unwrap();
+        self.op(Op::MakeVolume(pb::MakeVolumeOp { inode, path: "/".into(), ..Default::default() }))
+            .unwrap();
         inode
     }
 

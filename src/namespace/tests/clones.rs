@@ -39,7 +39,12 @@ fn a_clone_refuses_overlaps_other_volumes_and_held_files() {
     let mut rig = Rig::production().upgraded(RULES_0_3);
     let (file, volume) = (rig.file(ROOT, "f"), rig.mkdir(ROOT, "v"));
     rig.store(file, &[(0, 100, 0)]);
-    rig.op(Op::MakeVolume(pb::MakeVolumeOp { inode: volume, path: "/v".into() })).unwrap();
+    rig.op(Op::MakeVolume(pb::MakeVolumeOp {
+        inode: volume,
+        path: "/v".into(),
+        ..Default::default()
+    }))
+    .unwrap();
     let (inside, other) = (rig.file(volume, "f"), rig.file(ROOT, "g"));
     assert_eq!(rig.share((file, 0), (file, 99), 100), Err(Errno::EINVAL));
     assert_eq!(rig.share((file, 0), (file, 100), 500), Ok(100));

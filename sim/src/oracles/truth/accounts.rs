@@ -69,6 +69,7 @@ impl Moment {
     /// An inode has lost a name. If it was a volume, its quota and snapshots go, and its open files count nowhere.
     pub(super) fn end_volume(&mut self, ino: u64) {
         self.tree.volumes.remove(&ino);
+        self.unready.remove(&ino).inspect(|_| crate::stats::count(super::REMOVED));
         self.accounts.quotas.remove(&ino);
         self.history.snapshots.retain(|_, it| it.volume != ino);
     }
@@ -130,7 +131,7 @@ impl Moment {
     pub(super) fn vet_growth(&self, before: &BTreeMap<u64, Use>, op: &pb::Op) {
         let is_promised = op.early || matches!(&op.op, Some(Op::Commit(op)) if op.promised > 0);
         let used = self.used();
-        for (volume, quota) in &self.accounts.quotas {
+        for (volume, quota) in self.accounts.quotas.iter().filter(|it| before.contains_key(it.0)) {
             let is_above = |nth: usize| {
                 quota.limit[nth] > 0
                     && used[volume][nth] > quota.limit[nth].max(before[volume][nth])

@@ -31,7 +31,7 @@ impl Model {
             Op::Object(op) => self.object(session, op),
             Op::Rmdir(op) => self.remove_name(op.parent, &op.name, None),
             Op::Rename(op) => self.rename(session, op)?,
-            Op::Setattr(op) if op.size.is_none() && op.class.is_none() => {
+            Op::Setattr(op) if op.size.is_none() && (op.class.is_none() || op.mode.is_some()) => {
                 // The model has no modes and times, but `diff` may report the inode from now on.
                 self.now.tree.change(op.inode);
                 op.mode.inspect(|mode| self.chmod_acl(op.inode, *mode));
@@ -61,12 +61,7 @@ impl Model {
             Op::Unpin(op) => {
                 (op.inode, self.now.pins.remove(&(session, op.inode)).then(|| "unpins".to_owned())?)
             }
-            Op::MakeVolume(op) => {
-                let around =
-                    std::mem::replace(&mut self.now.tree.change(op.inode).volume, op.inode);
-                self.now.tree.volumes.entry(op.inode).or_insert(around);
-                (op.inode, "makes a volume".to_owned())
-            }
+            Op::MakeVolume(op) => (op.inode, self.make_volume(op)),
             Op::Reserve(op) => {
                 self.now.accounts.reserve(session, op, result);
                 return None;

@@ -16,11 +16,13 @@ mod files;
 mod history;
 pub mod objects;
 mod tree;
+mod volumes;
 
 pub use content::Content;
 pub use files::ACLS;
 pub use history::{Removed, Snapshot, may_lack_room};
 pub use tree::{Node, ROOT, Tree};
+pub use volumes::{CLONED, REMOVED};
 
 use super::Applies;
 use crate::failure::violation;
@@ -57,6 +59,8 @@ pub struct Moment {
     pub tree: Tree,
     pub history: history::History,
     accounts: accounts::Accounts,
+    /// The volumes that the leader fills or removes.
+    pub unready: BTreeMap<u64, pb::VolumeRow>,
     /// Sessions, and the inodes that they keep open.
     pins: BTreeSet<(u64, u64)>,
     sessions: BTreeMap<u64, Session>,
@@ -301,6 +305,7 @@ impl Model {
                 let is_same = command.runs.iter().all(|run| form(Some(&run.chunk)) == new);
                 stats::count(if is_same { COMPACTED } else { CONVERTED });
             }
+            (Kind::Stage(command), _) => self.set_stage(command),
             (Kind::PurgeInode(_), _) => stats::add(PURGED, number),
             (Kind::Snapshot(command), _) => self.now.history.obey(&self.now.tree, command, number),
             (Kind::Usage(command), _) => match &command.kind {
@@ -353,6 +358,7 @@ impl Model {
         (op, kind): (&pb::Op, &pb::op::Op),
         result: &pb::OpResult,
     ) {
+        self.vet_removal(session, kind);
         let before = self.now.accounts.has_quotas().then(|| self.now.used());
         let Some((ino, what)) = self.operate(session, kind, result) else { return };
         self.record(ino, session, &what);

@@ -10,7 +10,7 @@ use crate::harness::Scenario;
 use crate::kernel::{Fault, Fd, Kernel, Process};
 use crate::kernel::{O_APPEND, O_CREAT, O_DIRECT, O_DSYNC, O_RDONLY, O_RDWR, O_WRONLY};
 use crate::rng::Rng;
-use crate::scenarios::support::calm_day::{CalmDay, Machine};
+use crate::scenarios::support::calm_day::{CalmDay, Machine, Twist};
 use crate::scenarios::support::files::calm;
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::{stats, trace};
@@ -28,15 +28,15 @@ pub const SCENARIO: Scenario = Scenario {
     seeds: 12,
     limit: Duration::from_secs(900),
     must_count: &["calls through descriptors", "writes that failed on purpose", "old kernels"],
-    run: |seed| Box::pin(run(seed)),
+    run: |seed| Box::pin(run(seed, |day| day)),
 };
 
 const TURNS: u64 = 40;
 /// Most offsets and lengths are below this.
 const BYTES: u64 = 20_000;
 
-async fn run(seed: u64) {
-    let day = CalmDay::new(seed).shares(true).production_limits().begin().await;
+pub(super) async fn run(seed: u64, twist: Twist) {
+    let day = twist(CalmDay::new(seed)).shares(true).production_limits().begin().await;
     masters_know_rules(&day).await;
     let program = day.program(1, play);
     program.ends(Duration::from_secs(600), "the programs do not end").await;
@@ -49,6 +49,7 @@ async fn play(machine: Machine) -> Vec<Arc<Kernel>> {
         let ttl = machine.config.limits.attr_ttl;
         kernels.push(Kernel::new(machine.mount().await, ttl, rng.fork(name)));
     }
+    kernels.iter().for_each(|kernel| machine.upgrade_often(kernel, &machine.config, false));
     let mut programs: Vec<_> = kernels.iter().map(|kernel| Program::new(kernel, &rng)).collect();
     let mut content = Vec::new();
     for turn in 0..TURNS {

@@ -16,6 +16,7 @@ mod programs;
 mod removed_elsewhere;
 mod replaced_under_open;
 mod share_races;
+mod takeovers;
 mod truncate_under_reader;
 
 use super::Subject;
@@ -45,6 +46,7 @@ pub(super) static SUBJECT: Subject = Subject {
         share_races::EMPTIED_LOG,
         locks::SPREAD,
         leases::SPREAD,
+        takeovers::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

@@ -211,4 +211,12 @@ pub(super) const ALL: &[Planted] = planted! {
         "a write behind the end of a file uncovers bytes that were cut off";
     MAPPING_STALE_WITHOUT_NOTICE in [programs 60]:
         "a mapping never shows another mount's writes on a mount without shares";
+    SUCCESSOR_LACKS_DIRTY_BYTES in [takeovers 40]:
+        "a mount is handed over without the bytes that programs have written just before the pause";
+    SUCCESSOR_FORGETS_LOCKS in [takeovers 40]:
+        "the new process of a mount does not know which locks its programs have";
+    SUCCESSOR_FORGETS_PAGES in [takeovers 40]:
+        "the new process of a mount does not know that the kernel has pages of a file";
+    PROMISES_OUTLIVE_THEIR_MOUNT in [takeovers 40]:
+        "the kernel keeps names for which only the old process of a mount would get notices";
 };

@@ -37,6 +37,7 @@ pub enum Job {
 impl Stage {
     /// Mounts on a new machine, does the job, and unmounts. No call may fail.
     pub async fn audit(self: &Arc<Stage>, job: Job) {
+        self.claims.come_to_rest().await;
         let (stage, number) = (self.clone(), 100 + self.world.names(Role::Client).len() as u32);
         let main = move |context, config| {
             let stage = stage.clone();
@@ -134,6 +135,7 @@ impl Stage {
             };
             self.insist(about_history(volume, Kind::History(history.into()))).await;
         }
+        self.claims.remove_all().await;
         self.audit(Job::RemoveAll).await;
         // The leader may still be taking a snapshot by the old schedule, and waits up to 5 s for the mounts of each.
         tokio::time::sleep(Duration::from_secs(if self.features.has(Feature::Schedules) {

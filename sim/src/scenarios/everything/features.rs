@@ -36,6 +36,10 @@ pub enum Feature {
     Backups,
     /// A gateway of S3, and a program that uses its bucket through `mooseng::fs`.
     Buckets,
+    /// A manager clones and removes whole volumes.
+    Claims,
+    /// New processes take over the mounts that have a kernel.
+    Takeovers,
     /// These three commands need a kernel.
     CloneCommand,
     UndoCommand,
@@ -49,7 +53,8 @@ pub enum Feature {
 /// The seeds up to this one catch planted bugs, and would lose them with each new feature.
 const HUNTED_SEEDS: u64 = 100;
 /// The features that these seeds lack. The scenario `later_features` always has them.
-pub const LATER: &[Feature] = &[Feature::ReplacedDisks, Feature::Buckets];
+pub const LATER: &[Feature] =
+    &[Feature::ReplacedDisks, Feature::Buckets, Feature::Claims, Feature::Takeovers];
 
 impl Feature {
     fn counter(self) -> String {
@@ -64,11 +69,12 @@ impl Feature {
     /// In how many of six runs the feature is on. Those that cost much time are rarer.
     fn sixths(self) -> u32 {
         match self {
-            Feature::Regions | Feature::ReplacedDisks | Feature::Buckets => 1,
+            Feature::Regions | Feature::ReplacedDisks | Feature::Buckets | Feature::Claims => 1,
             Feature::Exports
             | Feature::Tiers
             | Feature::MovedDisks
             | Feature::Backups
+            | Feature::Takeovers
             | Feature::Schedules => 2,
             Feature::Volumes | Feature::Rebalancing | Feature::Drains | Feature::Quotas => 3,
             // These come with the features that they use.
@@ -107,6 +113,7 @@ pub fn count_effects() {
             Feature::Compaction => stats::get(truth::COMPACTED),
             Feature::Rebalancing => marked("replica moves to an emptier server"),
             Feature::Buckets => stats::get(crate::scenarios::objects::STORED),
+            Feature::Claims => stats::get(truth::CLONED),
             Feature::Drains => stats::get("chunkservers emptied"),
             Feature::MovedDisks => marked("replicas moved with their disk"),
             Feature::Tiers => marked("replica moves to its kind of disk"),

@@ -25,6 +25,7 @@ mod tenant;
 mod visits;
 
 use super::Subject;
+use super::claims::Claims;
 use super::objects::Users;
 use super::regions::region_chaos;
 use super::support::calm_day::CalmDay;
@@ -49,11 +50,13 @@ use audit::Job;
 use features::{Feature, Features};
 use mooseng::client::Client;
 use mooseng::seam::{self, Mutex};
+pub(super) use mount::Mount;
 pub(super) use own_files::noise;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+pub(super) use visits::{Step, Trouble, Visitor, XATTR};
 
 pub const SCENARIO: Scenario = Scenario {
     name: "everything",
@@ -117,6 +120,7 @@ pub struct Stage {
     cluster: Cluster,
     features: Features,
     truth: Truth,
+    claims: Arc<Claims>,
     /// Whether the clocks are set ahead again and again.
     hurries: bool,
     changes_modes: bool,
@@ -179,6 +183,9 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     if stage.features.has(Feature::Buckets) {
         (1..=2).for_each(|more| users.add(world.options.clients + more));
     }
+    if stage.features.has(Feature::Claims) {
+        stage.claims.add(world.options.clients + 3);
+    }
     let backup = stage.features.has(Feature::Backups).then(|| seam::spawn(stage.clone().back_up()));
     let administrator = seam::spawn(stage.clone().administer());
     let replacing = stage
@@ -234,7 +241,7 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
     world.frames.watch(truth.clone());
     cluster.appliers.add(Arc::new(truth.clone()));
     let mut rng = world.rng("beginning");
-    if features.has(Feature::Exports) || features.has(Feature::Volumes) {
+    if [Feature::Exports, Feature::Volumes, Feature::Claims].iter().any(|it| features.has(*it)) {
         Administrator::of(&world, &cluster, Identified::FromTheStart);
     }
     if features.has(Feature::Conversions) || features.has(Feature::Compaction) {
@@ -259,6 +266,7 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
         features.has(Feature::Schedules) && (world.options.chaos_ms > 60_000 || rng.chance(1, 2));
     let (homes, logs, lockers, stops, stopped) = Default::default();
     let stage = Arc::new(Stage {
+        claims: Claims::new(&world, &cluster, &truth),
         world,
         cluster,
         features,
@@ -271,6 +279,9 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
         stops,
         stopped,
     });
+    if stage.features.has(Feature::Claims) {
+        stage.claims.set_up().await;
+    }
     stage.set_up().await;
     (stage, log)
 }
@@ -280,9 +291,11 @@ async fn stop_tenants(stage: &Stage, users: &Users) {
     tokio::time::sleep(Duration::from_secs(1)).await;
     stage.stops.store(true, Ordering::Relaxed);
     users.stops.store(true, Ordering::Relaxed);
+    stage.claims.stops.store(true, Ordering::Relaxed);
     let tenants = stage.world.names(Role::Client);
     within("ms until the tenants had stopped", CONVERGED, trace::now_ns(), || {
-        let stopped = &*stage.stopped.lock() | &*users.stopped.lock();
+        let stopped =
+            &(&*stage.stopped.lock() | &*users.stopped.lock()) | &*stage.claims.stopped.lock();
         tenants
             .iter()
             .find(|name| !stopped.contains(*name))

@@ -33,18 +33,20 @@ pub struct Mount {
     pub client: Arc<Client>,
     /// The path of the mount's root.
     root: &'static str,
+    pub kernel: Option<Arc<Kernel>>,
     process: Option<Process>,
 }
 
 impl Mount {
     /// A program that calls the client directly.
     pub fn new(client: Arc<Client>, root: &'static str) -> Mount {
-        Mount { client, root, process: None }
+        Mount { client, root, kernel: None, process: None }
     }
 
     /// The same mount below a kernel.
     pub fn with_kernel(self, ttl: Duration, rng: Rng) -> Mount {
-        Mount { process: Some(Kernel::new(self.client.clone(), ttl, rng).process()), ..self }
+        let kernel = Kernel::new(self.client.clone(), ttl, rng);
+        Mount { process: Some(kernel.process()), kernel: Some(kernel), ..self }
     }
 
     pub fn has_kernel(&self) -> bool {

@@ -5,7 +5,7 @@ use super::features::Feature;
 use super::mount::{File, Mount};
 use super::visits::{Step, Trouble};
 use super::{Stage, VOLUMES};
-use crate::cluster::full::{connect_to, mount};
+use crate::cluster::full::{connect_to, mount, upgrade};
 use crate::disk::SimDisk;
 use crate::oracles::truth::Content;
 use crate::rng::Rng;
@@ -58,6 +58,8 @@ pub struct Tenant {
     /// The name of this process in the masters' sessions.
     pub host: String,
     pub mount: Mount,
+    /// The configuration and the export of the mount.
+    settings: (ClientConfig, String),
     /// The volume in which it has its homes.
     pub volume: &'static str,
     pub home: Home,
@@ -94,8 +96,8 @@ impl Tenant {
         let (export, root) =
             if is_exported { (super::export_of(volume), volume) } else { (String::new(), "") };
         let ttl = config.limits.attr_ttl;
-        let client =
-            connect_to(&context, &ClientConfig { host: host.clone(), ..config }, &export).await;
+        let config = ClientConfig { host: host.clone(), ..config };
+        let client = connect_to(&context, &config, &export).await;
         let mut rng = rng.fork(&host);
         client.set_sync_close(rng.chance(1, 4));
         if has(Feature::LocalCache) {
@@ -121,6 +123,7 @@ impl Tenant {
             context,
             host,
             mount,
+            settings: (config, export),
             volume,
             home: Home::default(),
             rng,
@@ -135,6 +138,11 @@ impl Tenant {
             // Each step has random numbers of its own, so that it stays the same when `minimise` leaves out another.
             self.rng = self.stage.world.rng(&format!("{} step {number}", self.host));
             tokio::time::sleep(Duration::from_millis(*self.rng.pick(&[1, 10, 60, 150]))).await;
+            if self.stage.features.has(Feature::Takeovers)
+                && self.rng.fork("takeover").chance(1, 10)
+            {
+                self.upgrade().await;
+            }
             let (is_last, began_ns) = (self.stage.stops.load(Ordering::Relaxed), trace::now_ns());
             let cached = self.mount.client.stats().cache_read_bytes;
             let done = match is_last {
@@ -157,6 +165,16 @@ impl Tenant {
         self.stage.stopped.lock().insert(self.context.name.clone());
         // The supervisor would restart a process that ends.
         std::future::pending().await
+    }
+
+    /// A new process takes the mount over, with its open files and their dirty bytes.
+    async fn upgrade(&mut self) {
+        let (Some(kernel), (config, export)) = (&self.mount.kernel, &self.settings) else { return };
+        self.stage.logs.lock().remove(&self.context.name);
+        if upgrade((&self.context, config, export), kernel, |_| {}).await {
+            self.mount.client = kernel.client();
+            Feature::Takeovers.took_effect();
+        }
     }
 
     /// Records the call that begins now, for reports.
@@ -188,8 +206,9 @@ impl Tenant {
     }
 
     pub fn losses(&self) -> Losses {
-        let (counted, ended) =
-            (self.mount.client.stats(), self.stage.truth.model().ended_sessions(&self.host));
+        let counted =
+            self.mount.kernel.as_ref().map_or_else(|| self.mount.client.stats(), |it| it.stats());
+        let ended = self.stage.truth.model().ended_sessions(&self.host);
         Losses { sessions: (counted.sessions_lost, ended), write_backs: counted.failed_writebacks }
     }
 

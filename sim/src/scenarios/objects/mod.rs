@@ -140,7 +140,7 @@ impl Process {
         &self,
         step: impl AsyncFn(Rng, &'static str) -> (&'static str, Result<(), Errno>),
     ) {
-        let world = &self.users.world;
+        let (world, mut reported) = (&self.users.world, 0);
         for number in (0..).take_while(|_| !self.users.stops.load(Relaxed)) {
             let mut rng = world.rng(&format!("{} step {number}", self.host));
             tokio::time::sleep(Duration::from_millis(*rng.pick(&[1, 10, 60, 200]))).await;
@@ -162,6 +162,8 @@ impl Process {
                     stats::count("error: the session ended")
                 }
                 Err(Errno::ENOSPC) if lacks_servers => stats::count("error: too few chunkservers"),
+                // O11: the next descriptor of a closed file reports its loss, once. A step leaves one file dirty at most.
+                Err(Errno::EIO) if before.lost_bytes > reported => reported = before.lost_bytes,
                 // O22 judges each refusal of the masters.
                 Err(Errno::EDQUOT) => {}
                 Err(errno) => violation(

@@ -2,8 +2,9 @@
 //! the scenario causes itself. Programs on client machines use the cluster. The scenario and its programs wait for each
 //! other's steps.
 
-use crate::cluster::full::{Cluster, Errand, connect, errand};
+use crate::cluster::full::{Cluster, Errand, connect, errand, upgrade};
 use crate::failure::stuck;
+use crate::kernel::Kernel;
 use crate::oracles::liveness::{CONVERGED, reaches};
 use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
@@ -19,6 +20,9 @@ pub struct CalmDay {
     options: Options,
     patience: Duration,
 }
+
+/// What a variant of a scenario changes of its day.
+pub type Twist = fn(CalmDay) -> CalmDay;
 
 impl CalmDay {
     /// One master, three chunkservers and one client; files have two copies, and limits are small.
@@ -140,6 +144,12 @@ impl CalmDay {
         }
     }
 
+    /// Lets [`Machine::upgrade_often`] take effect.
+    pub fn takeovers(mut self) -> CalmDay {
+        self.options.takeovers = true;
+        self
+    }
+
     /// Sets how long the scenario waits for each step of its programs. The default is [`CONVERGED`].
     pub fn patience(mut self, patience: Duration) -> CalmDay {
         self.patience = patience;
@@ -239,6 +249,25 @@ impl Machine {
     /// One more mount, with a session and caches of its own.
     pub async fn mount(&self) -> Arc<Client> {
         connect(&self.context, &self.config).await
+    }
+
+    /// On a day with takeovers: new processes with this configuration take the kernel's mount over, until the world has healed.
+    pub fn upgrade_often(&self, kernel: &Arc<Kernel>, config: &ClientConfig, sync_close: bool) {
+        let (context, config, kernel, world) =
+            (self.context.clone(), config.clone(), kernel.clone(), self.world());
+        let upgrades = async move {
+            let mut rng = world.rng(&format!("takeovers {}", kernel.client().session_nonce()));
+            let most_ms = *rng.pick(&[300, 1_500, 4_000]);
+            loop {
+                tokio::time::sleep(Duration::from_millis(rng.range(50, most_ms))).await;
+                if world.frames.is_quiet() {
+                    return;
+                }
+                upgrade((&context, &config, ""), &kernel, |new| new.set_sync_close(sync_close))
+                    .await;
+            }
+        };
+        self.world().options.takeovers.then(|| mooseng::seam::spawn(upgrades));
     }
 
     pub fn world(&self) -> Arc<World> {

@@ -26,12 +26,12 @@ use crate::oracles::exact::{Path, Sights, Stops, Tree};
 use crate::oracles::waits::{Away, Waits};
 use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
-use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, Steps, silence};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, Steps, Twist, silence};
 use crate::scenarios::support::strikes::{disturb, masters_know_rules, strike_leaders};
 use crate::world::Role;
 use crate::{stats, trace};
 use futures_util::future::join_all;
-use mooseng::client::{Client, ClientConfig};
+use mooseng::client::ClientConfig;
 use mooseng::limits::Limits;
 use mooseng::seam::Mutex;
 use program::Program;
@@ -66,7 +66,7 @@ pub const SCENARIO: Scenario = Scenario {
         "fault: request lost",
         "fault: reply lost",
     ],
-    run: |seed| Box::pin(run(seed)),
+    run: |seed| Box::pin(run(seed, |day| day)),
 };
 
 /// Steps of the scenario: a mount is connected; the programs may end.
@@ -225,12 +225,13 @@ impl Shared {
     }
 }
 
-async fn run(seed: u64) {
+pub(super) async fn run(seed: u64, twist: Twist) {
     let mut rng = Rng::new(seed).fork("exact caches");
     let (faults, mounts) = (Faults::draw(&mut rng), rng.range(2, 5) as u32);
     let masters = if faults.leaders > 0 { 3 } else { 1 };
     // Keep the clock skew small: a leader with a wrong clock would transfer leadership, which stalls all programs.
-    let day = CalmDay::new(seed).shares(true).masters(masters).drawn_limits().clocks_off_ms(1_000);
+    let day =
+        twist(CalmDay::new(seed)).shares(true).masters(masters).drawn_limits().clocks_off_ms(1_000);
     let mut day = day.clients(mounts).latency_us(200, *rng.pick(&[500, 3_000, 10_000]));
     if faults.frames {
         day = day.frames(|options| disturb(options, &CALLS, &mut rng));
@@ -349,7 +350,6 @@ async fn strike_mount(day: &Day, shared: &Shared, rng: &mut Rng) {
 struct Mount {
     /// The name of its machine.
     host: String,
-    client: Arc<Client>,
     kernel: Arc<Kernel>,
     sights: Sights,
     /// How many changes have begun on the mount, and how many have ended.
@@ -366,11 +366,12 @@ impl Mount {
         let limits = Limits { inodes_held_max, ..(*machine.config.limits).clone() };
         let config = ClientConfig { limits: Arc::new(limits), ..machine.config.clone() };
         let client = connect(&machine.context, &config).await;
-        let kernel = Kernel::new(client.clone(), config.limits.attr_ttl, rng.fork("kernel"));
+        let kernel = Kernel::new(client, config.limits.attr_ttl, rng.fork("kernel"));
+        machine.upgrade_often(&kernel, &config, false);
         shared.early.watch_kernel(&host, &kernel);
         let sights = Sights::new(shared.stops[&host].clone(), kernel.is_old());
         let (changes, steps) = (Mutex::default(), machine.steps.clone());
-        Arc::new(Mount { host, client, kernel, sights, changes, steps, shared })
+        Arc::new(Mount { host, kernel, sights, changes, steps, shared })
     }
 
     fn session(&self) -> u64 {
@@ -378,7 +379,7 @@ impl Mount {
     }
 
     fn has_lost_session(&self) -> bool {
-        let has_lost = self.client.stats().sessions > 1;
+        let has_lost = self.kernel.stats().sessions > 1;
         (has_lost || self.shared.early.has_ended(self.session()))
             && self.shared.waits.explains_lost_session(&self.host)
     }
@@ -405,7 +406,7 @@ impl Mount {
         let (session, (_, ended)) = (self.session(), *self.changes.lock());
         let is_needed = round.unsynced.lock().contains(&session);
         if is_needed
-            && self.client.sync_all().await.is_ok()
+            && self.kernel.sync_all().await.is_ok()
             && self.changes.lock().0 == ended
             && !self.shared.is_void(round)
         {

@@ -31,14 +31,14 @@ use crate::oracles::namespace::Namespace;
 use crate::oracles::waits::{Away, Waits};
 use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
-use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, Steps, silence};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, Steps, Twist, silence};
 use crate::scenarios::support::files::calm;
 use crate::scenarios::support::strikes::{disturb, masters_know_rules, strike_leaders};
 use crate::stats;
 use crate::trace;
 use crate::world::Role;
 use futures_util::future::join_all;
-use mooseng::client::{Client, ClientConfig};
+use mooseng::client::ClientConfig;
 use mooseng::errno::Errno;
 use mooseng::limits::Limits;
 use mooseng::raft::RESERVE;
@@ -78,7 +78,7 @@ pub const SCENARIO: Scenario = Scenario {
         "fault: request lost",
         "fault: reply lost",
     ],
-    run: |seed| Box::pin(run(seed, false)),
+    run: |seed| Box::pin(run(seed, |day| day)),
 };
 
 pub const SPREAD: Scenario = Scenario {
@@ -86,7 +86,7 @@ pub const SPREAD: Scenario = Scenario {
     about: "leases in three regions, where the nearest master answers",
     seeds: 8,
     must_count: &[crate::oracles::ages::AGED],
-    run: |seed| Box::pin(run(seed, true)),
+    run: |seed| Box::pin(run(seed, |day| day.spread(true))),
     ..SCENARIO
 };
 
@@ -163,7 +163,6 @@ struct Shared {
 struct Mount {
     /// The name of its machine.
     host: String,
-    client: Arc<Client>,
     kernel: Arc<Kernel>,
     /// Whether close(2) always waits until the file is durable.
     sync_close: bool,
@@ -171,13 +170,13 @@ struct Mount {
     shared: Shared,
 }
 
-async fn run(seed: u64, is_spread: bool) {
+pub(super) async fn run(seed: u64, twist: Twist) {
     let mut rng = Rng::new(seed).fork("leases");
     let (faults, mounts) = (Faults::draw(&mut rng), rng.range(1, 5) as u32);
     let masters = if faults.leaders > 0 { 3 } else { 1 };
     // Keep the clock skew small. If the masters' clocks were more than 5 s behind, the masters would store earlier
     // timestamps than a mount has given in its early answers.
-    let day = CalmDay::new(seed).masters(masters).spread(is_spread).clocks_off_ms(1_000);
+    let day = twist(CalmDay::new(seed).masters(masters)).clocks_off_ms(1_000);
     let mut day = day.clients(mounts).latency_us(200, 3_000);
     if faults.frames {
         day = day.frames(|options| disturb(options, &CALLS, &mut rng));
@@ -383,10 +382,11 @@ impl Mount {
         let sync_close = rng.chance(1, 4);
         client.set_sync_close(sync_close);
         let ttl = machine.config.limits.attr_ttl;
-        let kernel = Kernel::new(client.clone(), ttl, rng.fork("kernel"));
+        let kernel = Kernel::new(client, ttl, rng.fork("kernel"));
+        machine.upgrade_often(&kernel, &config, sync_close);
         shared.early.watch_kernel(&host, &kernel);
         let steps = machine.steps.clone();
-        (Arc::new(Mount { host, client, kernel, sync_close, steps, shared }), rng)
+        (Arc::new(Mount { host, kernel, sync_close, steps, shared }), rng)
     }
 
     /// The mount's session, as the masters know it.

@@ -44,7 +44,7 @@ impl Program {
     /// `start` counts the starts of the machine.
     pub fn new(mount: &Arc<Mount>, journal: &Arc<Journal>, start: u64, rng: Rng) -> Program {
         let prefix = format!("{}{start}-", journal.program);
-        let sessions_lost = mount.client.stats().sessions_lost;
+        let sessions_lost = mount.kernel.stats().sessions_lost;
         let (process, journal) = (mount.kernel.process(), journal.clone());
         let mount = mount.clone();
         let (was_told, names) = (false, 0);
@@ -111,7 +111,7 @@ impl Program {
     // ---- calls ----
 
     fn has_lost_session(&self) -> bool {
-        self.mount.client.stats().sessions_lost > self.sessions_lost
+        self.mount.kernel.stats().sessions_lost > self.sessions_lost
     }
 
     /// O7: the result of a call that began at `began_ns`. It takes no longer than the faults explain, and fails only if
@@ -400,7 +400,7 @@ impl Program {
     async fn starts_anew(&mut self) {
         let next = self.mount.kernel.process();
         std::mem::replace(&mut self.process, next).exit().await;
-        self.sessions_lost = self.mount.client.stats().sessions_lost;
+        self.sessions_lost = self.mount.kernel.stats().sessions_lost;
     }
 
     /// The mount has lost its session, and goes on with another one.
@@ -426,7 +426,7 @@ impl Program {
             }
             // The journal takes what it finds for durable, but after ENOSPC the mount may still hold it unwritten.
             mooseng::maybe!(keeps_session, "program starts anew within its session");
-            while keeps_session && self.mount.client.write_back_all().await.is_err() {
+            while keeps_session && self.mount.kernel.write_back_all().await.is_err() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             let before = self.journal.session();

@@ -20,11 +20,10 @@ use crate::oracles::liveness::within;
 use crate::oracles::locks::Locks;
 use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
-use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, Steps, silence_client};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, Steps, Twist, silence_client};
 use crate::scenarios::support::strikes::{disturb, masters_know_rules, strike_leaders};
 use crate::trace;
 use futures_util::future::join_all;
-use mooseng::client::Client;
 use mooseng::seam::{self, Mutex};
 use numbers::Numbers;
 use program::{Lost, Program};
@@ -65,7 +64,7 @@ pub const SCENARIO: Scenario = Scenario {
         "fault: request lost",
         "fault: reply lost",
     ],
-    run: |seed| Box::pin(run(seed, false)),
+    run: |seed| Box::pin(run(seed, |day| day)),
 };
 
 pub const SPREAD: Scenario = Scenario {
@@ -73,7 +72,7 @@ pub const SPREAD: Scenario = Scenario {
     about: "locks in three regions, where the nearest master answers",
     seeds: 8,
     must_count: &["O15 operations checked"],
-    run: |seed| Box::pin(run(seed, true)),
+    run: |seed| Box::pin(run(seed, |day| day.spread(true))),
     ..SCENARIO
 };
 
@@ -136,7 +135,6 @@ struct Shared {
 struct Mount {
     /// The name of its machine.
     host: String,
-    client: Arc<Client>,
     kernel: Arc<Kernel>,
     steps: Steps,
     shared: Shared,
@@ -144,11 +142,11 @@ struct Mount {
     reported: Mutex<Vec<u64>>,
 }
 
-async fn run(seed: u64, is_spread: bool) {
+pub(super) async fn run(seed: u64, twist: Twist) {
     let mut rng = Rng::new(seed).fork("locks");
     let (faults, mounts) = (Faults::draw(&mut rng), rng.range(2, 5) as u32);
     // Keep the clock skew small: a leader with a wrong clock would transfer leadership, which stalls all programs.
-    let day = CalmDay::new(seed).masters(3).spread(is_spread).clocks_off_ms(1_000);
+    let day = twist(CalmDay::new(seed).masters(3)).clocks_off_ms(1_000);
     let mut day = day.clients(mounts).latency_us(200, 5_000);
     if faults.frames {
         day = day.frames(|options| disturb(options, &CALLS, &mut rng));
@@ -242,9 +240,10 @@ impl Mount {
     async fn new(machine: &Machine, shared: Shared) -> (Arc<Mount>, Rng) {
         let (client, host) = (machine.mount().await, machine.context.name.clone());
         let (rng, ttl) = (machine.rng(&format!("locks {host}")), machine.config.limits.attr_ttl);
-        let kernel = Kernel::new(client.clone(), ttl, rng.fork("kernel"));
+        let kernel = Kernel::new(client, ttl, rng.fork("kernel"));
+        machine.upgrade_often(&kernel, &machine.config, false);
         let steps = machine.steps.clone();
-        (Arc::new(Mount { host, client, kernel, steps, shared, reported: Mutex::default() }), rng)
+        (Arc::new(Mount { host, kernel, steps, shared, reported: Mutex::default() }), rng)
     }
 
     /// The file to which the programs of this mount keep, if they do.
@@ -256,7 +255,7 @@ impl Mount {
     /// O11: whether a close or fsync may report bytes that were lost with a session after a close that did not wait.
     /// The next descriptor of each file does so once, also in a process that began later. Counts the report.
     fn reports_loss(&self) -> bool {
-        let (stats, mut reported) = (self.client.stats(), self.reported.lock());
+        let (stats, mut reported) = (self.kernel.stats(), self.reported.lock());
         reported.push(stats.lost_bytes);
         let times = reported.iter().filter(|lost| **lost == stats.lost_bytes).count();
         stats.sessions_lost > 0 && stats.lost_bytes > 0 && times <= numbers::FILES

@@ -57,7 +57,7 @@ pub struct Program {
 impl Program {
     pub fn new(mount: &Arc<Mount>, rng: Rng) -> Program {
         let (process, files) = (mount.kernel.process(), [None; FILES]);
-        let sessions_lost = mount.client.stats().sessions_lost;
+        let sessions_lost = mount.kernel.stats().sessions_lost;
         let mount = mount.clone();
         Program { mount, process, files, sessions_lost, gets_signals: false, rng }
     }
@@ -85,7 +85,7 @@ impl Program {
         let next = self.mount.kernel.process();
         std::mem::replace(&mut self.process, next).exit().await;
         self.files = [None; FILES];
-        self.sessions_lost = self.mount.client.stats().sessions_lost;
+        self.sessions_lost = self.mount.kernel.stats().sessions_lost;
     }
 
     async fn round(&mut self) -> Result<(), Lost> {
@@ -151,7 +151,7 @@ impl Program {
     fn judge<T>(&self, what: &str, outcome: Result<T, Errno>) -> Result<T, Lost> {
         match outcome {
             Ok(value) => Ok(value),
-            Err(Errno::EIO) if self.mount.client.stats().sessions_lost > self.sessions_lost => {
+            Err(Errno::EIO) if self.mount.kernel.stats().sessions_lost > self.sessions_lost => {
                 stats::count("calls that failed after the end of their session");
                 Err(Lost)
             }
@@ -286,7 +286,7 @@ impl Program {
     ) -> Result<Option<Section>, Lost> {
         let hold = self.lock(open, lock, waits).await?;
         let numbers = lock.start / DISTANCE..(lock.last / DISTANCE + 1).min(NUMBERS);
-        let sessions_lost = self.mount.client.stats().sessions_lost;
+        let sessions_lost = self.mount.kernel.stats().sessions_lost;
         let written = BTreeMap::new();
         let in_use = hold.map(|hold| self.mount.shared.locks.uses(hold));
         Ok(hold.map(|hold| Section { open, lock, hold, in_use, numbers, written, sessions_lost }))
@@ -317,7 +317,7 @@ impl Program {
 
     /// Whether the mount knows that the session which had this lock has ended.
     pub fn knows_of_loss(&self, section: &Section) -> bool {
-        self.mount.client.stats().sessions_lost > section.sessions_lost
+        self.mount.kernel.stats().sessions_lost > section.sessions_lost
     }
 
     /// Whether the program still has its lock. O15: only the end of the session takes it away.

@@ -75,7 +75,10 @@ impl Run {
         let (inode, [uid, gid]) = (self.number, [(); 2].map(|()| self.rng.range(1, 3) as u32));
         let op = pb::CreateOp { parent, name, inode, kind, mode, uid, gid, ..Default::default() };
         if self.submit(0, Op::Create(op)).is_ok() && is_dir && self.rng.chance(1, 3) {
-            _ = self.submit(0, Op::MakeVolume(pb::MakeVolumeOp { inode, path: "/v".into() }));
+            _ = self.submit(
+                0,
+                Op::MakeVolume(pb::MakeVolumeOp { inode, path: "/v".into(), ..Default::default() }),
+            );
         }
     }
 

@@ -122,6 +122,7 @@ impl Run {
         let off = if self.rng.chance(1, 30) { FILE_BYTES_MAX } else { off };
         let keep_size = self.rng.chance(1, if source == 0 { 2 } else { 20 });
         let op = pb::CloneOp {
+            across: false,
             inode,
             off,
             len,

@@ -1,0 +1,14 @@
+//! The planted bugs that are hunted first in a scenario of this folder.
+
+use crate::harness::Planted;
+
+pub(super) const ALL: &[Planted] = planted! {
+    CLONE_OPENS_WHOLE_CHUNK in [claims 40]:
+        "the mounts of a clone can read the other files in the chunks of its source";
+    HALF_CLONED_FILE_COUNTS in [claims 40]:
+        "after an interruption the leader takes each file that a clone has for complete";
+    SNAPSHOTS_GO_WITH_VOLUME in [claims 20]:
+        "the removal of a volume deletes the snapshots that an administrator has taken";
+    MANAGER_CLONES_ANY_VOLUME in [claims 20]:
+        "a manager can clone a volume outside of its own";
+};
