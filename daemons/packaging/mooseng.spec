@@ -23,6 +23,10 @@ cp -a %{tree}/. %{buildroot}
 %post
 systemd-sysusers mooseng.conf
 if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
+if [ "$1" != 1 ]; then
+    findmnt --types fuse.mooseng --list --noheadings --output MAJ:MIN,FSROOT,TARGET | awk '$2 == "/" && !seen[$1]++' |
+        while read -r _ _ dir; do mooseng-mount --upgrade "$dir" || true; done
+fi
 
 %preun
 if [ "$1" = 0 ]; then

@@ -67,4 +67,6 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_read_of_many_extents_ends_beside_a_writer", "coincidences", 5, Bug("WRITER_STARVES_READER")),
     ("a_far_follower_gets_its_snapshot_in_time", "everything", 15702, Mark("raft: snapshot piece waits for its turn")),
     ("a_removal_frees_what_the_writers_need", "servers_full_then_freed", 877_846_910, Mark("half of the files would free too little")),
+    ("the_next_descriptor_of_a_library_reports_a_loss", "objects", 2194, Mark("loss reported in a later step")),
+    ("a_failed_write_after_a_takeover_undoes_no_truncation", "takeovers", 0, Bug("SUCCESSOR_TRUNCATES_WITHOUT_SHARE")),
 ];

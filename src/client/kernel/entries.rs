@@ -128,7 +128,10 @@ impl Frontend {
         self.check_path(call)?;
         let _locked = self.revoker.lock(call.ino, true);
         // A refresh goes on as soon as it sees this request wait, and forgets the kernel's former sizes.
-        let kept = self.kept_size(call, &set);
+        let mut kept = self.kept_size(call, &set);
+        if kept.is_none() && set.size.is_some() && self.files.regain_share(call.ino).await {
+            kept = self.kept_size(call, &set);
+        }
         let resizing = match set.size {
             Some(_) => self.files.waits(call.ino, Wait::Resize, 0..0),
             None => self.files.waits(call.ino, Wait::Write, 0..0),

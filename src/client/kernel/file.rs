@@ -174,6 +174,8 @@ pub struct FileState {
     run_from: Option<u64>,
     /// A direct write has failed, and the kernel may be about to truncate the file (rule P4).
     has_failed: bool,
+    /// The record is a predecessor's, and no truncation has come since.
+    pub is_taken_over: bool,
     /// Notices of the file that the mount has not acknowledged.
     pub notices: u32,
     pub is_refreshing: bool,

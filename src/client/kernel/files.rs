@@ -50,6 +50,8 @@ pub(super) struct Files {
     pub direct_io: AtomicBool,
     /// Notified when a refresh or a probe ends, and when a request begins or ends to wait.
     changed: Notify,
+    /// Each step that may wait for a request of the kernel has a reference.
+    expecting: Arc<()>,
 }
 
 /// Changes the record of a file when it is dropped, so that a task which is cancelled leaves no mark behind.
@@ -68,8 +70,8 @@ impl Files {
         cache: Arc<dyn KernelCache>,
         view: Arc<KernelView>,
     ) -> Arc<Files> {
-        let (direct_io, changed) = Default::default();
-        let files = Arc::new(Files { client, cache, view, direct_io, changed });
+        let (direct_io, changed, expecting) = Default::default();
+        let files = Arc::new(Files { client, cache, view, direct_io, changed, expecting });
         files.client.cache.shares.add_above(Arc::<Files>::downgrade(&files));
         files.client.runtime.spawn(check_regularly(Arc::downgrade(&files)));
         files
@@ -150,6 +152,13 @@ impl Files {
             self.refresh(ino, must_drop).await;
         }
         !drops
+    }
+
+    /// Before a successor's first truncation of a file: gets a share, without which it would take the kernel's own truncation for a
+    /// program's (rule P4). Returns whether it has.
+    pub async fn regain_share(&self, ino: InodeId) -> bool {
+        self.is(ino, |file| std::mem::take(&mut file.is_taken_over))
+            && Box::pin(self.confirm(ino, Duration::ZERO, SIZE_WITHIN)).await
     }
 
     /// A program has got a lock through this handle.
@@ -340,7 +349,7 @@ impl Files {
     /// Offers the kernel the client's size, and returns the one that it has afterwards. A call that has changed the size
     /// waits for the pages that reads have locked, so then a further call fetches the result.
     async fn ask_size(&self, ino: InodeId) -> Option<u64> {
-        let mut calls = FuturesUnordered::new();
+        let (mut calls, _counted) = (FuturesUnordered::new(), self.expecting.clone());
         loop {
             if calls.len() < CALLS_MAX {
                 calls.push(self.client.runtime.spawn(self.cache.probe_size(ino, calls.len())));
@@ -355,7 +364,17 @@ impl Files {
 
     /// Lets a call to the kernel run to its end, but waits only for this time.
     async fn wait_for(&self, call: BoxFuture<'static, ()>, time: Duration) {
+        let _counted = self.expecting.clone();
         _ = timeout(time, self.client.runtime.spawn(call)).await;
+    }
+
+    /// Returns when a step has waited for the kernel at two looks. Its deadline must not pass because of a takeover's pause.
+    pub async fn expects_request(&self) {
+        let mut looks = 0;
+        while looks < 2 {
+            sleep(TRIED_EVERY).await;
+            looks = if Arc::strong_count(&self.expecting) > 1 { looks + 1 } else { 0 };
+        }
     }
 
     fn dropping(&self, ino: InodeId, bytes: Range<u64>) -> BoxFuture<'static, ()> {

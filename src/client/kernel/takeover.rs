@@ -88,8 +88,14 @@ impl Frontend {
                 self.shed().await;
                 let began = seam::now();
                 attempt.set_paused(true);
-                if let Ok(Some(all)) = timeout(longest, self.in_pause(nonce, requests)).await {
-                    return Ok(all);
+                tokio::select! {
+                    biased;
+                    () = self.files.expects_request() => {}
+                    done = timeout(longest, self.in_pause(nonce, requests)) => {
+                        if let Ok(Some(all)) = done {
+                            return Ok(all);
+                        }
+                    }
                 }
                 crate::mark!("pause of a takeover given up");
                 attempt.set_paused(false);

@@ -120,7 +120,8 @@ async fn pry(
     credential: &Credential,
     paths: &[(String, u64)],
 ) -> Option<()> {
-    let pool = driver.claims.pool(credential);
+    // Without a roster the pool calls any server.
+    let pool = driver.claims.pool(&Credential { roster: None, ..credential.clone() });
     let ask = async |queries: Vec<pb::Query>| {
         let reply = driver
             .claims

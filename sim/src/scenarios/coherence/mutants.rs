@@ -217,6 +217,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "the new process of a mount does not know which locks its programs have";
     SUCCESSOR_FORGETS_PAGES in [takeovers 40]:
         "the new process of a mount does not know that the kernel has pages of a file";
+    SUCCESSOR_TRUNCATES_WITHOUT_SHARE in [takeovers 100]:
+        "after a takeover, a failed direct write undoes the truncation of another mount";
     PROMISES_OUTLIVE_THEIR_MOUNT in [takeovers 40]:
         "the kernel keeps names for which only the old process of a mount would get notices";
 };

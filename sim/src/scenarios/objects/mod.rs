@@ -163,7 +163,10 @@ impl Process {
                 }
                 Err(Errno::ENOSPC) if lacks_servers => stats::count("error: too few chunkservers"),
                 // O11: the next descriptor of a closed file reports its loss, once. A step leaves one file dirty at most.
-                Err(Errno::EIO) if before.lost_bytes > reported => reported = before.lost_bytes,
+                Err(Errno::EIO) if before.lost_bytes > reported => {
+                    mooseng::mark!("loss reported in a later step");
+                    reported = before.lost_bytes;
+                }
                 // O22 judges each refusal of the masters.
                 Err(Errno::EDQUOT) => {}
                 Err(errno) => violation(

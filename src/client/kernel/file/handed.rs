@@ -61,6 +61,7 @@ impl FileState {
             truncates_to: sizes(&from.truncates_to),
             run_from: from.run_from,
             has_failed: from.has_failed,
+            is_taken_over: crate::guard!(SUCCESSOR_TRUNCATES_WITHOUT_SHARE, true),
             ..FileState::new(shown)
         }
     }
