@@ -154,11 +154,18 @@ impl Files {
         !drops
     }
 
-    /// Before a successor's first truncation of a file: gets a share, without which it would take the kernel's own truncation for a
-    /// program's (rule P4). Returns whether it has.
+    /// Before a successor's first truncation of a file: waits for a share or a notice, without which it would take the kernel's own
+    /// truncation for a program's (rule P4). Returns whether it has waited.
     pub async fn regain_share(&self, ino: InodeId) -> bool {
-        self.is(ino, |file| std::mem::take(&mut file.is_taken_over))
-            && Box::pin(self.confirm(ino, Duration::ZERO, SIZE_WITHIN)).await
+        let is_first = self.is(ino, |file| std::mem::take(&mut file.is_taken_over));
+        let regained = async {
+            while !self.is(ino, |file| file.notices > 0)
+                && !self.confirm(ino, Duration::ZERO, SIZE_WITHIN).await
+            {
+                sleep(TRIED_EVERY).await;
+            }
+        };
+        is_first && Box::pin(timeout(SIZE_WITHIN, regained)).await.is_ok()
     }
 
     /// A program has got a lock through this handle.

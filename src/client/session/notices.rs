@@ -52,6 +52,8 @@ impl Notices {
     pub fn take(&mut self, cache: &Arc<Cache>, news: Option<pb::ShareNews>, asked: Mono) -> bool {
         let mut news = news.unwrap_or_default();
         let is_new = news.generation != self.heard.generation;
+        // A successor inherits the open notices of its session.
+        let is_inherited = self.heard.generation == 0 && !news.notices.is_empty();
         if is_new {
             crate::maybe!(self.heard.generation != 0, "client lost all its shares");
             cache.shares.begin(news.generation);
@@ -68,6 +70,9 @@ impl Notices {
         news.notices.iter().for_each(|notice| cache.noticed(notice));
         let what = if is_new { Revoked::All } else { Revoked::Changed(&news.notices) };
         rest.extend(cache.shares.revoke(what));
+        rest.extend(
+            is_inherited.then(|| cache.shares.revoke(Revoked::Changed(&news.notices))).flatten(),
+        );
         drop(passing_on);
         let rest = (!rest.is_empty()).then(|| seam::spawn(join_all(rest).map(drop)));
         cache.shares.renew(relied_from(&news, asked));
