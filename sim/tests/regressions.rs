@@ -69,4 +69,5 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_removal_frees_what_the_writers_need", "servers_full_then_freed", 877_846_910, Mark("half of the files would free too little")),
     ("the_next_descriptor_of_a_library_reports_a_loss", "objects", 2194, Mark("loss reported in a later step")),
     ("a_failed_write_after_a_takeover_undoes_no_truncation", "takeovers", 0, Bug("SUCCESSOR_TRUNCATES_WITHOUT_SHARE")),
+    ("a_late_piece_of_a_snapshot_delays_it_only_once", "claims", 68, Bug("REPEATED_PIECES_BLOCK_EACH_OTHER")),
 ];

@@ -349,14 +349,16 @@ impl Link {
         Ok(reply)
     }
 
-    /// Sends one piece of a snapshot, several times if necessary, and beyond that while the snapshot `is_worth` it.
+    /// Sends one piece of a snapshot, several times if necessary, and beyond that while the snapshot `is_worth` it. `confirmed` has the
+    /// bytes that the follower has, and a receiver for each piece that is being repeated.
     async fn send_piece(
         &self,
         request: &pb::RaftSnapshotRequest,
         piece: &Bytes,
+        confirmed: &tokio::sync::watch::Sender<u64>,
         is_worth: impl Fn() -> bool,
     ) -> Result<pb::RaftSnapshotReply, CallError> {
-        let mut retries = 0;
+        let (mut retries, mut repeating) = (0, None);
         loop {
             let payload = if piece.is_empty() { Vec::new() } else { vec![piece.clone()] };
             // The majority may need this follower, so a lost piece is soon sent again. Its disk may be slow, though.
@@ -385,7 +387,14 @@ impl Link {
                 Err(error) if retries == SNAPSHOT_RETRIES && !is_worth() => return Err(error),
                 Err(_) => retries = SNAPSHOT_RETRIES.min(retries + 1),
             }
+            if crate::guard!(REPEATED_PIECES_BLOCK_EACH_OTHER, true) {
+                repeating = Some(confirmed.subscribe());
+            }
             tokio::time::sleep(self.peers.limits.heartbeat).await;
+            // At the follower this piece would wait in the memory that the missing one needs.
+            if let Some(confirmed) = &mut repeating {
+                let _ = confirmed.wait_for(|bytes| *bytes >= request.offset).await;
+            }
         }
     }
 
@@ -412,15 +421,18 @@ impl Link {
             to_incarnation: self.master.incarnation.bytes(),
             epoch: self.peers.epoch.own,
         };
+        let confirmed = &tokio::sync::watch::Sender::new(0);
         let (mut after, mut received, mut sent) = (Some(Vec::new()), 0, FuturesOrdered::new());
         let (began, view, mut resumed) = (seam::now(), &view, 0);
         loop {
+            confirmed.send_replace(received);
             let link = self.peers.piece(self.target, &self.master.address);
             let bytes = self.peers.limits.snapshot_piece_bytes.min(link);
             // Pieces that wait for a lost one must leave it a call.
             let most = SNAPSHOT_PIECES_MAX.min(self.peers.limits.requests_in_flight_max - 1);
             let most = if crate::fault!("raft: snapshot pieces go one by one") { 1 } else { most };
-            let fits = (sent.is_empty() || (received > 0 && sent.len() < most))
+            let fits = (sent.is_empty()
+                || (received > 0 && sent.len() < most && confirmed.is_closed()))
                 && (request.offset - received) as usize + bytes <= link;
             if let Some(from) = after.take_if(|_| fits) {
                 let (piece, last) = cut(view.clone(), from, bytes).await?;
@@ -430,7 +442,7 @@ impl Link {
                 let until = seam::now() + seam::now().since(began);
                 let is_worth = move || seam::now() < until && !view.is_in_the_way();
                 sent.push_back(async move {
-                    (self.send_piece(&this, &piece, is_worth).await, this, piece)
+                    (self.send_piece(&this, &piece, confirmed, is_worth).await, this, piece)
                 });
                 continue;
             }
