@@ -21,7 +21,7 @@ const FILES: [&str; 14] = [
     "proto/health.proto",
 ];
 /// The crate of the programs has this script too, for these files.
-const OF_PROGRAMS: [&str; 2] = ["../proto/csi.proto", "../proto/kubelet.proto"];
+const OF_PROGRAMS: [&str; 1] = ["../proto/csi.proto"];
 
 #[expect(clippy::disallowed_methods, reason = "a build script writes into OUT_DIR")]
 fn main() -> Result<(), Box<dyn std::error::Error>> {

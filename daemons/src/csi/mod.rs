@@ -29,10 +29,6 @@ mod staged;
 pub mod pb {
     tonic::include_proto!("csi.v1");
 }
-#[allow(clippy::all, clippy::pedantic)]
-mod kubelet {
-    tonic::include_proto!("pluginregistration");
-}
 
 use crate::api::Locator;
 use crate::config::Config;
@@ -78,9 +74,6 @@ enum Part {
         /// Name of this node
         #[arg(long, value_name = "NAME")]
         node: String,
-        /// The kubelet's directory plugins_registry
-        #[arg(long, value_name = "DIR")]
-        registry: Option<PathBuf>,
     },
     /// Run the mounts of one node, and take over those that run there already
     Mounts {
@@ -115,61 +108,43 @@ pub(crate) fn run(locator: Locator, Args { name, part }: Args) -> Result<(), Fai
         .build()
         .map_err(Fail::runtime)?;
     let outcome = runtime.block_on(async {
-        let (stop, mut routes, mut sockets) = (Stop::catch()?, Routes::builder(), Vec::new());
-        match part {
+        let stop = Stop::catch()?;
+        let (routes, socket) = match part {
             Part::Mounts { ready } => {
                 return mounts::run(staged::Shelf::of(&name)?, ready, stop).await;
             }
             Part::Controller { socket } => {
-                routes.add_service(ControllerServer::new(controller::Controller(cluster()?)));
-                sockets.push(socket);
+                (Routes::new(ControllerServer::new(controller::Controller(cluster()?))), socket)
             }
-            Part::Node { socket, node, registry } => {
+            Part::Node { socket, node } => {
                 let (cluster, keeper) =
-                    (cluster()?, keeper::Keeper::start(staged::Shelf::of(&name)?));
-                routes.add_service(NodeServer::new(node::Node {
-                    name: node,
-                    cluster: Arc::new(cluster),
-                    keeper,
-                }));
-                sockets.extend(
-                    [socket]
-                        .into_iter()
-                        .chain(registry.map(|dir| dir.join(format!("{name}.sock")))),
-                );
+                    (Arc::new(cluster()?), keeper::Keeper::start(staged::Shelf::of(&name)?));
+                (Routes::new(NodeServer::new(node::Node { name: node, cluster, keeper })), socket)
             }
-        }
-        let sockets = Vec::from_iter(sockets.iter().map(|it| {
-            it.strip_prefix("unix:").map_or(it.clone(), |path| Path::new("/").join(path))
-        }));
-        let identity = Identity { name, socket: sockets[0].display().to_string() };
-        routes.add_service(kubelet::registration_server::RegistrationServer::new(identity.clone()));
-        serve(routes.routes().add_service(IdentityServer::new(identity)), &sockets, stop).await
+        };
+        let socket =
+            socket.strip_prefix("unix:").map_or(socket.clone(), |path| Path::new("/").join(path));
+        serve(routes.add_service(IdentityServer::new(Identity { name })), &socket, stop).await
     });
     runtime.shutdown_timeout(Duration::from_secs(1));
     outcome
 }
 
-async fn serve(routes: Routes, sockets: &[PathBuf], mut stop: Stop) -> Result<(), Fail> {
-    let mut incoming = futures_util::stream::SelectAll::new();
-    for path in sockets {
-        let listener = path
-            .parent()
-            .map_or(Ok(()), std::fs::create_dir_all)
-            .and_then(|()| socket::listen(path));
-        let listener = listener.map_err(|e| {
-            Fail::at(path, format!("cannot listen: {e}; name a socket in a writable directory"))
-        })?;
-        incoming.push(futures_util::stream::poll_fn(move |context| {
-            listener.poll_accept(context).map_ok(|it| it.0).map(Some)
-        }));
-    }
-    tracing::info!(socket = %sockets[0].display(), "the driver serves");
+async fn serve(routes: Routes, path: &Path, mut stop: Stop) -> Result<(), Fail> {
+    let listener =
+        path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| socket::listen(path));
+    let listener = listener.map_err(|e| {
+        Fail::at(path, format!("cannot listen: {e}; name a socket in a writable directory"))
+    })?;
+    let incoming = futures_util::stream::poll_fn(move |context| {
+        listener.poll_accept(context).map_ok(|it| it.0).map(Some)
+    });
+    tracing::info!(socket = %path.display(), "the driver serves");
     tokio::select! {
         signal = stop.wait() => tracing::info!(signal, "signal received: the driver ends, and all mounts stay"),
         ended = tonic::transport::Server::builder().timeout(CALL_DEADLINE).serve_with_incoming(routes, incoming) => ended.map_err(Fail::new)?,
     }
-    sockets.iter().for_each(|path| drop(std::fs::remove_file(path)));
+    let _ = std::fs::remove_file(path);
     Ok(())
 }
 
@@ -212,20 +187,14 @@ impl pb::Use {
     }
 }
 
-#[derive(Clone)]
 struct Identity {
     name: String,
-    socket: String,
 }
 
 service! { pb::identity_server::Identity, Identity:
     get_plugin_info(pb::Empty) -> pb::PluginInfo;
     get_plugin_capabilities(pb::Empty) -> pb::Capabilities;
     probe(pb::Empty) -> pb::Empty;
-}
-service! { kubelet::registration_server::Registration, Identity:
-    get_info(kubelet::Empty) -> kubelet::Plugin;
-    notify_registration_status(kubelet::Outcome) -> kubelet::Empty;
 }
 
 impl Identity {
@@ -243,28 +212,5 @@ impl Identity {
     /// A restart would not bring silent masters back, so the answer is only about this process.
     async fn probe(&self, empty: pb::Empty) -> Result<pb::Empty> {
         Ok(empty)
-    }
-
-    async fn get_info(&self, _: kubelet::Empty) -> Result<kubelet::Plugin> {
-        let Identity { name, socket } = self.clone();
-        Ok(kubelet::Plugin {
-            kind: "CSIPlugin".to_owned(),
-            name,
-            socket,
-            versions: vec!["1.0.0".to_owned()],
-        })
-    }
-
-    async fn notify_registration_status(
-        &self,
-        outcome: kubelet::Outcome,
-    ) -> Result<kubelet::Empty> {
-        match outcome.is_registered {
-            true => tracing::info!("the kubelet has registered the driver"),
-            false => {
-                tracing::error!(error = outcome.error, "the kubelet has not registered the driver")
-            }
-        }
-        Ok(kubelet::Empty {})
     }
 }
