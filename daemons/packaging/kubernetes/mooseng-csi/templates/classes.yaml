@@ -1,0 +1,39 @@
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata:
+  name: {{ .Values.driverName }}
+spec:
+  attachRequired: false
+  fsGroupPolicy: File
+{{- $class := .Values.storageClass }}
+{{- if $class.name }}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: {{ $class.name }}
+  annotations: {storageclass.kubernetes.io/is-default-class: {{ quote $class.default }}}
+provisioner: {{ .Values.driverName }}
+allowVolumeExpansion: true
+reclaimPolicy: {{ $class.reclaimPolicy }}
+mountOptions: {{ toJson $class.mountOptions }}
+{{- range $key, $value := $class.parameters }}
+{{- if not (kindIs "string" $value) }}
+{{- fail (printf "storageClass.parameters.%s was read as %v: put it in quotes, or use --set-string" $key $value) }}
+{{- end }}
+{{- end }}
+{{- with $class.parameters }}
+parameters: {{ toJson . }}
+{{- end }}
+{{- if .Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1" }}
+---
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata:
+  name: {{ $class.name }}
+  # Each driver has its own default class.
+  annotations: {snapshot.storage.kubernetes.io/is-default-class: "true"}
+driver: {{ .Values.driverName }}
+deletionPolicy: {{ $class.reclaimPolicy }}
+{{- end }}
+{{- end }}
