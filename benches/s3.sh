@@ -62,7 +62,7 @@ awk '/VmHWM/ { printf "most memory after 200 uploads at once: %d MB\n", $2 * 1.0
 for keys in 2000 "${KEYS:-1000000}"; do
     # The order of the names is not that of their inodes.
     mounts mount$keys && mkdir mount$keys/bench/of$keys
-    seq -f %08.0f $keys | shuf | (cd mount$keys/bench/of$keys && python3 -c 'import os, sys; any(os.mknod(line[:-1]) for line in sys.stdin)')
+    seq -f %08.0f $keys | shuf | (cd mount$keys/bench/of$keys && python3 -c 'import os, sys; any(os.close(os.open(line[:-1], os.O_CREAT)) for line in sys.stdin)')
     umount mount$keys
     for after in $(shuf -n 21 -i 0-$((keys - 1000))); do
         s3 1 -o page -w '%{time_total}\n' "$url?list-type=2&prefix=of$keys%2F&start-after=of$keys%2F$(printf %08d $after)"

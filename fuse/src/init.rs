@@ -60,8 +60,7 @@ pub(crate) fn negotiate(
     let _ = config.set_max_write(MAX_WRITE);
     let _ = config.set_max_background(MAX_BACKGROUND);
     // The kernel only announces these.
-    let facts =
-        InitFlags::FUSE_INIT_EXT | InitFlags::FUSE_HAS_EXPIRE_ONLY | InitFlags::FUSE_HAS_RESEND;
+    let facts = InitFlags::FUSE_HAS_EXPIRE_ONLY | InitFlags::FUSE_HAS_RESEND;
     let (kernel_flags, kernel_minor) =
         ((granted | config.capabilities() & facts).bits(), config.kernel_abi().1);
     Granted {

@@ -81,10 +81,26 @@ impl Successor {
     ) -> Result<Successor, MountError> {
         let failed = |e: io::Error| MountError::Failed(config.dir.clone(), e.to_string());
         let shared = shared(client, config, &Options::parse(&config.options)?, &config.dir);
+        let present = crate::mountinfo::at(&config.dir)
+            .map_err(failed)?
+            .map(|it| it.options)
+            .unwrap_or_default();
+        for option in config
+            .options
+            .iter()
+            .filter(|it| ["ro", "noexec", "nosuid", "nodev"].contains(&it.as_str()))
+        {
+            if !present.split(',').any(|it| it == option) {
+                tracing::warn!(
+                    "the mount keeps its flags, and lacks {option}: run mount -o remount,{option}"
+                );
+            }
+        }
         // fuser begins only with an INIT, which the kernel sends once. So it gets a copy from a socket.
         let (ours, theirs) = UnixDatagram::pair().map_err(failed)?;
         let mut init = [0; 26];
-        let (low, high) = (greeting.kernel_flags as u32, (greeting.kernel_flags >> 32) as u32);
+        let flags = greeting.kernel_flags | fuser::InitFlags::FUSE_INIT_EXT.bits();
+        let (low, high) = (flags as u32, (flags >> 32) as u32);
         init[..3].copy_from_slice(&[104, FUSE_INIT, 2]);
         init[10..15].copy_from_slice(&[7, greeting.kernel_minor, 128 << 10, low, high]);
         ours.send(&words(&init)).map_err(failed)?;

@@ -7,7 +7,7 @@ use crate::fail::Fail;
 use mooseng::limits::Limits;
 use mooseng::pb;
 use mooseng::pb::admin_client::AdminClient;
-use mooseng::seam::BoxFuture;
+use mooseng::seam::{BoxFuture, Mono, Mutex, now};
 use mooseng::trust::Trust;
 use mooseng::trust::credential::Place;
 use mooseng::wire::{Pool, Role};
@@ -57,7 +57,14 @@ pub(crate) struct Locator {
     pub credential: Option<PathBuf>,
     /// A call that the masters refuse fails, and does not wait for an administrator.
     pub no_wait: bool,
+    /// For a program that makes many calls, each of which can be repeated.
+    pub kept: Option<Kept>,
 }
+
+/// The connection of the last call, and until when further calls use it. Handshakes cost several times as much as a call.
+pub(crate) type Kept = Arc<Mutex<Option<(Client, Mono)>>>;
+/// After this time a new credential counts, and a master that has gone silent holds no call up.
+const KEPT_FOR: Duration = Duration::from_secs(2);
 
 impl Locator {
     fn load(&self) -> Result<Config, Fail> {
@@ -67,7 +74,10 @@ impl Locator {
     /// The masters that the user or the configuration names. Calls about a path of a mount find them with
     /// [`Locator::resolve`].
     pub(crate) fn connect(&self) -> Result<Masters, Fail> {
-        self.connect_to(self.load()?.masters_or(&self.masters)?)
+        Ok(Masters {
+            kept: self.kept.clone(),
+            ..self.connect_to(self.load()?.masters_or(&self.masters)?)?
+        })
     }
 
     /// These masters, or if there are none those of the credential.
@@ -109,6 +119,7 @@ pub(crate) struct Masters {
     /// The service of a master on this machine, if there is one. It may belong to another cluster.
     local: Option<String>,
     no_wait: bool,
+    kept: Option<Kept>,
     login: tokio::sync::Mutex<Login>,
 }
 
@@ -155,7 +166,7 @@ impl Masters {
     }
 
     fn with_login(services: Vec<Service>, login: Login) -> Masters {
-        Masters { services, local: None, no_wait: false, login: login.into() }
+        Masters { services, local: None, no_wait: false, kept: None, login: login.into() }
     }
 
     /// Follows the master with this short key if it has gone on alone.
@@ -229,6 +240,12 @@ impl Masters {
     }
 
     async fn call_any(&self, send: &Sending<'_>) -> Result<AnyReply, Fail> {
+        let kept = self.kept.as_ref().and_then(|it| it.lock().clone());
+        if let Some((client, _)) = kept.filter(|(_, until)| now() < *until)
+            && let Ok(reply) = send(client).await
+        {
+            return Ok(reply);
+        }
         loop {
             match self.ask_any(send).await? {
                 Ok(reply) => return Ok(reply),
@@ -273,8 +290,11 @@ impl Masters {
                         continue;
                     }
                 };
-                match send(client).await {
-                    Ok(reply) => return Ok(Ok(reply)),
+                match send(client.clone()).await {
+                    Ok(reply) => {
+                        self.kept.as_ref().map(|it| it.lock().replace((client, now() + KEPT_FOR)));
+                        return Ok(Ok(reply));
+                    }
                     // An error of the connection has a source. An error that the master returned has none.
                     Err(status) if status.source().is_some() => {
                         last = failed(&root_cause(&status), false);

@@ -120,6 +120,11 @@ impl Target {
         {
             return Err(Fail::usage("the source and the new volume must lie in one cluster"));
         }
+        if let Ok(Some(old)) = self.volume(None, 0).await
+            && Details::from(old).volume.state == "ready"
+        {
+            return Err(Fail::at(&self.typed, "this volume exists: choose another name"));
+        }
         let mut kind = Some(Kind::Create(source.as_source(snapshot)));
         loop {
             let new = Details::from(self.existing_volume(kind.take(), WAIT_MS).await?);

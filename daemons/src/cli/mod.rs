@@ -70,7 +70,7 @@ impl Common {
 
     fn locator(&self) -> Locator {
         let Common { masters, grpc, config, credential, no_wait, json: _ } = self.clone();
-        Locator { masters, grpc, config, credential, no_wait }
+        Locator { masters, grpc, config, credential, no_wait, kept: None }
     }
 
     fn connect(&self) -> Result<Masters, Fail> {

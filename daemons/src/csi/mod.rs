@@ -100,7 +100,11 @@ pub(crate) fn run(locator: Locator, Args { name, part }: Args) -> Result<(), Fai
             )
         };
         credentials::load(locator.credential.as_deref().ok_or_else(missing)?)?;
-        Ok::<_, Fail>(cluster::Cluster(Locator { no_wait: true, ..locator }))
+        Ok::<_, Fail>(cluster::Cluster(Locator {
+            no_wait: true,
+            kept: Some(Arc::default()),
+            ..locator
+        }))
     };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

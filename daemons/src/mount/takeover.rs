@@ -32,7 +32,7 @@ fn reach(dir: &Path) -> Result<(PathBuf, Greeted, UnixStream), Fail> {
     let entry =
         entry.ok_or_else(|| Fail::at(dir, "MooseNG is not mounted there: name a mount point"))?;
     let (greeted, stream) = Greeted::by(&entry.device).map_err(|e| {
-        Fail::at(dir, format!("cannot reach the mount's process: {e}; if that is dead, another user's or older than 0.4.0, mount anew"))
+        Fail::at(dir, format!("cannot reach the mount's process: {e}; wait for an upgrade that is under way, or if the process is dead, another user's or older than 0.4.0, mount anew"))
     })?;
     Ok((point, greeted, stream))
 }

@@ -94,11 +94,13 @@ fn upgrade_needs_only_the_mount_point() {
     assert!(one_line("mooseng-mount", &["--upgrade", dir], 1).contains("not mounted"));
     assert!(one_line("mooseng-mount", &["--upgrade", other], 1).contains("--takeover"));
     ok("mooseng-mount", &[&cluster.masters_flag(), dir]);
-    let mut file = open(&mount, "file");
+    let (mut file, features) = (open(&mount, "file"), || mount.stats()["kernel"]["flags"].clone());
+    let before = features();
     for _ in 0..2 {
         file.write_all(b"ab").unwrap();
         ok("mooseng-mount", &["--upgrade", dir]);
         assert_eq!(mount.stats()["client"]["operations"], 0, "the process is not new");
     }
+    assert!(before.is_array() && features() == before, "{before} has become {}", mount.stats());
     assert_eq!(fs::read(in_front.path("file")).unwrap(), b"abab");
 }

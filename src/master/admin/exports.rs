@@ -49,6 +49,10 @@ pub(super) async fn create_volume(
     }
     let (view, pb::Attr { inode, .. }) =
         files::resolve(shared, request.base, &request.path).await?;
+    view.get::<Volumes>(&InodeId(inode))
+        .map_err(shared.stops())?
+        .iter()
+        .try_for_each(super::volumes::vet_ready)?;
     let above = path_of(&view, InodeId(request.base)).map_err(shared.stops())?;
     let path = Bytes::from([&above[..], &names.join(&b'/')].join(&b'/'));
     let made = files::one_operation(
@@ -58,7 +62,10 @@ pub(super) async fn create_volume(
     )
     .await;
     made.map_err(|failure| Failure {
-        message: format!("{}; only a new or empty directory can become a volume", failure.message),
+        message: format!(
+            "{}; only a new or empty directory can become a volume, inside at most 15 others",
+            failure.message
+        ),
         ..failure
     })?;
     if let Some(pb::Owner { uid, gid }) = request.owner {

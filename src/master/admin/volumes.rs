@@ -163,7 +163,17 @@ async fn create(
             format!("volume {} exists, and has another source: choose another name", text(place.1));
         return Err(Failure::new(Code::AlreadyExists, line));
     } else if row.stage() == VolumeStage::Filling {
-        volumes::step(shared).map_err(shared.stops())?;
+        if let Some(old) = row.filling.filter(|it| it.errno != 0) {
+            // The caller may have removed the obstacle, and is to hear of the next attempt.
+            let _ = volumes::set_stage(
+                shared,
+                row.volume,
+                row.stage(),
+                Some(pb::Filling { errno: 0, ..old }),
+            )
+            .await;
+        }
+        volumes::hurry(shared, row.volume).map_err(shared.stops())?;
     }
     if account(&shared.raft.view(), row.volume).map_err(shared.stops())?.lenient {
         snapshots::flush_mounts(shared, row.volume).await?;
@@ -198,10 +208,10 @@ async fn make(
     } else if space::vet_growth(shared).is_err() {
         return refused("the leader's disk is nearly full: make room there");
     }
-    let class = if new.class.is_empty() {
-        parent.class
-    } else {
-        classes::usable(shared, &view, &new.class)?
+    let class = match &new.source {
+        _ if !new.class.is_empty() => classes::usable(shared, &view, &new.class)?,
+        Some(source) => files::resolve(shared, new.source_base, &source.path).await?.1.class,
+        None => parent.class,
     };
     let whole =
         [exports::path_of(&view, InodeId(base)).map_err(broken)?, names.join(&b'/')].join(&b'/');

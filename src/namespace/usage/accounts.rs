@@ -97,6 +97,7 @@ pub(in crate::namespace) fn statfs(
 pub(in crate::namespace) struct Account {
     parent: Option<u64>,
     pub history: History,
+    is_removed: bool,
     pub row: AccountRow,
     stored: AccountRow,
 }
@@ -105,18 +106,30 @@ impl State<'_> {
     fn account(&mut self, volume: u64) -> Result<Option<&mut Account>, TableError> {
         if !self.ledger.accounts.contains_key(&volume) {
             let found = match volume {
-                0 => Some((None, self.counters.history())),
-                _ => self
-                    .db
-                    .get::<Volumes>(&InodeId(volume))?
-                    .map(|row| (Some(row.parent), row.history())),
+                0 => Some((None, self.counters.history(), false)),
+                _ => self.db.get::<Volumes>(&InodeId(volume))?.map(|row| {
+                    (Some(row.parent), row.history(), row.stage() == pb::VolumeStage::Removing)
+                }),
             };
             let row = account(self.db, volume)?;
-            let found =
-                found.map(|(parent, history)| Account { parent, history, row, stored: row });
+            let found = found.map(|(parent, history, is_removed)| Account {
+                parent,
+                history,
+                is_removed,
+                row,
+                stored: row,
+            });
             self.ledger.accounts.insert(volume, found);
         }
         Ok(self.ledger.accounts.get_mut(&volume).and_then(Option::as_mut))
+    }
+
+    /// EROFS for a new name in a volume that is being removed, where the leader would take it away at once (rule Y6).
+    pub(in crate::namespace) fn vet_stage(&mut self, volume: u64) -> Outcome<()> {
+        Ok(refuse_if(
+            volume != 0 && !self.early && self.account(volume)?.is_some_and(|it| it.is_removed),
+            Errno::EROFS,
+        )?)
     }
 
     /// Visits the volume and those around it, from the inside out. A removed volume has none.

@@ -118,6 +118,15 @@ fn a_snapshot_outlives_its_claim_and_becomes_others() {
     fs::write(first.target.path("g"), "later").unwrap();
     driver.end(&first).unwrap();
     driver.ask("DeleteVolume", id("a")).unwrap();
+    let outside = driver.cluster.mount("outside");
+    assert_eq!(
+        store(&outside.path("k8s/a/late"), 1).unwrap_err().kind(),
+        io::ErrorKind::ReadOnlyFilesystem
+    );
+    assert!(
+        one_line("mooseng", &["--credential", &driver.credential, "volume", "create", "/k8s/a"], 1)
+            .contains("was removed")
+    );
 
     let source = Some(Source { snapshot: Some(snapshot.clone()), volume: None });
     let restore = |name, bytes, mode| {
