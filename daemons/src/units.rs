@@ -143,6 +143,32 @@ pub(crate) fn owner(text: &str) -> Result<Owner, Fail> {
     both.map(|(uid, gid)| Owner { uid, gid }).ok_or_else(malformed)
 }
 
+/// The id of a user that is given by its name or number, and its group if this machine knows the user.
+pub(crate) fn user(text: &str) -> Result<(u32, Option<u32>), Fail> {
+    use nix::unistd::User;
+    let number = text.trim().parse::<u32>().ok();
+    let known = number
+        .map_or_else(|| User::from_name(text.trim()), |uid| User::from_uid(uid.into()))
+        .ok()
+        .flatten();
+    let found =
+        known.map(|it| (it.uid.as_raw(), Some(it.gid.as_raw()))).or(number.map(|uid| (uid, None)));
+    found
+        .ok_or_else(|| Fail::usage(format!("this machine knows no user {text:?}: give its number")))
+}
+
+/// The id of a group that is given by its name or number.
+pub(crate) fn group(text: &str) -> Result<u32, Fail> {
+    let found = text
+        .trim()
+        .parse()
+        .ok()
+        .or_else(|| Some(nix::unistd::Group::from_name(text.trim()).ok()??.gid.as_raw()));
+    found.ok_or_else(|| {
+        Fail::usage(format!("this machine knows no group {text:?}: give its number"))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -47,7 +47,7 @@ impl State<'_> {
             return Err(if op.source == 0 { Errno::EFBIG } else { Errno::EXDEV }.into());
         }
         let added: u64 = pieces.iter().map(|piece| piece.len).sum();
-        self.vet_quota(file.attr.volume, Amount::new(added.saturating_sub(lost.bytes), 0), 0)?;
+        self.vet_quota(&file.attr, Amount::new(added.saturating_sub(lost.bytes), 0), 0)?;
         self.counters.has_lent |= op.across;
         if op.source == 0 || guard!(CLONE_KEEPS_BYTES_UNDER_HOLE, true) {
             self.clear_range(&mut file, (op.off, end))?;

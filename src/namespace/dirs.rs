@@ -82,7 +82,7 @@ impl State<'_> {
         let content =
             Content { extents: &op.extents, epochs: &op.epochs, size: op.size, logged: false };
         let (chunks, bytes) = self.vet_content(SessionId(session.id), &inode, &content)?;
-        self.vet_quota(dir.attr.volume, Amount::new(bytes, 1), 0)?;
+        self.vet_quota(&inode.attr, Amount::new(bytes, 1), 0)?;
         effects::names_changed(&mut dir.attr, i32::from(inode.is_dir()), self.at);
         self.add_entry(&mut dir, &op.name, &mut inode)?;
         self.put_content(&mut inode, &content, chunks)?;
@@ -108,7 +108,7 @@ impl State<'_> {
         self.vet_new_inode(session, op.inode)?;
         self.vet_class(op.class)?;
         let mut inode = self.new_inode(&dir, op)?;
-        self.vet_quota(dir.attr.volume, Amount::new(0, u64::from(!op.donor)), 0)?;
+        self.vet_quota(&inode.attr, Amount::new(0, u64::from(!op.donor)), 0)?;
         (inode.attr.nlink, inode.row.linkable, inode.row.donor) = (0, !op.donor, op.donor);
         self.pin(SessionId(session.id), &mut inode)?;
         note_used(session, op.inode);

@@ -241,7 +241,7 @@ impl State<'_> {
         let content = Content { extents: &op.extents, epochs: &op.epochs, size, logged };
         let (chunks, bytes) = self.vet_content(session, &inode, &content)?;
         if inode.weight().volume.is_some() {
-            self.vet_quota(inode.attr.volume, Amount::new(bytes, 0), op.promised)?;
+            self.vet_quota(&inode.attr, Amount::new(bytes, 0), op.promised)?;
         }
         self.put_content(&mut inode, &content, chunks)?;
         self.save_content(inode, op)
@@ -298,6 +298,7 @@ impl State<'_> {
         if let Some(class) = op.class {
             self.vet_class(class)?;
         }
+        self.vet_new_group(&inode, op)?;
         if let Some(size) = op.size {
             vet_regular(&inode)?;
             refuse_if(size > FILE_BYTES_MAX, Errno::EFBIG)?;

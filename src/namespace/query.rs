@@ -154,7 +154,7 @@ fn answer(
         Query::Listxattr(q) => {
             Answer::Names(listxattr(read, &asker.inode(read, InodeId(q.inode))?)?)
         }
-        Query::Statfs(q) => Answer::Statfs(statfs(read, InodeId(q.inode))?),
+        Query::Statfs(q) => Answer::Statfs(statfs(read, *q)?),
         Query::Chunks(q) => Answer::Chunks(chunks(read, q)?),
         Query::Classes(_) => Answer::Classes(classes(read)?),
         Query::Lock(q) => Answer::Lock(lock(asker, read, q)?),

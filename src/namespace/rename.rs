@@ -64,7 +64,7 @@ impl State<'_> {
             vet_links(&source, target.as_ref(), (&old, &new), exchange)?;
         }
         let whiteout = self.vet_whiteout(session, op, &old)?;
-        self.vet_quota(old.attr.volume, Amount::new(0, whiteout.is_some().into()), 0)?;
+        whiteout.iter().try_for_each(|new| self.vet_quota(&new.attr, Amount::new(0, 1), 0))?;
         let mut dirs = Dirs { old, new: across.then_some(new) };
         let target_is_dir = target.as_ref().is_some_and(|target| target.inode.is_dir());
         let subdirs = effects::moved_subdirs((source.inode.is_dir(), target_is_dir), exchange);

@@ -134,7 +134,7 @@ tables! {
     Removals = 53: u64 => pb::IdRow;
     /// One row, key 0: which names leave the trash.
     Expiry = 54: u64 => pb::ExpiryRow;
-    /// (volume, 0) -> what it uses and may use. The second number is free for the quotas of users.
+    /// (volume, 0) -> what it uses and may use.
     Accounts = 55: (u64, u64) => pb::AccountRow;
     /// (session, volume) -> what the session may add although others fill the quota.
     Allowances = 56: (SessionId, u64) => pb::Amount;
@@ -156,4 +156,10 @@ tables! {
     Unready = 64: InodeId => pb::EmptyRow;
     /// (chunk, volume) -> the references of that volume to a chunk of another one.
     Loans = 65: (ChunkId, u64) => pb::LoanRow;
+    /// (volume, user or group) -> what that uses and may use there.
+    Owners = 66: (u64, u64) => pb::OwnerRow;
+    /// (session, volume, uid and gid) -> as in `Allowances`, for the inodes of one owner.
+    OwnerAllowances = 67: (SessionId, u64, u64) => pb::Amount;
+    /// The volumes whose older inodes do not all count for their owners yet.
+    Uncounted = 68: u64 => pb::EmptyRow;
 }

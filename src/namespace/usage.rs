@@ -1,6 +1,7 @@
 //! Counts the inodes and bytes that files use: all that the tables hold, those of each volume, and those below each directory.
 
 mod accounts;
+mod owners;
 pub mod room;
 mod sums;
 
@@ -40,6 +41,7 @@ pub(super) struct Ledger {
 pub(super) struct Weight {
     /// The volume that pays for it.
     pub volume: Option<u64>,
+    pub owner: pb::Owner,
     pub summed_in: u64,
     pub own: pb::SumRow,
     /// What the volume pays for: the stored bytes, and those of extended attributes.
@@ -54,6 +56,7 @@ impl Inode {
         let (attr, row) = (&self.attr, &self.row);
         Weight {
             volume: (row.summed_in != 0 || row.charged).then_some(attr.volume),
+            owner: attr.owner(),
             summed_in: row.summed_in,
             own: pb::SumRow {
                 size: attr.size.cast_signed(),
@@ -88,7 +91,14 @@ impl State<'_> {
             && !guard!(DONOR_COUNTS_IN_QUOTA, inode.row.donor);
         let now = inode.weight();
         let was = std::mem::replace(&mut inode.was, now);
-        if was == now {
+        let is_given = guard!(CHOWN_LEAVES_USE, was.owner != now.owner);
+        if self.counters.has_owner_quotas
+            && (is_given || (was.volume, was.bytes) != (now.volume, now.bytes))
+        {
+            self.weigh_for_owner(inode.id(), was, -1)?;
+            self.weigh_for_owner(inode.id(), now, 1)?;
+        }
+        if was == (Weight { owner: was.owner, ..now }) {
             return Ok(());
         }
         for (weight, sign) in [(was, -1), (now, 1)] {
@@ -109,6 +119,7 @@ impl State<'_> {
     pub(super) fn usage(&mut self, cmd: &pb::UsageCmd) -> Outcome<u64> {
         match cmd.kind.as_ref().ok_or(Errno::EINVAL)? {
             Kind::Count(_) => self.count_names().map(|()| 0),
+            Kind::CountOwners(_) => self.count_owners().map(|()| 0),
             Kind::SumUp(_) => self.sum_up().map(u64::from),
             Kind::Limit(limit) => self.set_limit(limit).map(|()| 0),
             Kind::GiveUp(names) => self.give_up(&names.times),

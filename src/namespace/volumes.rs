@@ -113,6 +113,7 @@ impl State<'_> {
                     bytes: Some(bytes),
                     inodes: Some(inodes),
                     lenient: true,
+                    owner: None,
                 })?;
             }
             dir.attr.volume = op.inode;

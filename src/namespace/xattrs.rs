@@ -44,10 +44,14 @@ impl State<'_> {
             new.counted_bytes(&op.name),
             old.as_ref().map_or(0, |old| old.counted_bytes(&op.name)),
         );
-        if let Some(volume) = inode.weight().volume {
+        if inode.weight().volume.is_some() {
             // Like an overwrite in place, a value that is no longer than the old one always fits.
             let had = old.as_ref().map_or(0, |old| (op.name.len() + old.value.len()) as u64);
-            self.vet_quota(volume, Amount::new(if added > had { added - freed } else { 0 }, 0), 0)?;
+            self.vet_quota(
+                &inode.attr,
+                Amount::new(if added > had { added - freed } else { 0 }, 0),
+                0,
+            )?;
         }
         self.put_row::<Xattrs>(self.scope(&inode), &key, new)?;
         inode.row.xattrs += u32::from(old.is_none());

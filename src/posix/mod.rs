@@ -8,6 +8,7 @@ pub(crate) mod effects;
 pub(crate) mod locks;
 pub(crate) mod notices;
 pub mod objects;
+pub mod owners;
 pub(crate) mod rewrites;
 pub mod rights;
 mod rules;

@@ -85,6 +85,8 @@ pub enum Feature {
     Objects,
     /// The leader clones and removes whole volumes, and an export can manage those inside its own.
     WholeVolumes,
+    /// Users and groups can have quotas.
+    OwnerQuotas,
 }
 
 impl Feature {
@@ -98,7 +100,7 @@ impl Feature {
                 RULES_0_3
             }
             PrivateTrash | Room | RisingCtime | LateConversion | Digests | CookieTargets
-            | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes => RULES_0_4,
+            | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes | OwnerQuotas => RULES_0_4,
         }
     }
 

@@ -3,6 +3,7 @@
 use super::Target;
 use crate::fail::Fail;
 use mooseng::pb::{self, admin_answer::Answer};
+use mooseng::posix::owners::Who;
 use rustix::io::Errno;
 use serde::Serialize;
 use std::path::Path;
@@ -12,6 +13,15 @@ use std::path::Path;
 pub(crate) struct Quota {
     /// Its path in the cluster's filesystem.
     pub volume: String,
+    #[serde(flatten)]
+    pub all: Use,
+    /// Its users and groups, the fullest first, if it counts for them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owners: Option<Owners>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Use {
     /// Stored bytes, without holes and copies.
     pub bytes: u64,
     pub inodes: u64,
@@ -19,17 +29,59 @@ pub(crate) struct Quota {
     pub inodes_max: Option<u64>,
 }
 
+#[derive(Serialize)]
+pub(crate) struct Owners {
+    /// The leader has not yet counted all older files for them.
+    pub counting: bool,
+    pub user_bytes_max: Option<u64>,
+    pub user_inodes_max: Option<u64>,
+    pub all: Vec<Owner>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Owner {
+    /// `user` or `group`.
+    pub kind: &'static str,
+    pub id: u32,
+    #[serde(flatten)]
+    pub own: Use,
+}
+
+impl Use {
+    fn new(used: Option<pb::Amount>, limit: Option<pb::Amount>) -> Use {
+        let pb::Amount { bytes, inodes } = used.unwrap_or_default();
+        let [bytes_max, inodes_max] =
+            limit.unwrap_or_default().parts().map(|most| (most > 0).then_some(most));
+        Use { bytes, inodes, bytes_max, inodes_max }
+    }
+
+    /// Whether nine tenths of a limit are used.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        [(self.bytes, self.bytes_max), (self.inodes, self.inodes_max)]
+            .iter()
+            .any(|(used, most)| most.is_some_and(|most| *used >= most - most / 10))
+    }
+}
+
 impl From<pb::QuotaStatus> for Quota {
     fn from(quota: pb::QuotaStatus) -> Quota {
-        let pb::Amount { bytes, inodes } = quota.used.unwrap_or_default();
-        let [bytes_max, inodes_max] =
-            quota.limit.unwrap_or_default().parts().map(|most| (most > 0).then_some(most));
+        let one = |it: &pb::OwnerQuota| Owner {
+            kind: Who(it.who).kind(),
+            id: Who(it.who).id(),
+            own: Use::new(it.used, it.limit),
+        };
+        let Use { bytes_max: user_bytes_max, inodes_max: user_inodes_max, .. } =
+            Use::new(None, quota.user_limit);
+        let owners = Owners {
+            counting: quota.is_counting,
+            user_bytes_max,
+            user_inodes_max,
+            all: quota.owners.iter().map(one).collect(),
+        };
         Quota {
             volume: String::from_utf8_lossy(&quota.volume).into_owned(),
-            bytes,
-            inodes,
-            bytes_max,
-            inodes_max,
+            all: Use::new(quota.used, quota.limit),
+            owners: quota.user_limit.map(|_| owners),
         }
     }
 }
@@ -63,8 +115,44 @@ impl Target {
         {
             return Ok(quota.into());
         }
-        let request = pb::QuotaRequest { base: self.base, path: self.path.clone(), bytes, inodes };
+        let request = pb::QuotaRequest {
+            base: self.base,
+            path: self.path.clone(),
+            bytes,
+            inodes,
+            ..Default::default()
+        };
         Ok(self.masters.call(request, method!(quota)).await?.into())
+    }
+
+    /// The same for a user or group in that volume.
+    pub(crate) async fn owner_quota(&self, limit: pb::OwnerLimit) -> Result<Quota, Fail> {
+        let (owner, shown) = (
+            limit.bytes.or(limit.inodes).map(|_| limit),
+            Vec::from_iter(Some(limit.who).filter(|who| *who != Who::ANY_USER.0)),
+        );
+        if owner.is_none()
+            && let Some(Answer::Quota(mut quota)) = self.ask_about_volume(mooseng::client::QUOTA)?
+        {
+            quota.owners.retain(|it| it.who == limit.who);
+            if quota.owners.len() == shown.len() || quota.user_limit.is_none() {
+                return Ok(quota.into());
+            }
+        }
+        let request = pb::QuotaRequest {
+            base: self.base,
+            path: self.path.clone(),
+            owner,
+            shown,
+            ..Default::default()
+        };
+        let found = Quota::from(self.masters.call(request, method!(quota)).await?);
+        match (owner, &found.owners) {
+            (Some(_), None) => {
+                Err(Fail::new("the masters know no quotas of users and groups: upgrade them"))
+            }
+            _ => Ok(found),
+        }
     }
 }
 

@@ -44,6 +44,7 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
         say!("{trash} in the trash  {} snapshots keep at most {past} more", it.snapshots);
     }
     status.upkeep.iter().for_each(upkeep);
+    status.quotas.iter().flatten().for_each(full_owners);
     for (name, kind) in status.kinds.iter().filter(|_| status.kinds.len() > 1) {
         let [free, total] = [kind.free_bytes, kind.total_bytes].map(out::size);
         say!("{}: {free} of {total} are free on {} disks", plain(name), kind.disks);
@@ -72,6 +73,18 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
         disks_table(&status, is_notable);
     }
     Ok(())
+}
+
+/// A full user is no problem of the cluster, so this line leaves the verdict alone.
+fn full_owners(quota: &crate::api::usage::Quota) {
+    let mut full = quota.owners.iter().flat_map(|it| &it.all).filter(|it| it.own.is_nearly_full());
+    let mut names =
+        Vec::from_iter(full.by_ref().take(5).map(|it| format!("{} {}", it.kind, it.id)));
+    names
+        .extend(Some(full.count()).filter(|more| *more > 0).map(|more| format!("and {more} more")));
+    if !names.is_empty() {
+        say!("quotas in {} are nearly used up: {}", plain(&quota.volume), names.join(", "));
+    }
 }
 
 /// Prints the age of the newest backup, and the bytes that wait.

@@ -2,9 +2,10 @@
 
 use super::Common;
 use super::out;
-use crate::api::usage::{self, Quota};
+use crate::api::usage::{self, Quota, Use};
 use crate::fail::Fail;
 use crate::units;
+use mooseng::posix::owners::Who;
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
@@ -17,17 +18,27 @@ pub(super) struct QuotaArgs {
     /// Most files, directories and other inodes, such as 5M; `none` takes the limit away
     #[arg(long, value_name = "COUNT", requires = "dir", allow_hyphen_values = true)]
     inodes: Option<String>,
+    /// Only for the files of this user in the volume; the limit `default` returns to that of --each-user
+    #[arg(long, value_name = "NAME|UID", requires = "dir", group = "who")]
+    user: Option<String>,
+    /// Only for the files of this group in the volume
+    #[arg(long, value_name = "NAME|GID", requires = "dir", group = "who")]
+    group: Option<String>,
+    /// For each user but root that has no limit of its own
+    #[arg(long, requires = "dir", group = "who")]
+    each_user: bool,
 }
 
-/// The limit that a flag gives; 0 stands for none.
+/// The limit that a flag gives. 0 stands for none, but for a user for the default.
 fn limit(
-    flag: &str,
+    (flag, is_user): (&str, bool),
     word: Option<&str>,
     read: fn(&str) -> Option<u64>,
     example: &str,
 ) -> Result<Option<u64>, Fail> {
     let limit = |word: &str| match word.to_lowercase().as_str() {
-        "none" | "off" | "unlimited" => Ok(0),
+        "none" | "off" | "unlimited" => Ok(if is_user { u64::MAX } else { 0 }),
+        "default" => Ok(0),
         _ => read(word).filter(|most| (1..1 << 63).contains(most)).ok_or_else(|| {
             Fail::usage(format!(
                 "--{flag} {} is no limit: give one above 0, such as {example}, or `none`",
@@ -39,10 +50,24 @@ fn limit(
 }
 
 pub(super) async fn quota(common: &Common, args: QuotaArgs) -> Result<(), Fail> {
-    let bytes = limit("bytes", args.bytes.as_deref(), units::bytes, "500G")?;
-    let inodes = limit("inodes", args.inodes.as_deref(), units::count, "5M")?;
+    let bytes = limit(("bytes", args.user.is_some()), args.bytes.as_deref(), units::bytes, "500G")?;
+    let inodes =
+        limit(("inodes", args.user.is_some()), args.inodes.as_deref(), units::count, "5M")?;
+    let who = match (&args.user, &args.group) {
+        (Some(name), _) => Some(Who::user(units::user(name)?.0)),
+        (_, Some(name)) => Some(Who::group(units::group(name)?)),
+        _ => args.each_user.then_some(Who::ANY_USER),
+    };
     let all = match &args.dir {
-        Some(dir) => vec![common.locator().resolve_volume(dir)?.quota(bytes, inodes).await?],
+        Some(dir) => {
+            let volume = common.locator().resolve_volume(dir)?;
+            vec![match who {
+                Some(Who(who)) => {
+                    volume.owner_quota(mooseng::pb::OwnerLimit { who, bytes, inodes }).await?
+                }
+                None => volume.quota(bytes, inodes).await?,
+            }]
+        }
         None => {
             let quotas = common.connect()?.status().await?.quotas;
             quotas.ok_or_else(|| {
@@ -50,20 +75,37 @@ pub(super) async fn quota(common: &Common, args: QuotaArgs) -> Result<(), Fail> 
             })?
         }
     };
-    let row = |it: &Quota| {
-        let none = || "none".to_owned();
-        let (bytes_max, inodes_max) = (
-            it.bytes_max.map_or_else(none, out::size),
-            it.inodes_max.map_or_else(none, |most| most.to_string()),
-        );
-        vec![it.volume.clone(), out::size(it.bytes), bytes_max, it.inodes.to_string(), inodes_max]
-    };
     match &all[..] {
         [one] if common.json && args.dir.is_some() => out::json(one),
         _ if common.json => out::json(&all),
-        _ => out::table(&["VOLUME", "USED", "QUOTA", "INODES", "QUOTA"], all.iter().map(row)),
+        _ => out::table(&["VOLUME", "USED", "QUOTA", "INODES", "QUOTA"], all.iter().flat_map(rows)),
     }
     Ok(())
+}
+
+/// The lines of a volume and of its users and groups.
+fn rows(quota: &Quota) -> Vec<Vec<String>> {
+    let row = |name: String, it: &Use, used: &dyn Fn(String) -> String| {
+        let [bytes_max, inodes_max] =
+            [it.bytes_max.map(out::size), it.inodes_max.map(|most| most.to_string())]
+                .map(|it| it.unwrap_or("none".to_owned()));
+        vec![name, used(out::size(it.bytes)), bytes_max, used(it.inodes.to_string()), inodes_max]
+    };
+    let mut all = vec![row(quota.volume.clone(), &quota.all, &|it| it)];
+    if let Some(owners) = &quota.owners {
+        let usual = Use {
+            bytes: 0,
+            inodes: 0,
+            bytes_max: owners.user_bytes_max,
+            inodes_max: owners.user_inodes_max,
+        };
+        all.push(row("  each user".to_owned(), &usual, &|_| "-".to_owned()));
+        let used = |it| if owners.counting { format!("{it} so far") } else { it };
+        all.extend(
+            owners.all.iter().map(|it| row(format!("  {} {}", it.kind, it.id), &it.own, &used)),
+        );
+    }
+    all
 }
 
 pub(super) fn du(common: &Common, paths: &[PathBuf]) -> Result<(), Fail> {

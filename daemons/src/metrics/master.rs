@@ -107,6 +107,30 @@ fn quotas(status: &StatusReply, amount: fn(&pb::QuotaStatus) -> Option<pb::Amoun
     status.quotas.iter().flat_map(|quota| [series(quota, 0), series(quota, 1)]).flatten().collect()
 }
 
+/// The same for each user and group.
+fn owner_quotas(
+    status: &StatusReply,
+    amount: fn(&pb::OwnerQuota) -> Option<pb::Amount>,
+) -> Vec<Series> {
+    let mut all = Vec::new();
+    for quota in status.quotas.iter().filter(|it| !it.is_counting) {
+        for (one, nth) in quota.owners.iter().flat_map(|it| [(it, 0), (it, 1)]) {
+            let who = mooseng::posix::owners::Who(one.who);
+            let labels = [
+                &String::from_utf8_lossy(&quota.volume),
+                who.kind(),
+                &who.id().to_string(),
+                ["bytes", "inodes"][nth],
+            ]
+            .map(str::to_owned);
+            let [limit, value] =
+                [one.limit, amount(one)].map(|it| it.unwrap_or_default().parts()[nth]);
+            all.extend((limit > 0).then(|| (labels.into(), Value::Number(value))));
+        }
+    }
+    all
+}
+
 fn disks(status: &StatusReply) -> impl Iterator<Item = &pb::DiskStatus> {
     status.servers.iter().filter(|server| server.alive).flat_map(|server| &server.disks)
 }
@@ -149,6 +173,8 @@ pub(crate) const METRICS: &[Metric<Sample>] = metrics! {
         |now| now.led(|it| it.history.iter().flat_map(|it| [by("trash", it.trash_bytes), by("snapshots", it.snapshot_bytes)]).collect());
     Gauge cluster_quota_used [volume, unit] "Bytes or inodes that a volume with a quota uses." |now| now.led(|it| quotas(it, |it| it.used));
     Gauge cluster_quota_limit [volume, unit] "Bytes or inodes that it may use." |now| now.led(|it| quotas(it, |it| it.limit));
+    Gauge cluster_owner_quota_used [volume, kind, id, unit] "Bytes or inodes that a user or group with a quota uses in a volume." |now| now.led(|it| owner_quotas(it, |it| it.used));
+    Gauge cluster_owner_quota_limit [volume, kind, id, unit] "Bytes or inodes that it may use there." |now| now.led(|it| owner_quotas(it, |it| it.limit));
     Gauge cluster_sessions [] "Sessions of mounts." |now| now.led(|it| one(it.sessions));
     Gauge cluster_gateways [] "Those of them that belong to gateways of S3, one for each export that a gateway serves."
         |now| now.led(|it| one(it.mounts.iter().flat_map(|mount| &mount.report).filter(|report| report.is_gateway).count() as u64));

@@ -94,7 +94,7 @@ fn upgrade_needs_only_the_mount_point() {
     assert!(one_line("mooseng-mount", &["--upgrade", dir], 1).contains("not mounted"));
     assert!(one_line("mooseng-mount", &["--upgrade", other], 1).contains("--takeover"));
     ok("mooseng-mount", &[&cluster.masters_flag(), dir]);
-    let (mut file, features) = (open(&mount, "file"), || mount.stats()["kernel"]["flags"].clone());
+    let (mut file, features) = (open(&mount, "file"), || mount.stats()["init"]["flags"].clone());
     let before = features();
     for _ in 0..2 {
         file.write_all(b"ab").unwrap();

@@ -1,6 +1,6 @@
 //! What a session may still add to each volume by operations that it answers early (rule Q2).
 
-use crate::pb::Amount;
+use crate::pb::{Amount, Attr, Owner};
 use crate::seam::{self, Mono, Mutex};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,24 @@ const WANTED_MIN: Amount = Amount::new(1 << 20, 64);
 /// It asks for so many times what programs have asked for since its last request.
 const AHEAD: u64 = 4;
 
-/// Bytes and inodes for one volume.
+/// The inodes that share an allowance: those of a volume, or where users have quotas those of one user and group in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Payer {
+    pub volume: u64,
+    owner: Option<u64>,
+}
+
+impl Payer {
+    pub fn owner(self) -> Option<Owner> {
+        self.owner.map(Owner::unpacked)
+    }
+
+    pub fn pays_for(self, attr: &Attr) -> bool {
+        attr.volume == self.volume && self.owner().is_none_or(|it| it == attr.owner())
+    }
+}
+
+/// Bytes and inodes for one payer.
 #[derive(Debug, Default)]
 struct Allowance {
     left: Amount,
@@ -27,9 +44,10 @@ pub struct Allowances {
     /// Creates that may have taken an inode and are not in the stream yet.
     creating: AtomicU64,
     are_needed: AtomicBool,
-    volumes: Mutex<BTreeMap<u64, Allowance>>,
-    /// The bytes that the quotas of each volume had left, less those written since, and until when that counts (rule Q5).
-    rooms: Mutex<BTreeMap<u64, (u64, Mono)>>,
+    are_by_owner: AtomicBool,
+    payers: Mutex<BTreeMap<Payer, Allowance>>,
+    /// The bytes that the quotas of each payer had left, less those written since, and until when that counts (rule Q5).
+    rooms: Mutex<BTreeMap<Payer, (u64, Mono)>>,
     /// Held from the making of a request until its answer is recorded, because a request names all that the client has.
     pub requesting: tokio::sync::Mutex<()>,
 }
@@ -55,8 +73,17 @@ impl Allowances {
         self.creating.load(Ordering::SeqCst)
     }
 
-    /// Records whether a quota concerns the mount.
-    pub fn set_needed(&self, needed: bool) {
+    /// The payer of this inode.
+    pub fn payer(&self, attr: &Attr) -> Payer {
+        Payer {
+            volume: attr.volume,
+            owner: self.are_by_owner.load(Ordering::Acquire).then(|| attr.owner().packed()),
+        }
+    }
+
+    /// Records whether a quota concerns the mount, and whether that may be one of a user or group.
+    pub fn set_needed(&self, needed: bool, by_owner: bool) {
+        self.are_by_owner.fetch_or(by_owner, Ordering::Release);
         self.are_needed.store(needed, Ordering::Release);
     }
 
@@ -65,11 +92,11 @@ impl Allowances {
         self.are_needed.load(Ordering::Acquire)
     }
 
-    /// Takes so much if it is left. For a volume without an allowance, `begin` must start the task that requests it, and gets what
+    /// Takes so much if it is left. For a payer without an allowance, `begin` must start the task that requests it, and gets what
     /// tells that task when little is left.
-    pub fn take(&self, volume: u64, need: Amount, begin: impl FnOnce(Arc<Notify>)) -> bool {
-        let mut volumes = self.volumes.lock();
-        let Allowance { left, asked, runs_low } = volumes.entry(volume).or_insert_with(|| {
+    pub fn take(&self, payer: Payer, need: Amount, begin: impl FnOnce(Arc<Notify>)) -> bool {
+        let mut payers = self.payers.lock();
+        let Allowance { left, asked, runs_low } = payers.entry(payer).or_insert_with(|| {
             let new = Allowance::default();
             begin(new.runs_low.clone());
             new
@@ -82,25 +109,25 @@ impl Allowances {
         fits
     }
 
-    /// Records what the volume's quotas have left.
-    pub fn note_room(&self, volume: u64, bytes: u64, until: Mono) {
+    /// Records what the payer's quotas have left.
+    pub fn note_room(&self, payer: Payer, bytes: u64, until: Mono) {
         let (mut rooms, now) = (self.rooms.lock(), seam::now());
         rooms.retain(|_, (_, until)| now < *until);
-        rooms.insert(volume, (bytes, until));
+        rooms.insert(payer, (bytes, until));
     }
 
     /// Takes bytes from the room that was recorded. Returns whether it had as many.
-    pub fn take_room(&self, volume: u64, bytes: u64) -> bool {
+    pub fn take_room(&self, payer: Payer, bytes: u64) -> bool {
         let mut rooms = self.rooms.lock();
         let room =
-            rooms.get_mut(&volume).filter(|(left, until)| bytes <= *left && seam::now() < *until);
+            rooms.get_mut(&payer).filter(|(left, until)| bytes <= *left && seam::now() < *until);
         room.map(|(left, _)| *left -= bytes).is_some()
     }
 
     /// Gives up what programs will hardly need, or with `all` everything. Returns what is left, and how much more is wanted.
-    pub fn trim(&self, volume: u64, all: bool) -> (Amount, Amount) {
-        let mut volumes = self.volumes.lock();
-        let Some(Allowance { left, asked, .. }) = volumes.get_mut(&volume) else {
+    pub fn trim(&self, payer: Payer, all: bool) -> (Amount, Amount) {
+        let mut payers = self.payers.lock();
+        let Some(Allowance { left, asked, .. }) = payers.get_mut(&payer) else {
             return Default::default();
         };
         let asked = std::mem::take(asked);
@@ -110,22 +137,22 @@ impl Allowances {
         (*left, wanted.without(*left))
     }
 
-    /// The volumes with an allowance.
-    pub fn volumes(&self) -> Vec<u64> {
-        self.volumes.lock().keys().copied().collect()
+    /// The payers with an allowance.
+    pub fn payers(&self) -> Vec<Payer> {
+        self.payers.lock().keys().copied().collect()
     }
 
     /// The masters have allowed so much more.
-    pub fn add(&self, volume: u64, more: Amount) {
-        if let Some(Allowance { left, .. }) = self.volumes.lock().get_mut(&volume) {
+    pub fn add(&self, payer: Payer, more: Amount) {
+        if let Some(Allowance { left, .. }) = self.payers.lock().get_mut(&payer) {
             *left = left.plus(more);
         }
     }
 
-    /// Forgets the volume, unless programs have asked for more since the last request. Returns whether it has.
-    pub fn end(&self, volume: u64) -> bool {
-        let mut volumes = self.volumes.lock();
-        volumes.retain(|of, it| *of != volume || it.asked != Amount::ZERO);
-        !volumes.contains_key(&volume)
+    /// Forgets the payer, unless programs have asked for more since the last request. Returns whether it has.
+    pub fn end(&self, payer: Payer) -> bool {
+        let mut payers = self.payers.lock();
+        payers.retain(|of, it| *of != payer || it.asked != Amount::ZERO);
+        !payers.contains_key(&payer)
     }
 }

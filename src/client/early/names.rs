@@ -135,7 +135,7 @@ impl Early {
         let mut op = pb::CreateOp { hold: true, ..create_op(parent, name, new, target, false) };
         let mut attr = effects::new_inode(&dir_attr, &op, when.moment).ok()?.attr?;
         let _creating = lease.allowances.begin_create();
-        if !self.session.may_add(&lease, dir_attr.volume, pb::Amount::new(0, 1)) {
+        if !self.session.may_add(&lease, &attr, pb::Amount::new(0, 1)) {
             return None;
         }
         op.inode = self.session.take_id(lease.session)?;

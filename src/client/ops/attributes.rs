@@ -54,9 +54,18 @@ impl Client {
 
     /// [`Client::statfs`] for the volume that has this inode.
     pub async fn statfs_of(&self, ino: InodeId) -> Result<pb::StatfsResult, Errno> {
+        self.statfs_for(ino, None).await
+    }
+
+    /// The same within the quotas of a user and a group.
+    pub(in crate::client) async fn statfs_for(
+        &self,
+        ino: InodeId,
+        owner: Option<pb::Owner>,
+    ) -> Result<pb::StatfsResult, Errno> {
         match self
             .queries
-            .ask(Query::Statfs(pb::StatfsQuery { inode: ino.get() }))
+            .ask(Query::Statfs(pb::StatfsQuery { inode: ino.get(), owner }))
             .await?
             .result
             .result
@@ -86,7 +95,10 @@ impl Client {
         if set.mtime.is_some() {
             self.early.commit(&inode);
         }
-        if let Some(attr) = self.early.setattr(&inode, &set) {
+        if self.moves_quota(&inode, &set) {
+            // The file's descriptors report an error.
+            let _ = self.writeback.commit_all(&inode).await;
+        } else if let Some(attr) = self.early.setattr(&inode, &set) {
             return Ok(attr);
         }
         // A commit sets mtime, so data written before must be committed before the requested mtime is set.

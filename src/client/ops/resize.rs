@@ -77,7 +77,7 @@ impl Client {
         if missing == 0 {
             return Ok(());
         }
-        let space = self.statfs_of(inode.id).await?;
+        let space = self.statfs_for(inode.id, self.payer(inode).owner()).await?;
         refuse_if(space.quota_bytes.is_some_and(|room| room < missing), Errno::EDQUOT)?;
         refuse_if(space.free_bytes.saturating_add(space.trash_bytes) < missing, Errno::ENOSPC)?;
         if keep_size { Ok(()) } else { self.grow(inode, end).await }

@@ -1,6 +1,7 @@
 //! Requests allowances from the masters, and gives them back (rule Q2).
 
 use super::{Operation, Session};
+use crate::client::cache::allowances::Payer;
 use crate::client::cache::inode::InodeState;
 use crate::client::cache::leases::Lease;
 use crate::pb::{self, Amount, op::Op};
@@ -14,30 +15,31 @@ const IDLE: Duration = Duration::from_secs(1);
 const SCARCE_PAUSE: Duration = Duration::from_millis(50);
 
 impl Session {
-    /// Whether an operation that adds so many bytes and inodes to the volume may be answered early. Takes them from the allowance.
-    pub fn may_add(self: &Arc<Session>, lease: &Arc<Lease>, volume: u64, need: Amount) -> bool {
+    /// Whether an operation that adds so many bytes and inodes for this inode may be answered early. Takes them from the allowance.
+    pub fn may_add(self: &Arc<Session>, lease: &Arc<Lease>, attr: &pb::Attr, need: Amount) -> bool {
+        let payer = lease.allowances.payer(attr);
         let begin = |runs_low| {
             self.runtime.spawn(keep_allowance(
                 Arc::downgrade(self),
                 lease.clone(),
-                volume,
+                payer,
                 runs_low,
             ));
         };
         !crate::guard!(EARLY_ANSWER_WITHOUT_ALLOWANCE, lease.allowances.are_needed())
-            || lease.allowances.take(volume, need, begin)
+            || lease.allowances.take(payer, need, begin)
     }
 
     /// Whether no quota can refuse the bytes that the file has uncommitted now.
     pub fn promise(self: &Arc<Session>, state: &mut InodeState) -> bool {
-        let (lease, volume) = (self.leases.current(), state.attr.map_or(0, |attr| attr.volume));
+        let (lease, attr) = (self.leases.current(), state.attr.unwrap_or_default());
         let Some(file) = &mut state.file else { return true };
         let (bytes, promised) =
             (file.uncommitted.dirty_bytes() as u64, file.uncommitted.promised());
         // The commit of a flight may be on its way without the promise.
         let is_late = lease.allowances.are_needed() && !file.uncommitted.flights().is_empty();
         let may = bytes == promised
-            || (!is_late && self.may_add(&lease, volume, Amount::new(bytes - promised, 0)));
+            || (!is_late && self.may_add(&lease, &attr, Amount::new(bytes - promised, 0)));
         if may {
             file.uncommitted.set_promised(bytes);
         }
@@ -47,40 +49,45 @@ impl Session {
     /// Gives back all allowances except what was promised, because they may have taken the room of a refused operation.
     pub async fn return_allowances(self: &Arc<Session>) {
         let lease = self.leases.current();
-        for volume in lease.allowances.volumes() {
-            self.reserve(&lease, volume, true).await;
+        for payer in lease.allowances.payers() {
+            self.reserve(&lease, payer, true).await;
         }
     }
 
-    /// The same for one volume. Afterwards the masters have applied all earlier operations, such as the release of a removed file.
-    pub async fn return_allowance(self: &Arc<Session>, volume: u64) {
-        self.reserve(&self.leases.current(), volume, true).await;
+    /// The same for one payer. Afterwards the masters have applied all earlier operations, such as the release of a removed file.
+    pub async fn return_allowance(self: &Arc<Session>, payer: Payer) {
+        self.reserve(&self.leases.current(), payer, true).await;
     }
 
-    /// Makes one request for the volume's allowance. With `returns` it keeps only what was promised. Returns the request, and
+    /// Makes one request for the payer's allowance. With `returns` it keeps only what was promised. Returns the request, and
     /// whether it has got all that it wanted.
     async fn reserve(
         self: &Arc<Session>,
         lease: &Lease,
-        volume: u64,
+        payer: Payer,
         returns: bool,
     ) -> (pb::ReserveOp, bool) {
         let _alone = lease.allowances.requesting.lock().await;
-        let (mut keep, want) = lease.allowances.trim(volume, returns);
+        let (mut keep, want) = lease.allowances.trim(payer, returns);
         for inode in self.cache.dirty.all() {
             let state = inode.lock();
-            if state.attr.is_none_or(|attr| attr.volume == volume) {
+            if state.attr.is_none_or(|attr| payer.pays_for(&attr)) {
                 keep.bytes += state.file.as_ref().map_or(0, |file| file.uncommitted.promised());
             }
         }
         // An inode that is kept without need would be missing from the quota until the mount is idle.
         keep.inodes += lease.allowances.creating();
-        let op = pb::ReserveOp { volume, keep: Some(keep), want: Some(want) };
+        let op = pb::ReserveOp {
+            volume: payer.volume,
+            owner: payer.owner(),
+            keep: Some(keep),
+            want: Some(want),
+        };
         let asked = self.attempt(Operation::of(lease.session, Op::Reserve(op)));
         let result = self.masters.pool.clock().timeout(self.limits.operation_deadline, asked).await;
         let allowed =
             result.and_then(Result::ok).and_then(|result| result.allowed).unwrap_or_default();
-        lease.allowances.add(volume, allowed);
+        lease.allowances.add(payer, allowed);
         (op, allowed == want)
     }
 }
@@ -89,15 +96,15 @@ impl Session {
 async fn keep_allowance(
     session: std::sync::Weak<Session>,
     lease: Arc<Lease>,
-    volume: u64,
+    payer: Payer,
     runs_low: Arc<Notify>,
 ) {
     loop {
         let _ = tokio::time::timeout(IDLE, runs_low.notified()).await;
         let Some(session) = session.upgrade() else { return };
-        let (op, is_enough) = session.reserve(&lease, volume, false).await;
+        let (op, is_enough) = session.reserve(&lease, payer, false).await;
         let is_idle = op.keep == op.want && op.keep == Some(Amount::default());
-        if session.is_over(lease.session) || (is_idle && lease.allowances.end(volume)) {
+        if session.is_over(lease.session) || (is_idle && lease.allowances.end(payer)) {
             return;
         }
         drop(session);

@@ -295,7 +295,7 @@ impl Watcher {
                 self.session.was_alive(seam::now().min(began + wait));
                 if lease.session == session.nth {
                     lease.renewed(began);
-                    lease.allowances.set_needed(reply.limited);
+                    lease.allowances.set_needed(reply.limited, reply.by_owner);
                     lease.has_trash.store(reply.trash, std::sync::atomic::Ordering::Relaxed);
                     lease.set_has_space(reply.roomy);
                 }

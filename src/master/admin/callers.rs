@@ -129,7 +129,7 @@ fn is_for_mounts(shared: &Shared, export: &pb::ExportRow, call: &Call) -> Result
         Call::ListClasses(_) => return Ok(true),
         Call::FileInfo(request) if request.path.is_empty() => (request.base, READ),
         // Questions about the inode's volume need no permission, like statfs(2).
-        Call::Quota(it) if it.path.is_empty() && it.bytes.or(it.inodes).is_none() => (it.base, 0),
+        Call::Quota(it) if it.path.is_empty() && !it.is_change() => (it.base, 0),
         Call::Snapshot(it) if it.path.is_empty() && it.command.is_none() => (it.base, 0),
         Call::SetClass(request) if request.path.is_empty() && !pass.grant.read_only => {
             (request.base, WRITE)

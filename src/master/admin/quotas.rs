@@ -6,25 +6,36 @@ use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::master::Shared;
 use crate::master::jobs::{snapshots, usage};
-use crate::namespace::tables::{Counters, Volumes};
+use crate::namespace::tables::{Counters, Owners, Volumes};
 use crate::pb::{self, usage_cmd::Kind};
-use crate::posix::Feature;
+use crate::posix::{Feature, owners::Who};
 use crate::tables::{Read, TableError, View};
 
 /// Most quotas in the status.
 const LISTED_MAX: usize = 1000;
+/// Most users and groups of all its volumes together.
+const OWNERS_MAX: usize = 4000;
 
 /// What the call does, for the list of events.
 pub(super) fn describe(request: &pb::QuotaRequest) -> Option<String> {
-    request.bytes.or(request.inodes)?;
-    Some(format!("changed the quota of /{}", String::from_utf8_lossy(&request.path)))
+    let whose = request.owner.map(|it| format!("{} in ", Who(it.who))).unwrap_or_default();
+    request
+        .is_change()
+        .then(|| format!("changed the quota of {whose}/{}", String::from_utf8_lossy(&request.path)))
+}
+
+impl pb::QuotaRequest {
+    /// Whether the call sets a limit.
+    pub fn is_change(&self) -> bool {
+        self.bytes.or(self.inodes).is_some() || self.owner.is_some()
+    }
 }
 
 pub(super) async fn carry_out(
     shared: &Shared,
     request: pb::QuotaRequest,
 ) -> Result<pb::QuotaStatus, Failure> {
-    vet_rules(shared, Feature::Quotas)?;
+    vet_rules(shared, request.owner.map_or(Feature::Quotas, |_| Feature::OwnerQuotas))?;
     let volume = files::resolve(shared, request.base, &request.path).await?.1.volume;
     let broken = shared.stops();
     if !shared.raft.view().get::<Counters>(&0).map_err(broken)?.unwrap_or_default().counted {
@@ -32,11 +43,19 @@ pub(super) async fn carry_out(
             "the leader is still counting the files from before the upgrade: try again in a minute";
         return Err(Failure::not_now(text));
     }
-    if request.bytes.or(request.inodes).is_some() {
+    if request.is_change() {
         let limit = async |bytes, inodes, lenient| {
-            let outcome =
-                usage::commit(shared, Kind::Limit(pb::LimitCmd { volume, bytes, inodes, lenient }))
-                    .await?;
+            let outcome = usage::commit(
+                shared,
+                Kind::Limit(pb::LimitCmd {
+                    volume,
+                    bytes,
+                    inodes,
+                    lenient,
+                    owner: request.owner.filter(|_| lenient),
+                }),
+            )
+            .await?;
             Errno::check(outcome.errno)
                 .map_err(|_| Failure::not_found("the volume was removed meanwhile"))
         };
@@ -44,32 +63,79 @@ pub(super) async fn carry_out(
         // Each mount learns of the quota, and commits what it has answered early without an allowance (rule Q3).
         snapshots::flush_mounts(shared, volume).await?;
         limit(None, None, false).await?;
+        if request.owner.is_some() {
+            // In a small cluster the reply then has the whole use.
+            usage::commit(shared, Kind::CountOwners(true)).await?;
+        }
     }
     let view = shared.raft.view();
     let row = crate::namespace::account(&view, volume).map_err(broken)?;
-    Ok(status(&view, volume, row).map_err(broken)?)
+    Ok(status(&view, (volume, row), &request.shown).map_err(broken)?)
 }
 
-fn status(view: &View, volume: u64, row: pb::AccountRow) -> Result<pb::QuotaStatus, TableError> {
-    let volume = view.get::<Volumes>(&InodeId(volume))?.map_or("/".into(), |row| row.path);
-    Ok(pb::QuotaStatus { volume, used: row.used, limit: row.limit })
+/// With these users and groups, or else with the fullest ones.
+fn status(
+    view: &View,
+    (volume, row): (u64, pb::AccountRow),
+    shown: &[u64],
+) -> Result<pb::QuotaStatus, TableError> {
+    let one = |who, own| {
+        let pb::AccountRow { used, limit, .. } = row.of_owner(Who(who), own);
+        pb::OwnerQuota { who, used, limit }
+    };
+    let owners: Result<Vec<_>, TableError> = match shown {
+        _ if !row.is_by_owner() => Ok(Vec::new()),
+        [] => view
+            .range::<Owners>(&(volume, 0), Some(&(volume + 1, 0)))
+            .map(|it| it.map(|(key, own)| one(key.1, own)))
+            .collect(),
+        _ => shown
+            .iter()
+            .take(LISTED_MAX)
+            .map(|who| Ok(one(*who, view.get::<Owners>(&(volume, *who))?.unwrap_or_default())))
+            .collect(),
+    };
+    let mut owners = owners?;
+    owners
+        .sort_by_cached_key(|it| std::cmp::Reverse(percents(it.used, it.limit).into_iter().max()));
+    owners.truncate(LISTED_MAX);
+    Ok(pb::QuotaStatus {
+        volume: view.get::<Volumes>(&InodeId(volume))?.map_or("/".into(), |row| row.path),
+        used: row.used,
+        limit: row.limit,
+        owners,
+        user_limit: row.is_by_owner().then(|| row.user_limit.unwrap_or_default()),
+        is_counting: (1..u64::MAX).contains(&row.owners_counted_to),
+    })
 }
 
-/// The fullest quotas first.
+/// The fullest quotas first, with those of their users and groups.
 pub(super) fn all(view: &View) -> Result<Vec<pb::QuotaStatus>, TableError> {
     let mut all = crate::namespace::quotas(view).collect::<Result<Vec<_>, _>>()?;
-    let percents = |row: &pb::AccountRow| {
-        pb::QuotaStatus { used: row.used, limit: row.limit, ..Default::default() }.percents()
-    };
-    all.sort_by_cached_key(|(_, row)| std::cmp::Reverse(percents(row).into_iter().max()));
-    all.into_iter().take(LISTED_MAX).map(|(volume, row)| status(view, volume, row)).collect()
+    all.sort_by_cached_key(|(_, row)| {
+        std::cmp::Reverse(percents(row.used, row.limit).into_iter().max())
+    });
+    let mut all = all
+        .into_iter()
+        .take(LISTED_MAX)
+        .map(|it| status(view, it, &[]))
+        .collect::<Result<Vec<_>, _>>()?;
+    let most = OWNERS_MAX / all.iter().filter(|it| !it.owners.is_empty()).count().max(1);
+    for one in &mut all {
+        one.owners.retain(|it| it.limit != Some(pb::Amount::ZERO));
+        one.owners.truncate(most);
+    }
+    Ok(all)
+}
+
+fn percents(used: Option<pb::Amount>, limit: Option<pb::Amount>) -> [Option<u128>; 2] {
+    let [used, limit] = [used, limit].map(|it| it.unwrap_or_default().parts().map(u128::from));
+    [0, 1].map(|nth| (used[nth] * 100).checked_div(limit[nth]))
 }
 
 impl pb::QuotaStatus {
     /// How much of the limits on bytes and inodes is used, per cent; `None` for no limit.
     pub fn percents(&self) -> [Option<u128>; 2] {
-        let [used, limit] =
-            [self.used, self.limit].map(|it| it.unwrap_or_default().parts().map(u128::from));
-        [0, 1].map(|nth| (used[nth] * 100).checked_div(limit[nth]))
+        percents(self.used, self.limit)
     }
 }

@@ -3,7 +3,7 @@
 use super::snapshots::PURGE_TIME;
 use crate::master::Shared;
 use crate::master::leadership::{is_restoring, refusal};
-use crate::namespace::tables::{Counters, Unsummed};
+use crate::namespace::tables::{Counters, Uncounted, Unsummed};
 use crate::pb::{self, usage_cmd::Kind};
 use crate::posix::Feature;
 use crate::seam::{self, Mono};
@@ -43,6 +43,9 @@ pub(super) async fn step(shared: &Shared) -> Result<(), Refusal> {
         && !shared.raft.view().get::<Counters>(&0).map_err(broken)?.unwrap_or_default().counted
     {
         commit(shared, Kind::Count(true)).await?;
+    }
+    while may_work() && shared.raft.view().range::<Uncounted>(&0, None).next().is_some() {
+        commit(shared, Kind::CountOwners(true)).await?;
     }
     Ok(())
 }

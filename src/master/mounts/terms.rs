@@ -4,7 +4,7 @@
 use crate::ids::SessionId;
 use crate::master::Shared;
 use crate::master::leadership::is_restoring;
-use crate::namespace::tables::{Removals, Sessions};
+use crate::namespace::tables::{Counters, Removals, Sessions};
 use crate::namespace::{history_of, is_limited};
 use crate::pb;
 use crate::tables::{Read, TableError, View};
@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 pub(super) struct Terms {
     /// A quota may refuse an operation of the session.
     pub limited: bool,
+    /// That may be the quota of a user or group.
+    pub by_owner: bool,
     /// The files that it removes may go to the trash.
     pub trash: bool,
     pub restoring: bool,
@@ -52,8 +54,9 @@ pub(super) fn of(shared: &Shared, session: SessionId) -> Result<Terms, TableErro
     // Only a volume inside may have a trash.
     let trash = history_of(&view, grant.volume)? >= pb::History::Removals
         || view.last_before::<Removals>(&u64::MAX)?.is_some();
-    let terms =
-        Terms { limited: is_limited(&view, &grant)?, trash, restoring: is_restoring(shared) };
+    let limited = is_limited(&view, &grant)?;
+    let by_owner = limited && view.get::<Counters>(&0)?.is_some_and(|it| it.has_owner_quotas);
+    let terms = Terms { limited, by_owner, trash, restoring: is_restoring(shared) };
     shared.leader_state().terms.in_view(&view).extend(is_live.then_some((session, terms)));
     Ok(terms)
 }

@@ -325,7 +325,8 @@ pub(crate) async fn watch(
     crate::maybe!(!granted.is_empty(), "client told of a granted lock");
     // The flush is read first: a client that has carried it out must know the quota for which it was asked.
     let flush = shared.watches.flush(session);
-    let Terms { limited, trash, restoring } = terms::of(shared, session).map_err(shared.stops())?;
+    let Terms { limited, by_owner, trash, restoring } =
+        terms::of(shared, session).map_err(shared.stops())?;
     let reply = pb::WatchReply {
         errno,
         ttl_ms: sessions::ttl_ms(shared),
@@ -335,6 +336,7 @@ pub(crate) async fn watch(
         recalled: recall::to_tell(shared, session)?,
         roomy: space::has_space(shared)? && (request.reserves || !limited),
         limited,
+        by_owner,
         trash,
         restoring,
         flush,

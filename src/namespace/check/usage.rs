@@ -4,17 +4,20 @@ use super::{Tally, Verdict, all, each, hold};
 use crate::ids::InodeId;
 use crate::namespace::state::Inode;
 use crate::namespace::tables::{
-    Accounts, Allowances, Counters, Dentries, Inodes, Links, Removals, Sessions, Sums, Trash,
-    Unsummed, Volumes,
+    Accounts, Allowances, Counters, Dentries, Inodes, Links, OwnerAllowances, Owners, Removals,
+    Sessions, Sums, Trash, Unsummed, Volumes,
 };
-use crate::namespace::usage::is_counted;
+use crate::namespace::usage::{account, is_counted};
 use crate::namespace::volumes::outwards;
-use crate::pb::{Amount, SumRow};
+use crate::pb::{Amount, Owner, SumRow};
 use crate::tables::{Read, TableError};
 use std::collections::BTreeMap;
 
 const NAME: &str = "counted names (inode, directory)";
 const TRASHED: &str = "names in the trash of the inode";
+const OWNED: [&str; 2] = ["bytes of (volume, owner)", "inodes of (volume, owner)"];
+const ALLOWED: [&str; 2] =
+    ["bytes promised to (volume, owner)", "inodes promised to (volume, owner)"];
 const REMOVAL: &str = "removals (directory, time)";
 
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
@@ -28,6 +31,16 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
         if let Some(volume) = weight.volume {
             let sum = used.entry(volume).or_default();
             *sum = sum.plus(Amount::new(weight.bytes.cast_unsigned(), 1));
+            if counters.has_owner_quotas && id.get() < account(read, volume)?.owners_counted_to {
+                for who in weight.owner.both() {
+                    of_owner(
+                        tally,
+                        OWNED,
+                        (volume, who.0),
+                        Amount::new(weight.bytes.cast_unsigned(), 1),
+                    );
+                }
+            }
         }
         if weight.summed_in != 0 {
             let below = if inode.is_dir() { read.get::<Sums>(&id)? } else { None };
@@ -56,7 +69,34 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     })?;
     let counted = counters.trash_bytes.cast_signed();
     hold!(counted == trash_bytes, "{counted} bytes of the trash counted, there are {trash_bytes}");
+    owners(read, tally)?;
     accounts(read, used, counters.quotas)
+}
+
+fn of_owner(tally: &mut Tally, what: [&'static str; 2], key: (u64, u64), more: Amount) {
+    what.into_iter().zip(more.parts()).for_each(|(what, part)| tally.due(what, key, part));
+}
+
+fn owners(read: &impl Read, tally: &mut Tally) -> Verdict {
+    for ((_, volume, owner), more) in all::<OwnerAllowances>(read)? {
+        if volume == 0 || read.contains::<Volumes>(&InodeId(volume))? {
+            Owner::unpacked(owner)
+                .both()
+                .iter()
+                .for_each(|who| of_owner(tally, ALLOWED, (volume, who.0), more));
+        }
+    }
+    for (key, row) in all::<Owners>(read)? {
+        for (what, stored) in [(OWNED, row.used), (ALLOWED, row.promised)] {
+            of_owner(
+                tally,
+                what,
+                key,
+                Amount::ZERO.with(stored.unwrap_or_default(), u64::wrapping_sub),
+            );
+        }
+    }
+    Ok(())
 }
 
 fn sum(tally: &mut Tally, dir: InodeId, sum: SumRow, sign: i64) {
@@ -69,7 +109,11 @@ fn sum(tally: &mut Tally, dir: InodeId, sum: SumRow, sign: i64) {
 
 fn accounts(read: &impl Read, used: BTreeMap<u64, Amount>, quotas: u64) -> Verdict {
     let (rows, allowances) = (all::<Accounts>(read)?, all::<Allowances>(read)?);
-    for (session, _) in allowances.keys() {
+    let of_owners = all::<OwnerAllowances>(read)?
+        .into_iter()
+        .map(|((session, volume, _), row)| ((session, volume), row));
+    let allowances = Vec::from_iter(allowances.into_iter().chain(of_owners));
+    for ((session, _), _) in &allowances {
         hold!(
             read.get::<Sessions>(session)?.is_some_and(|row| !row.ended),
             "{session} has ended, and has an allowance"

@@ -4,7 +4,9 @@ use crate::errno::{Errno, refuse_if};
 use crate::guard;
 use crate::ids::{InodeId, SessionId};
 use crate::namespace::state::{Outcome, State};
-use crate::namespace::tables::{Accounts, Allowances, Counters, Inodes, Volumes};
+use crate::namespace::tables::{
+    Accounts, Allowances, Counters, Inodes, OwnerAllowances, Owners, Volumes,
+};
 use crate::namespace::volumes::outwards;
 use crate::pb::{self, AccountRow, Amount, History};
 use crate::tables::{Read, TableError};
@@ -18,13 +20,13 @@ const SHARE_MAX: Amount = Amount::new(256 << 20, 8192);
 const SEARCHED_MAX: usize = 64;
 
 impl AccountRow {
-    /// Whether the volume has a quota.
+    /// Whether the volume has a quota, or its users and groups may.
     pub fn has_limit(&self) -> bool {
-        self.limit.is_some_and(|limit| limit != Amount::ZERO)
+        self.limit.is_some_and(|limit| limit != Amount::ZERO) || self.is_by_owner()
     }
 
     /// The bytes and inodes that the quota still allows if `taken` is not free.
-    fn room(&self, taken: Option<Amount>) -> Amount {
+    pub(super) fn room(&self, taken: Option<Amount>) -> Amount {
         let [limit, used, taken] = [self.limit, self.used, taken].map(Option::unwrap_or_default);
         let left = limit.without(used).without(taken);
         limit.with(left, |limit, left| if limit == 0 { u64::MAX } else { left })
@@ -65,13 +67,18 @@ pub fn is_limited(read: &impl Read, grant: &pb::Grant) -> Result<bool, TableErro
 /// What statfs(2) shows for the inode's volume. `total_bytes` has only the used bytes: the leader adds the free ones.
 pub(in crate::namespace) fn statfs(
     read: &impl Read,
-    inode: InodeId,
+    pb::StatfsQuery { inode, owner }: pb::StatfsQuery,
 ) -> Result<pb::StatfsResult, TableError> {
     let counters = read.get::<Counters>(&0)?.unwrap_or_default();
-    let volume = read.get::<Inodes>(&inode)?.and_then(|row| row.attr).map_or(0, |attr| attr.volume);
+    let volume =
+        read.get::<Inodes>(&InodeId(inode))?.and_then(|row| row.attr).map_or(0, |attr| attr.volume);
     let mut room = Amount::new(u64::MAX, u64::MAX);
     for volume in outwards(read, volume)?.into_iter().chain([0]) {
         room = room.least(account(read, volume)?.room(None));
+    }
+    for who in owner.into_iter().flat_map(pb::Owner::both) {
+        let own = read.get::<Owners>(&(volume, who.0))?.unwrap_or_default();
+        room = room.least(account(read, volume)?.of_owner(who, own).room(None));
     }
     let (total_bytes, inodes) = match account(read, volume)?.used.unwrap_or_default() {
         // The root has no name.
@@ -103,7 +110,7 @@ pub(in crate::namespace) struct Account {
 }
 
 impl State<'_> {
-    fn account(&mut self, volume: u64) -> Result<Option<&mut Account>, TableError> {
+    pub(super) fn account(&mut self, volume: u64) -> Result<Option<&mut Account>, TableError> {
         if !self.ledger.accounts.contains_key(&volume) {
             let found = match volume {
                 0 => Some((None, self.counters.history(), false)),
@@ -167,6 +174,7 @@ impl State<'_> {
         })?;
         self.counters.quotas -= u64::from(row.has_limit());
         self.write_accounts()?;
+        self.close_owners(volume)?;
         self.db.delete::<Accounts>(&(volume, 0))
     }
 
@@ -178,16 +186,16 @@ impl State<'_> {
         row.limit =
             Some(Amount::new(cmd.bytes.unwrap_or(old.bytes), cmd.inodes.unwrap_or(old.inodes)));
         row.lenient = cmd.lenient;
-        let has = row.has_limit();
+        let has = row.has_limit() || cmd.owner.is_some();
         self.counters.quotas = self.counters.quotas + u64::from(has) - u64::from(had);
-        Ok(())
+        cmd.owner.map_or(Ok(()), |owner| self.limit_owner(cmd.volume, owner))
     }
 
-    /// The last check of an operation that adds so many bytes and inodes to the volume (EDQUOT). If the mount has promised them,
+    /// The last check of an operation that adds so many bytes and inodes for this inode (EDQUOT). If the mount has promised them,
     /// or `promised` of the bytes, they are taken from its allowance.
     pub(in crate::namespace) fn vet_quota(
         &mut self,
-        volume: u64,
+        attr: &pb::Attr,
         need: Amount,
         promised: u64,
     ) -> Outcome<()> {
@@ -195,27 +203,50 @@ impl State<'_> {
             return Ok(());
         }
         let promised = if self.early { need } else { need.least(Amount::new(promised, 0)) };
-        let allowed =
-            if promised == Amount::ZERO { promised } else { self.allowance(self.session, volume)? };
-        let (drawn, mut fits) = (promised.least(allowed), true);
+        // A mount may still have an allowance from before it had one for each owner.
+        let (volume, mut drawn) = (attr.volume, Amount::ZERO);
+        let mut allowed =
+            [None, Some(attr.owner())].map(|owner| (owner, Amount::ZERO, Amount::ZERO));
+        for (owner, old, new) in &mut allowed {
+            if drawn != promised {
+                *old = self.allowance(volume, *owner)?;
+                *new = old.without(promised.without(drawn));
+                drawn = drawn.plus(old.without(*new));
+            }
+        }
+        let fits_in = |row: &AccountRow, room| {
+            guard!(NEW_QUOTA_BREAKS_PROMISES, row.lenient && promised == need)
+                || need.without(drawn).without(room) == Amount::ZERO
+        };
+        let mut fits = match self.by_owner(volume)? {
+            Some(row) => fits_in(&row, self.owners_room((volume, row), &attr.owner().both())?),
+            None => true,
+        };
         self.each_account(volume, |Account { row, .. }| {
-            let room = row.room(row.promised.filter(|_| guard!(PROMISED_ROOM_IS_FREE, true)));
-            let is_spared = guard!(NEW_QUOTA_BREAKS_PROMISES, row.lenient && promised == need);
-            fits &= is_spared || need.without(drawn).without(room) == Amount::ZERO;
+            fits &= fits_in(
+                row,
+                row.room(row.promised.filter(|_| guard!(PROMISED_ROOM_IS_FREE, true))),
+            );
         })?;
         refuse_if(!fits, Errno::EDQUOT)?;
-        Ok(self.allow(self.session, volume, allowed, allowed.without(drawn))?)
+        Ok(allowed.into_iter().try_for_each(|(owner, old, new)| {
+            self.allow(self.session, (volume, owner), old, new)
+        })?)
     }
 
     pub(in crate::namespace) fn reserve(&mut self, op: &pb::ReserveOp) -> Outcome<pb::OpResult> {
         refuse_if(self.account(op.volume)?.is_none(), Errno::ESTALE)?;
-        let old = self.allowance(self.session, op.volume)?;
+        let owner = op.owner.filter(|_| self.counters.has_owner_quotas);
+        let old = self.allowance(op.volume, owner)?;
         let mut share = op.want.unwrap_or_default().least(SHARE_MAX);
         let kept = old.least(op.keep.unwrap_or_default());
-        self.each_account(op.volume, |Account { row, .. }| {
-            share = share.with(row.room(row.promised), |share, room| share.min(room / SHARE))
-        })?;
-        self.allow(self.session, op.volume, old, kept.plus(share))?;
+        let mut fit = |room| share = share.with(room, |share, room| share.min(room / SHARE));
+        if let Some(row) = self.by_owner(op.volume)? {
+            fit(owner
+                .map_or(Ok(Amount::ZERO), |it| self.owners_room((op.volume, row), &it.both()))?);
+        }
+        self.each_account(op.volume, |Account { row, .. }| fit(row.room(row.promised)))?;
+        self.allow(self.session, (op.volume, owner), old, kept.plus(share))?;
         Ok(pb::OpResult { allowed: Some(share), ..Default::default() })
     }
 
@@ -226,19 +257,28 @@ impl State<'_> {
     ) -> Result<(), TableError> {
         let rows = self.db.range::<Allowances>(&(session, 0), Some(&(session, u64::MAX)));
         for ((_, volume), old) in rows.collect::<Result<Vec<_>, _>>()? {
-            self.allow(session, volume, old, Amount::ZERO)?;
+            self.allow(session, (volume, None), old, Amount::ZERO)?;
+        }
+        let rows =
+            self.db.range::<OwnerAllowances>(&(session, 0, 0), Some(&(session, u64::MAX, 0)));
+        for ((_, volume, owner), old) in rows.collect::<Result<Vec<_>, _>>()? {
+            self.allow(session, (volume, Some(pb::Owner::unpacked(owner))), old, Amount::ZERO)?;
         }
         Ok(())
     }
 
-    fn allowance(&self, session: SessionId, volume: u64) -> Result<Amount, TableError> {
-        self.db.get::<Allowances>(&(session, volume)).map(Option::unwrap_or_default)
+    fn allowance(&self, volume: u64, owner: Option<pb::Owner>) -> Result<Amount, TableError> {
+        let found = match owner {
+            None => self.db.get::<Allowances>(&(self.session, volume)),
+            Some(owner) => self.db.get::<OwnerAllowances>(&(self.session, volume, owner.packed())),
+        };
+        found.map(Option::unwrap_or_default)
     }
 
     fn allow(
         &mut self,
         session: SessionId,
-        volume: u64,
+        (volume, owner): (u64, Option<pb::Owner>),
         old: Amount,
         new: Amount,
     ) -> Result<(), TableError> {
@@ -249,9 +289,12 @@ impl State<'_> {
         self.each_account(volume, |Account { row, .. }| {
             row.promised = Some(more.plus(row.promised.unwrap_or_default()))
         })?;
-        match new {
-            Amount::ZERO => self.db.delete::<Allowances>(&(session, volume)),
-            _ => self.db.put::<Allowances>(&(session, volume), &new),
+        owner.map_or(Ok(()), |owner| self.promise_to((volume, owner), more))?;
+        match (owner.map(|it| (session, volume, it.packed())), new) {
+            (None, Amount::ZERO) => self.db.delete::<Allowances>(&(session, volume)),
+            (None, _) => self.db.put::<Allowances>(&(session, volume), &new),
+            (Some(key), Amount::ZERO) => self.db.delete::<OwnerAllowances>(&key),
+            (Some(key), _) => self.db.put::<OwnerAllowances>(&key, &new),
         }
     }
 }

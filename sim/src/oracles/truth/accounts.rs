@@ -11,9 +11,9 @@ use mooseng::tables::{Read, View};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes and inodes.
-type Use = [u64; 2];
+pub(super) type Use = [u64; 2];
 
-fn parts(amount: Option<pb::Amount>) -> Use {
+pub(super) fn parts(amount: Option<pb::Amount>) -> Use {
     amount.map_or([0; 2], |it| [it.bytes, it.inodes])
 }
 
@@ -33,8 +33,8 @@ pub struct Accounts {
     pub(super) donors: BTreeSet<u64>,
     /// By inode, the most bytes that truncations have left to the purge. They count until then.
     pub(super) cut: BTreeMap<u64, u64>,
-    /// The most that each session may have been allowed in each volume.
-    allowances: BTreeMap<(u64, u64), Use>,
+    /// The most that each session may have been allowed in each volume, perhaps for one user and group.
+    pub(super) allowances: BTreeMap<(u64, u64, Option<(u32, u32)>), Use>,
 }
 
 impl Accounts {
@@ -47,12 +47,15 @@ impl Accounts {
 
     pub(super) fn reserve(&mut self, session: u64, op: &pb::ReserveOp, result: &pb::OpResult) {
         let (kept, more) = (parts(op.keep), parts(result.allowed));
-        let all = self.allowances.entry((session, op.volume)).or_default();
+        let all = self
+            .allowances
+            .entry((session, op.volume, op.owner.map(|it| (it.uid, it.gid))))
+            .or_default();
         *all = [0, 1].map(|nth| all[nth].min(kept[nth]) + more[nth]);
     }
 
     pub(super) fn end_session(&mut self, session: u64) {
-        self.allowances.retain(|(of, _), _| *of != session);
+        self.allowances.retain(|(of, ..), _| *of != session);
     }
 
     pub(super) fn has_quotas(&self) -> bool {
@@ -71,6 +74,7 @@ impl Moment {
         self.tree.volumes.remove(&ino);
         self.unready.remove(&ino).inspect(|_| crate::stats::count(super::REMOVED));
         self.accounts.quotas.remove(&ino);
+        self.owners.0.remove(&ino);
         self.history.snapshots.retain(|_, it| it.volume != ino);
     }
 
@@ -86,8 +90,12 @@ impl Moment {
         all
     }
 
-    /// What each volume uses: the files that have a name or are open, without holes and ACLs.
     pub(super) fn used(&self) -> BTreeMap<u64, Use> {
+        self.by_volume(&mut self.counted().map(|(node, amount)| (node.volume, amount)))
+    }
+
+    /// The files that have a name or are open, each with what it uses without holes and ACLs.
+    pub(super) fn counted(&self) -> impl Iterator<Item = (&super::Node, Use)> {
         let is_open = |ino: &u64| {
             self.pins.iter().any(|(_, pinned)| pinned == ino) && !self.accounts.donors.contains(ino)
         };
@@ -95,12 +103,12 @@ impl Moment {
             .tree
             .nodes
             .range(super::ROOT + 1..)
-            .filter(|(ino, node)| node.names > 0 || is_open(ino));
-        self.by_volume(&mut counted.map(|(_, node)| {
+            .filter(move |(ino, node)| node.names > 0 || is_open(ino));
+        counted.map(|(_, node)| {
             let xattrs = node.xattrs.iter().filter(|(name, _)| !ACLS.contains(&name.as_str()));
             let xattrs: usize = xattrs.map(|(name, value)| name.len() + value.len()).sum();
-            (node.volume, [node.content.stored() + xattrs as u64, 1])
-        }))
+            (&**node, [node.content.stored() + xattrs as u64, 1])
+        })
     }
 
     fn cut(&self) -> BTreeMap<u64, Use> {
@@ -160,6 +168,9 @@ impl Moment {
             Some(Op::Object(op)) => {
                 (op.parent, [(super::objects::ABOUT.len() + op.about.len()) as u64, 0])
             }
+            Some(Op::Setattr(op)) if op.gid.is_some() => {
+                (op.inode, [self.tree.node(op.inode).content.stored(), 1])
+            }
             other => violation("O22", format!("a quota refuses {other:?}, which adds nothing")),
         };
         if op.early {
@@ -171,7 +182,7 @@ impl Moment {
             );
         }
         let allowed =
-            &mut self.accounts.allowances.iter().map(|((_, volume), amount)| (*volume, *amount));
+            &mut self.accounts.allowances.iter().map(|((_, volume, _), amount)| (*volume, *amount));
         let taken = [self.used(), self.cut(), self.by_volume(allowed)];
         let may_lack = |volume: u64| {
             let limit = self.quota(volume);
@@ -180,7 +191,9 @@ impl Moment {
             };
             (0..2).any(|nth| need[nth] > 0 && limit[nth] > 0 && wanted(nth) > limit[nth])
         };
-        if !self.tree.outwards(self.tree.node(ino).volume).any(may_lack) {
+        if !self.tree.outwards(self.tree.node(ino).volume).any(may_lack)
+            && !self.owner_may_lack(ino, op, need)
+        {
             let quotas = &self.accounts.quotas;
             violation(
                 "O22",

@@ -15,12 +15,14 @@ mod content;
 mod files;
 mod history;
 pub mod objects;
+mod owners;
 mod tree;
 mod volumes;
 
 pub use content::Content;
 pub use files::ACLS;
 pub use history::{Removed, Snapshot, may_lack_room};
+pub use owners::OWNERS_REFUSED;
 pub use tree::{Node, ROOT, Tree};
 pub use volumes::{CLONED, REMOVED};
 
@@ -59,6 +61,7 @@ pub struct Moment {
     pub tree: Tree,
     pub history: history::History,
     accounts: accounts::Accounts,
+    owners: owners::Owners,
     /// The volumes that the leader fills or removes.
     pub unready: BTreeMap<u64, pb::VolumeRow>,
     /// Sessions, and the inodes that they keep open.
@@ -180,7 +183,9 @@ impl Model {
         {
             proposal.kind.iter().for_each(|kind| self.follow(kind, outcome));
         }
-        if let Err(why) = self.now.compare_accounts(tables) {
+        if let Err(why) =
+            self.now.compare_accounts(tables).and_then(|()| self.now.compare_owners(tables))
+        {
             violation(
                 "O22",
                 format!(
@@ -310,6 +315,7 @@ impl Model {
             (Kind::Snapshot(command), _) => self.now.history.obey(&self.now.tree, command, number),
             (Kind::Usage(command), _) => match &command.kind {
                 Some(pb::usage_cmd::Kind::Limit(limit)) => {
+                    self.now.owners.set_limit(limit, self.is_in_use);
                     self.now.accounts.set_limit(limit, self.is_in_use)
                 }
                 Some(pb::usage_cmd::Kind::GiveUp(names)) => self.now.history.give_up(&names.times),
@@ -360,7 +366,12 @@ impl Model {
     ) {
         self.vet_removal(session, kind);
         let before = self.now.accounts.has_quotas().then(|| self.now.used());
+        let owned = self.now.owned();
         let Some((ino, what)) = self.operate(session, kind, result) else { return };
+        if let (pb::op::Op::Create(_) | pb::op::Op::Setattr(_), Some(attr)) = (kind, result.attr) {
+            self.now.tree.change(ino).owner = attr.owner();
+        }
+        self.now.vet_owners_growth(&owned, op);
         self.record(ino, session, &what);
         self.objects.follow(&self.now.tree);
         before.iter().for_each(|before| self.now.vet_growth(before, op));

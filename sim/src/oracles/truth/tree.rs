@@ -17,6 +17,8 @@ pub struct Node {
     pub is_folder: bool,
     /// The root directory of its volume; 0 outside of all volumes.
     pub volume: u64,
+    /// As the masters have answered its creation and each chown.
+    pub owner: mooseng::pb::Owner,
     /// How many names it has.
     pub names: u32,
     pub content: Content,

@@ -19,7 +19,13 @@ impl Model {
         }
         if let Some(pb::Amount { bytes, inodes }) = op.limit {
             now.accounts.set_limit(
-                &pb::LimitCmd { volume, bytes: Some(bytes), inodes: Some(inodes), lenient: true },
+                &pb::LimitCmd {
+                    volume,
+                    bytes: Some(bytes),
+                    inodes: Some(inodes),
+                    lenient: true,
+                    owner: None,
+                },
                 true,
             );
         }

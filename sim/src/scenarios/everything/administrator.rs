@@ -114,7 +114,7 @@ impl Stage {
                 self.insist(about_history(volume, Kind::Schedule(schedule))).await;
             }
             if has(Feature::Quotas) && rng.chance(2, 3) {
-                self.insist(draw_quota(volume, &mut rng)).await;
+                self.insist(draw_quota(volume, &mut rng, has(Feature::OwnerQuotas))).await;
             }
         }
         if has(Feature::Conversions) {
@@ -180,7 +180,9 @@ impl Stage {
                     self.truth.model().now.history.doomed.insert(name.clone());
                     let _ = self.ask(about_history(volume, Kind::Delete(name.into()))).await;
                 }
-                10 if has(Feature::Quotas) => _ = self.ask(draw_quota(volume, &mut rng)).await,
+                10 if has(Feature::Quotas) => {
+                    _ = self.ask(draw_quota(volume, &mut rng, has(Feature::OwnerQuotas))).await
+                }
                 11 if has(Feature::Trash) && rng.chance(1, 4) => {
                     _ = self.ask(about_history("", Kind::EmptyTrash(true))).await
                 }
@@ -319,13 +321,20 @@ impl Stage {
     }
 }
 
-fn draw_quota(volume: &str, rng: &mut Rng) -> Call {
+fn draw_quota(volume: &str, rng: &mut Rng, has_owners: bool) -> Call {
     let (bytes, inodes) =
         *rng.pick(&[(300_000, 0), (700_000, 0), (0, 14), (500_000, 24), (50_000_000, 1_000)]);
-    Call::Quota(pb::QuotaRequest {
-        path: volume.to_owned().into(),
-        bytes: Some(bytes),
-        inodes: Some(inodes),
-        base: 0,
+    let (bytes, inodes) = (Some(bytes), Some(inodes));
+    let request = pb::QuotaRequest { path: volume.to_owned().into(), ..Default::default() };
+    Call::Quota(match has_owners && rng.chance(2, 3) {
+        true => pb::QuotaRequest {
+            owner: Some(pb::OwnerLimit {
+                who: rng.pick(&pb::Owner::default().both()).0,
+                bytes,
+                inodes,
+            }),
+            ..request
+        },
+        false => pb::QuotaRequest { bytes, inodes, ..request },
     })
 }

@@ -13,6 +13,8 @@ pub enum Feature {
     Volumes,
     Exports,
     Quotas,
+    /// Most of these quotas are for the user or the group of the tenants.
+    OwnerQuotas,
     Trash,
     Snapshots,
     /// Automatic and scheduled snapshots.
@@ -53,8 +55,13 @@ pub enum Feature {
 /// The seeds up to this one catch planted bugs, and would lose them with each new feature.
 const HUNTED_SEEDS: u64 = 100;
 /// The features that these seeds lack. The scenario `later_features` always has them.
-pub const LATER: &[Feature] =
-    &[Feature::ReplacedDisks, Feature::Buckets, Feature::Claims, Feature::Takeovers];
+pub const LATER: &[Feature] = &[
+    Feature::ReplacedDisks,
+    Feature::Buckets,
+    Feature::Claims,
+    Feature::Takeovers,
+    Feature::OwnerQuotas,
+];
 
 impl Feature {
     fn counter(self) -> String {
@@ -74,6 +81,7 @@ impl Feature {
             | Feature::Tiers
             | Feature::MovedDisks
             | Feature::Backups
+            | Feature::OwnerQuotas
             | Feature::Takeovers
             | Feature::Schedules => 2,
             Feature::Volumes | Feature::Rebalancing | Feature::Drains | Feature::Quotas => 3,
@@ -113,6 +121,7 @@ pub fn count_effects() {
             Feature::Compaction => stats::get(truth::COMPACTED),
             Feature::Rebalancing => marked("replica moves to an emptier server"),
             Feature::Buckets => stats::get(crate::scenarios::objects::STORED),
+            Feature::OwnerQuotas => stats::get(truth::OWNERS_REFUSED),
             Feature::Claims => stats::get(truth::CLONED),
             Feature::Drains => stats::get("chunkservers emptied"),
             Feature::MovedDisks => marked("replicas moved with their disk"),

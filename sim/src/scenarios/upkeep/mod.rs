@@ -12,6 +12,7 @@ mod load;
 mod mover_chaos;
 mod mover_thrift;
 mod mutants;
+mod owner_quotas;
 mod quotas;
 mod rebalanced;
 mod restored;
@@ -45,6 +46,7 @@ pub(super) static SUBJECT: Subject = Subject {
         trashed::SCENARIO,
         history_gives_way::SCENARIO,
         quotas::SCENARIO,
+        owner_quotas::SCENARIO,
         allowances::SCENARIO,
     ],
     planted: mutants::ALL,

@@ -66,4 +66,12 @@ pub(super) const ALL: &[Planted] = planted! {
     JUMP_COUNTS_AS_TIME in [clock_jump 2]: "a jump of the clock ends the delay of freeing";
     NEXT_LEADER_TRUSTS_JUMP in [clock_jump 8]: "a new leader does not know that the clock has jumped just now";
     JUMP_THINS_SNAPSHOTS in [clock_jump 2]: "a snapshot under a wrong clock displaces a scheduled one";
+    UNCOUNTED_INODE_IS_BOOKED in [owner_quotas 40]:
+        "a file that changes while the leader counts for users counts twice";
+    OWNERS_PROMISED_ROOM_IS_FREE in [owner_quotas 40]:
+        "a user's write takes room that another mount has promised to the same user";
+    CHOWN_LEAVES_USE in [owner_quotas 10]:
+        "a file still counts for its former owner";
+    CHOWN_OVERTAKES_PROMISED_BYTES in [owner_quotas 60]:
+        "the quota of a file's new owner refuses bytes whose close has succeeded";
 };

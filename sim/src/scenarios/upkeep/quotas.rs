@@ -111,7 +111,7 @@ async fn run(seed: u64) {
 }
 
 /// O22: `None` if the quota has refused the call.
-fn allowed<T>(done: Result<T, Errno>) -> Option<T> {
+pub(super) fn allowed<T>(done: Result<T, Errno>) -> Option<T> {
     if done.as_ref().is_err_and(|errno| *errno == Errno::EDQUOT) {
         stats::count(REFUSED);
         return None;
@@ -120,21 +120,18 @@ fn allowed<T>(done: Result<T, Errno>) -> Option<T> {
 }
 
 /// A mount with its directory, and the files in it.
-struct Writer {
-    client: Arc<Client>,
-    dir: InodeId,
+pub(super) struct Writer {
+    pub client: Arc<Client>,
+    pub dir: InodeId,
+    /// Of its next file.
+    pub owner: pb::Owner,
     files: Vec<(String, Vec<u8>)>,
 }
 
 async fn writers(machine: Machine, limit: [u64; 2]) {
     let mut all = Vec::new();
     for nth in 0..machine.rng("mounts").range(2, 8) {
-        let (client, new) = (
-            machine.mount().await,
-            NewNode { kind: pb::FileKind::Directory, mode: 0o755, uid: 0, gid: 0, rdev: 0 },
-        );
-        let dir = InodeId(calm(client.mkdir(ROOT, nth.to_string().as_bytes(), new).await).inode);
-        all.push(Writer { client, dir, files: Vec::new() });
+        all.push(Writer::new(&machine, nth).await);
     }
     machine.steps.reach(BEGUN);
     let machine = &machine;
@@ -198,6 +195,15 @@ async fn full_volume_refuses(writer: &Writer, other: &Arc<Client>) {
 }
 
 impl Writer {
+    pub async fn new(machine: &Machine, nth: u64) -> Writer {
+        let (client, new) = (
+            machine.mount().await,
+            NewNode { kind: pb::FileKind::Directory, mode: 0o755, uid: 0, gid: 0, rdev: 0 },
+        );
+        let dir = InodeId(calm(client.mkdir(ROOT, nth.to_string().as_bytes(), new).await).inode);
+        Writer { client, dir, owner: Default::default(), files: Vec::new() }
+    }
+
     async fn work(&mut self, machine: &Machine, mut rng: Rng) {
         for nth in (0..).take_while(|_| !machine.steps.is_reached(STOP)) {
             let (name, len) =
@@ -225,9 +231,11 @@ impl Writer {
     }
 
     /// Writes and closes a new file. Removes it if it does not fit.
-    async fn store(&mut self, name: &str, content: Vec<u8>) -> bool {
-        let (client, new) =
-            (&self.client, NewFile { mode: 0o644, flags: READ_WRITE, ..NewFile::default() });
+    pub async fn store(&mut self, name: &str, content: Vec<u8>) -> bool {
+        let (client, new) = (
+            &self.client,
+            NewFile { mode: 0o644, flags: READ_WRITE, uid: self.owner.uid, gid: self.owner.gid },
+        );
         let Some((_, handle)) = allowed(client.create(self.dir, name.as_bytes(), new).await) else {
             return false;
         };
@@ -239,7 +247,7 @@ impl Writer {
     }
 
     /// Returns whether there was such a file.
-    async fn remove(&mut self, nth: usize) -> bool {
+    pub async fn remove(&mut self, nth: usize) -> bool {
         if nth >= self.files.len() {
             return false;
         }
@@ -247,7 +255,7 @@ impl Writer {
         true
     }
 
-    async fn verify(&self, reader: &Arc<Client>) {
+    pub async fn verify(&self, reader: &Arc<Client>) {
         for (name, content) in &self.files {
             let file = InodeId(calm(reader.lookup(self.dir, name.as_bytes()).await).inode);
             let handle = calm(reader.open(file, READ_ONLY).await);

@@ -5,7 +5,7 @@ use crate::errno::{Errno, refuse_if};
 use crate::ids::InodeId;
 use crate::limits::XATTR_VALUE_BYTES_MAX;
 use crate::pb::{self, admin_answer::Answer, admin_call::Call};
-use crate::posix::Feature;
+use crate::posix::{Feature, owners::Who};
 use prost::Message;
 
 /// Read this extended attribute for the volume's quota, as the message `AdminAnswer`.
@@ -45,8 +45,15 @@ impl Client {
         refuse_if(ino.is_past(), Errno::ENODATA)?;
         let base = ino.get();
         let VolumeQuestion::SnapshotsAfter(after) = question else {
+            // A user other than root sees only its own use, and that of its groups.
+            let own =
+                self.masters.ordinary_caller().into_iter().flat_map(|it| {
+                    it.groups.into_iter().map(Who::group).chain([Who::user(it.uid)])
+                });
+            let shown =
+                std::collections::BTreeSet::from_iter(own.map(|who| who.0)).into_iter().collect();
             return self
-                .command(Call::Quota(pb::QuotaRequest { base, ..Default::default() }))
+                .command(Call::Quota(pb::QuotaRequest { base, shown, ..Default::default() }))
                 .await;
         };
         let mut answer = self

@@ -2,6 +2,7 @@
 //! remains the last check.
 
 use crate::client::Client;
+use crate::client::cache::allowances::Payer;
 use crate::client::cache::inode::{Inode, InodeState};
 use crate::client::cache::parts::{Part, plan};
 use crate::client::handles::OpenFile;
@@ -41,6 +42,27 @@ fn volume_of(inode: &Inode) -> Option<u64> {
 }
 
 impl Client {
+    pub(in crate::client) fn payer(&self, inode: &Inode) -> Payer {
+        let attr = inode.lock().attr.unwrap_or_default();
+        self.session.leases.current().allowances.payer(&attr)
+    }
+
+    /// Whether a change of attributes must wait for the file's commits and for the masters, because of its owner (rule Q6). The new
+    /// group may lack the room, and promised bytes draw on the old owner's allowance.
+    pub(in crate::client) fn moves_quota(
+        &self,
+        inode: &Inode,
+        set: &crate::client::SetAttr,
+    ) -> bool {
+        let Some(old) = set.uid.or(set.gid).and_then(|_| self.payer(inode).owner()) else {
+            return false;
+        };
+        match set.uid.is_some_and(|uid| uid != old.uid) {
+            true => crate::guard!(CHOWN_OVERTAKES_PROMISED_BYTES, inode.lock().is_dirty()),
+            false => set.gid.is_some_and(|gid| gid != old.gid),
+        }
+    }
+
     /// Whether the write fits the room that this mount has lately heard of. Takes its bytes from that.
     pub(super) fn fits_quota(&self, open: &OpenFile, span: Span) -> bool {
         let lease = self.session.leases.current();
@@ -52,7 +74,8 @@ impl Client {
         let (_, most) = growth(&mut state, span);
         // The first part of a record holds the file's bytes back until the rest has come.
         most == 0
-            || (!has_promise(&mut state) && lease.allowances.take_room(attr.volume, most))
+            || (!has_promise(&mut state)
+                && lease.allowances.take_room(lease.allowances.payer(&attr), most))
             || state.file().uncommitted.is_unfinished()
     }
 
@@ -75,19 +98,19 @@ impl Client {
                 return Ok(());
             }
         }
-        let volume = volume_of(&open.inode).unwrap_or_default();
-        let asked = tokio::time::timeout(self.limits.server_suspect, self.hear_room(volume));
+        let payer = self.payer(&open.inode);
+        let asked = tokio::time::timeout(self.limits.server_suspect, self.hear_room(payer));
         if !matches!(asked.await, Ok(Ok(_))) {
-            self.note_room(volume, u64::MAX);
+            self.note_room(payer, u64::MAX);
         }
         if self.fits_quota(open, span) {
             return Ok(());
         }
-        let Ok((added, room)) = self.measure(&open.inode, volume, span).await else {
+        let Ok((added, room)) = self.measure(&open.inode, payer, span).await else {
             return Ok(());
         };
         refuse_if(added > room, Errno::EDQUOT)?;
-        self.session.leases.current().allowances.take_room(volume, added);
+        self.session.leases.current().allowances.take_room(payer, added);
         Ok(())
     }
 
@@ -95,31 +118,36 @@ impl Client {
     async fn measure(
         &self,
         inode: &Arc<Inode>,
-        volume: u64,
+        payer: Payer,
         span: Span,
     ) -> Result<(u64, u64), Errno> {
         // The descriptors of each file report its errors.
-        join_all(self.dirty_in(volume).iter().map(|dirty| self.writeback.commit_all(dirty))).await;
-        self.session.return_allowance(volume).await;
-        let room = self.hear_room(volume).await?;
+        join_all(self.dirty_in(payer.volume).iter().map(|dirty| self.writeback.commit_all(dirty)))
+            .await;
+        self.session.return_allowance(payer).await;
+        let room = self.hear_room(payer).await?;
         if let Some(off) = span.0 {
             self.loader.load_extents(inode, off, Duration::ZERO).await?;
         }
         Ok((growth(&mut inode.lock(), span).0, room))
     }
 
-    /// Asks the masters how many bytes the volume's quotas have left.
-    async fn hear_room(&self, volume: u64) -> Result<u64, Errno> {
+    /// Asks the masters how many bytes the payer's quotas have left.
+    async fn hear_room(&self, payer: Payer) -> Result<u64, Errno> {
         let bytes = |inode: &Arc<Inode>| inode.lock().file().uncommitted.dirty_bytes() as u64;
-        let uncommitted = self.dirty_in(volume).iter().map(bytes).sum();
-        let room = self.statfs_of(InodeId(volume)).await?.quota_bytes.unwrap_or(u64::MAX);
-        self.note_room(volume, room.saturating_sub(uncommitted));
+        let uncommitted = self.dirty_in(payer.volume).iter().map(bytes).sum();
+        let room = self
+            .statfs_for(InodeId(payer.volume), payer.owner())
+            .await?
+            .quota_bytes
+            .unwrap_or(u64::MAX);
+        self.note_room(payer, room.saturating_sub(uncommitted));
         Ok(room)
     }
 
-    fn note_room(&self, volume: u64, bytes: u64) {
+    fn note_room(&self, payer: Payer, bytes: u64) {
         let until = seam::now() + self.limits.attr_ttl;
-        self.session.leases.current().allowances.note_room(volume, bytes, until);
+        self.session.leases.current().allowances.note_room(payer, bytes, until);
     }
 
     fn dirty_in(&self, volume: u64) -> Vec<Arc<Inode>> {

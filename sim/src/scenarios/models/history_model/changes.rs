@@ -117,7 +117,7 @@ impl Run {
                 let [bytes, inodes] =
                     *self.rng.pick(&[[0, 0], [0, 0], [60_000, 0], [0, 20], [900_000, 90]]);
                 let (bytes, inodes) = (Some(bytes), Some(inodes).filter(|_| self.rng.chance(3, 4)));
-                let limit = pb::LimitCmd { volume, bytes, inodes, lenient: false };
+                let limit = pb::LimitCmd { volume, bytes, inodes, lenient: false, owner: None };
                 expect(limit, self.usage(Usage::Limit(limit)), Ok(0));
             }
             5..8 => {
@@ -165,7 +165,8 @@ impl Run {
         let (now, want) = (self.now(), pb::Amount::new(self.rng.below(9_000), self.rng.below(3)));
         let account = |run: &Run, volume| namespace::account(run.view(), volume).expect("tables");
         let promised = |run: &Run| account(run, volume).promised.unwrap_or_default().parts();
-        _ = self.submit(0, Op::Reserve(pb::ReserveOp { volume, keep: None, want: None }));
+        _ = self
+            .submit(0, Op::Reserve(pb::ReserveOp { volume, owner: None, keep: None, want: None }));
         let (before, right) = (
             promised(self),
             [0, 1].map(|nth| {
@@ -179,7 +180,7 @@ impl Run {
                 rooms.fold(want.parts()[nth], u64::min)
             }),
         );
-        let op = pb::ReserveOp { volume, keep: None, want: Some(want) };
+        let op = pb::ReserveOp { volume, owner: None, keep: None, want: Some(want) };
         expect(
             op,
             self.submit(0, Op::Reserve(op)).map(|it| it.allowed.unwrap_or_default().parts()),
@@ -231,7 +232,10 @@ impl Run {
             room[0],
             room[1].map_or(u32::MAX.into(), |room| inodes + room),
         );
-        let found = self.ask((FULL, &Default::default()), Query::Statfs(pb::StatfsQuery { inode }));
+        let found = self.ask(
+            (FULL, &Default::default()),
+            Query::Statfs(pb::StatfsQuery { owner: None, inode }),
+        );
         let Ok(Some(Found::Statfs(it))) = found.map(|it| it.result) else {
             unreachable!("statfs never fails")
         };
