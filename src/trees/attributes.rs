@@ -14,10 +14,11 @@ const REFUSALS: [i32; 4] = [libc::EPERM, libc::EACCES, libc::ENOTSUP, libc::EINV
 
 /// A short path with its attributes.
 pub(super) type Found<'a> = (&'a Path, &'a Stat);
-type Xattrs = BTreeMap<Vec<u8>, Vec<u8>>;
+/// Values by their names.
+pub type Xattrs = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// The extended attributes that the caller may read, by their names.
-pub(super) fn xattrs(path: &Path) -> io::Result<Xattrs> {
+pub fn xattrs(path: &Path) -> io::Result<Xattrs> {
     let mut all = BTreeMap::new();
     for name in system().xattr_names(path)? {
         match system().xattr(path, &name) {

@@ -11,6 +11,10 @@ mod paths;
 pub mod snapshots;
 pub mod trash;
 
+pub use attributes::{Xattrs, xattrs};
+pub use compare::has_same_bytes;
+pub use paths::{is_on_mount, present, sync};
+
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 

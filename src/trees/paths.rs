@@ -33,8 +33,8 @@ pub(super) fn look(path: &Path) -> io::Result<Option<Stat>> {
     }
 }
 
-/// [`look`] for a name that is to be made. The mount's own `.snapshots` gives way to it.
-pub(super) fn present(path: &Path) -> io::Result<Option<Stat>> {
+/// The attributes of a name that is to be made, if it exists. The mount's own `.snapshots` gives way to it.
+pub fn present(path: &Path) -> io::Result<Option<Stat>> {
     Ok(look(path)?.filter(|found| !is_past(found)))
 }
 
@@ -76,7 +76,8 @@ pub(super) fn need_directory(path: &Path) -> Result<(), Fail> {
     }
 }
 
-pub(super) fn is_on_mount(dir: &Path) -> bool {
+/// Whether the directory lies on a MooseNG mount.
+pub fn is_on_mount(dir: &Path) -> bool {
     match xattr_of(dir, MOUNT) {
         // Linux asks the mount for this attribute only if the caller may read the directory.
         Err(error) if error.raw_os_error() == Some(libc::EACCES) => xattr_of(dir, SYNC).is_ok(),
@@ -131,7 +132,7 @@ pub(super) fn past_of(dir: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 /// Waits until the masters have all calls that the mount of this directory has answered.
-pub(super) fn sync(dir: &Path) -> io::Result<()> {
+pub fn sync(dir: &Path) -> io::Result<()> {
     match xattr_of(dir, SYNC)? {
         report if report.is_empty() => Ok(()),
         report => Err(io::Error::other(String::from_utf8_lossy(&report))),

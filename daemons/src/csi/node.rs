@@ -13,7 +13,8 @@ use crate::mount::unmounting;
 use mooseng::posix::HISTORY_DIR;
 use mooseng_fuse::mountinfo::{self, MountEntry};
 use mooseng_fuse::{KIND, is_dead, split_options};
-use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::fs::CWD;
+use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -183,10 +184,10 @@ impl Node {
         let mut options = Vec::from_iter(mount.options.iter().flat_map(|it| split_options(it)));
         if let Some(own) = options
             .iter()
-            .find(|it| matches!(it.split('=').next(), Some("credential" | "export" | "remount")))
+            .find(|it| matches!(it.split('=').next(), Some("credential" | "export" | "remount" | "cache_dir" | "metrics")))
         {
             return Err(Status::invalid_argument(format!(
-                "the mount option {own} is the driver's own: remove it"
+                "the mount option {own} is not for claims: remove it"
             )));
         }
         options.extend(Handle::current().block_on(self.make_export(volume, &export))?);
@@ -269,7 +270,7 @@ fn publish(staged: &MountEntry, request: &Publication) -> Result<()> {
         Some(old) if has(&old, "ro") && !read_only => {
             return Err(Status::already_exists("the volume is published read-only there"));
         }
-        Some(old) if old.device == staged.device => {}
+        Some(old) if old.device == staged.device && has(&old, "ro") == read_only => return Ok(()),
         old => {
             old.map_or_else(|| fs::create_dir_all(&dir).map_err(failed(&dir)), |_| detach(&dir))?;
             rustix::mount::mount_bind(&staged.point, &dir).map_err(failed(&dir))?;
@@ -285,8 +286,13 @@ fn publish(staged: &MountEntry, request: &Publication) -> Result<()> {
     ];
     let flags =
         MountFlags::from_iter(kept.into_iter().filter(|it| has(staged, it.0)).map(|it| it.1));
-    let protect =
-        || rustix::mount::mount_remount(&dir, flags | MountFlags::BIND | MountFlags::RDONLY, "");
+    // A remount does not propagate from this container to the node, but a new mount takes its flags along.
+    let protect = || {
+        rustix::mount::mount_remount(&dir, flags | MountFlags::BIND | MountFlags::RDONLY, "")?;
+        let copy = rustix::mount::open_tree(CWD, &dir, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)?;
+        rustix::mount::unmount(&dir, UnmountFlags::DETACH)?;
+        rustix::mount::move_mount(copy, "", CWD, &dir, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
+    };
     read_only.then(protect).transpose().map(drop).map_err(failed(&dir))
 }
 

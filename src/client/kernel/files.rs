@@ -157,15 +157,12 @@ impl Files {
     /// Before a successor's first truncation of a file: waits for a share or a notice, without which it would take the kernel's own
     /// truncation for a program's (rule P4). Returns whether it has waited.
     pub async fn regain_share(&self, ino: InodeId) -> bool {
-        let is_first = self.is(ino, |file| std::mem::take(&mut file.is_taken_over));
-        let regained = async {
-            while !self.is(ino, |file| file.notices > 0)
-                && !self.confirm(ino, Duration::ZERO, SIZE_WITHIN).await
-            {
-                sleep(TRIED_EVERY).await;
-            }
-        };
-        is_first && Box::pin(timeout(SIZE_WITHIN, regained)).await.is_ok()
+        let is_first = self.is(ino, |file| file.is_taken_over);
+        if is_first {
+            Box::pin(self.confirm(ino, Duration::ZERO, SIZE_WITHIN)).await;
+            self.with(ino, |file| file.is_taken_over = false);
+        }
+        is_first
     }
 
     /// A program has got a lock through this handle.
@@ -240,6 +237,13 @@ impl Files {
                 match self.client.loader.getattr_nearest(ino).await {
                     Ok(_) if is_known(Duration::ZERO) || !shares.are_offered() => return true,
                     Ok(_) if !shares.have_lapsed() => {}
+                    // The shares of a successor begin with the answer to its first Watch.
+                    Ok(_) if !shares.are_granted() && self.is(ino, |file| file.is_taken_over) => {
+                        crate::mark!("successor waits for its shares");
+                        while shares.have_lapsed() {
+                            sleep(TRIED_EVERY).await;
+                        }
+                    }
                     // A file that the masters no longer have does not change any more.
                     found => return found == Err(Errno::ESTALE),
                 }

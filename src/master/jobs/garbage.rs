@@ -74,12 +74,12 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let fatal = shared.stops();
     let view = shared.raft.view();
     let mut proposals = Vec::new();
-    for inode in inodes_to_purge(shared).map_err(fatal)? {
+    for (inode, lingering) in inodes_to_purge(shared).map_err(fatal)? {
         let max_extents = shared.limits.purge_extents;
         proposals.push(pb::proposal::Kind::PurgeInode(pb::PurgeInodeCmd {
             inode: inode.get(),
             max_extents,
-            lingering: true,
+            lingering,
         }));
     }
     // For a session that has ended already, this command drops some more of its pins and locks.
@@ -145,8 +145,9 @@ impl Lingering {
 }
 
 /// Inodes to purge in this round: those that have lingered long enough, and those that have rows to purge and do not
-/// linger, for example truncated files. Each round goes on where the last one stopped.
-fn inodes_to_purge(shared: &Shared) -> Result<Vec<InodeId>, TableError> {
+/// linger, for example truncated files. Each round goes on where the last one stopped. The flag says that the command
+/// may end the lingering: a truncated file may lose its name before the command is applied.
+fn inodes_to_purge(shared: &Shared) -> Result<Vec<(InodeId, bool)>, TableError> {
     let view = shared.raft.view();
     let mut lingering = std::mem::take(&mut shared.leader_state().garbage.lingering);
     let [most, read_max] = [crate::shrunk!(PURGES_MAX), crate::shrunk!(ORPHANS_READ_MAX)]
@@ -162,17 +163,19 @@ fn inodes_to_purge(shared: &Shared) -> Result<Vec<InodeId>, TableError> {
         if lingering.seen.contains(&inode) {
             continue;
         }
-        if view.get::<Inodes>(&inode)?.is_some_and(|row| row.lingers) {
+        let row = view.get::<Inodes>(&inode)?.unwrap_or_default();
+        if row.lingers {
             lingering.add(inode);
         } else {
-            found.push(inode);
+            let is_used = row.pins > 0 || row.attr.is_some_and(|it| it.nlink > 0);
+            found.push((inode, !crate::guard!(PURGE_OF_CUTS_ENDS_LINGERING, is_used)));
         }
     }
     let time = lingering_time(shared);
     while found.len() < most
         && let Some(inode) = lingering.take_expired(time)
     {
-        found.push(inode);
+        found.push((inode, true));
     }
     shared.leader_state().garbage.lingering = lingering;
     Ok(found)

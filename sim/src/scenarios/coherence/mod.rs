@@ -4,6 +4,7 @@ mod append_turns;
 mod appends;
 mod attribute_age;
 pub mod conformance;
+mod cut_then_removed;
 mod descriptors;
 mod exact_caches;
 mod holder_cut_off;
@@ -47,6 +48,7 @@ pub(super) static SUBJECT: Subject = Subject {
         locks::SPREAD,
         leases::SPREAD,
         takeovers::SCENARIO,
+        cut_then_removed::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

@@ -221,4 +221,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "after a takeover, a failed direct write undoes the truncation of another mount";
     PROMISES_OUTLIVE_THEIR_MOUNT in [takeovers 40]:
         "the kernel keeps names for which only the old process of a mount would get notices";
+    PURGE_OF_CUTS_ENDS_LINGERING in [cut_then_removed 10]:
+        "the purge of a truncation frees a file that has just been removed, under a mount that has just opened it";
 };
