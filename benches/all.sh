@@ -19,29 +19,6 @@ packages=(fuse3 gcc iproute2 libfuse3-dev moosefs-{chunkserver,client,master} pk
 # nine minutes is for removing the files, which is slow on a disk that is mounted with `discard`.
 ROUNDS_SECONDS=400 LIMIT_SECONDS=450
 
-# moosefs NAME...: starts one master and three chunkservers of MooseFS, and mounts them on new directories.
-moosefs() {
-    # MooseFS refuses loopback addresses.
-    local address=10.0.0.1 n
-    ip address add $address/32 dev lo
-    mkdir -p mfs/{master,{1,2,3}/disk} "$@"
-    # Its programs would otherwise take the highest priority, and so the processors from the measuring program.
-    settings() { printf '%s\n' WORKING_{USER,GROUP}=root NICE_LEVEL=0 DISABLE_OOM_KILLER=0 "DATA_PATH=$WORK/mfs/$1" "${@:2}" > mfs/$1.cfg; }
-    printf 'MFSM NEW' > mfs/master/metadata.mfs
-    echo "* / rw,alldirs,maproot=0:0" > mfs/exports
-    settings master "EXPORTS_FILENAME=$WORK/mfs/exports" MATO{ML,CS,CL}_LISTEN_HOST=$address \
-        MATOML_LISTEN_PORT=8419 MATOCS_LISTEN_PORT=8420 MATOCL_LISTEN_PORT=8421
-    mfsmaster -c mfs/master.cfg start
-    for n in 1 2 3; do
-        echo "$WORK/mfs/$n/disk" > mfs/$n/disks
-        settings $n "HDD_CONF_FILENAME=$WORK/mfs/$n/disks" {MASTER,CSSERV_LISTEN}_HOST=$address MASTER_PORT=8420 CSSERV_LISTEN_PORT=843$n
-        mfschunkserver -c mfs/$n.cfg start
-    done
-    for n; do mfsmount $n -H $address -P 8421 -o mfsnice=0; done
-    mfssetgoal 2 $1
-    soon "echo x > $1/probe && mfsfileinfo $1/probe | grep 'copy 2' || { rm $1/probe; false; }"
-}
-
 # mooseng_cluster NAME: starts a cluster, and mounts it on NAME and NAME-2.
 mooseng_cluster() (
     mkdir $1.data && cd $1.data

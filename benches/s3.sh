@@ -31,7 +31,6 @@ timed() {
     s3 "${@:3}" > /dev/null
     echo $began $EPOCHREALTIME | awk "{ print $2 / (\$2 - \$1) }" >> "$system.$1"
 }
-median() { sort -g | awk '{ all[NR] = $1 } END { print all[int((NR + 1) / 2)] }'; }
 
 for url in "${buckets[@]}"; do soon "s3 1 -X PUT $url"; done
 for turn in $(seq "${RUNS:-5}"); do

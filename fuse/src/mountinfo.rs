@@ -62,7 +62,7 @@ fn parse_line(line: &[u8]) -> Option<MountEntry> {
         is_whole: *fields.get(3)? == b"/",
         point: PathBuf::from(OsString::from_vec(unescape(fields.get(4)?))),
         kind: text(fields.get(dash + 1))?,
-        source: text(fields.get(dash + 2))?,
+        source: String::from_utf8_lossy(&unescape(fields.get(dash + 2)?)).into_owned(),
         options: options.join(","),
     })
 }

@@ -70,6 +70,6 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("the_next_descriptor_of_a_library_reports_a_loss", "objects", 2194, Mark("loss reported in a later step")),
     ("a_failed_write_after_a_takeover_undoes_no_truncation", "takeovers", 0, Bug("SUCCESSOR_TRUNCATES_WITHOUT_SHARE")),
     ("a_late_piece_of_a_snapshot_delays_it_only_once", "claims", 68, Bug("REPEATED_PIECES_BLOCK_EACH_OTHER")),
-    ("a_successor_keeps_the_pages_of_open_files", "takeovers", 2132, Mark("successor waits for its shares")),
+    ("a_successor_keeps_the_pages_of_open_files", "takeovers", 2132, Mark("successor gets a notice again")),
     ("a_truncated_file_lingers_after_its_removal", "cut_then_removed", 1, Bug("PURGE_OF_CUTS_ENDS_LINGERING")),
 ];

@@ -193,6 +193,7 @@ impl State<'_> {
         let export =
             cmd.export.as_ref().filter(|export| !export.name.is_empty()).ok_or(Errno::EINVAL)?;
         let name = export.name.clone().into_bytes();
+        export.grant.filter(|it| !it.read_only).map_or(Ok(()), |it| self.vet_stage(it.volume))?;
         let present = self.db.get::<Exports>(&name)?;
         match (&present, &cmd.old) {
             _ if present == cmd.export => return Ok(()),

@@ -76,7 +76,9 @@ impl State<'_> {
             return Ok(OpResult { errno, attr, parent: Some(dir.attr), ..OpResult::default() });
         }
         self.vet_new_inode(session, op.inode)?;
-        self.vet_stage(dir.attr.volume)?;
+        if !self.early {
+            self.vet_stage(dir.attr.volume)?;
+        }
         let mut inode = self.new_inode(&dir, op)?;
         self.vet_class(op.class)?;
         let content =

@@ -3,7 +3,7 @@
 
 use super::history::past_key;
 use super::state::{Outcome, State, settle};
-use super::tables::{Past, Schedules, Unready, Volumes};
+use super::tables::{Exports, Past, Schedules, Unready, Volumes};
 use crate::errno::{Errno, refuse_if};
 use crate::ids::{InodeId, ROOT};
 use crate::pb::{self, History, OpResult, VolumeStage, snapshot_cmd};
@@ -55,7 +55,8 @@ impl State<'_> {
         self.db.put::<Volumes>(&InodeId(row.volume), row)
     }
 
-    /// Records how far the leader's work on a volume has come (rules Y4 and Y6). ESTALE if the volume is gone.
+    /// Records how far the leader's work on a volume has come (rules Y4 and Y6). ESTALE if the volume is gone,
+    /// EBUSY if an export has overtaken its removal.
     pub fn set_stage(&mut self, cmd: &pb::StageCmd) -> Outcome<()> {
         use VolumeStage::*;
         let id = InodeId(cmd.volume);
@@ -64,6 +65,12 @@ impl State<'_> {
             (Filling, Filling) => {}
             (Filling, Ready) => self.end_stage(id)?,
             (_, Removing) => {
+                for export in self.db.range::<Exports>(&Vec::new(), None) {
+                    let is_writer =
+                        export?.1.grant.is_some_and(|it| it.volume == cmd.volume && !it.read_only);
+                    crate::maybe!(is_writer, "export overtakes a removal");
+                    refuse_if(is_writer, Errno::EBUSY)?;
+                }
                 self.end_stage(id)?;
                 self.db.delete::<Schedules>(&cmd.volume)?;
                 row.set_history(row.history().min(History::Removals));

@@ -38,8 +38,8 @@ pub(super) fn is_equal((one, was): Found, (other, is): Found) -> io::Result<bool
             && (!was.is_file() || has_same_bytes(one, other, was.size)?)))
 }
 
-/// Compares so many bytes of two files, and skips the holes that both have.
-pub fn has_same_bytes(one: &Path, other: &Path, size: u64) -> io::Result<bool> {
+/// Skips the holes that both files have.
+fn has_same_bytes(one: &Path, other: &Path, size: u64) -> io::Result<bool> {
     let (files, mut at) = ([open(one)?, open(other)?], 0);
     while at < size {
         if size > PIECE {

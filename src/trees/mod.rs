@@ -12,7 +12,6 @@ pub mod snapshots;
 pub mod trash;
 
 pub use attributes::{Xattrs, xattrs};
-pub use compare::has_same_bytes;
 pub use paths::{is_on_mount, present, sync};
 
 use serde::Serialize;

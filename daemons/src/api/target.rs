@@ -17,7 +17,7 @@ const EXTENTS_MAX: usize = 8192;
 
 /// A path in a cluster's filesystem.
 pub(crate) struct Target {
-    pub(super) masters: Masters,
+    pub(crate) masters: Masters,
     /// The inode at which the path begins; 0 is the root of the filesystem.
     pub(super) base: u64,
     /// Without a leading slash.

@@ -168,6 +168,8 @@ enum Command {
         /// The new name, which must not exist
         target: PathBuf,
     },
+    /// Copy a tree of another filesystem in, with the classes, quotas and exports of MooseFS; a repetition follows the changes
+    Import(crate::import::Args),
     /// Write the masters' tables to a file: all names, attributes and keys, but not the bytes on the chunkservers
     Backup(backup::BackupArgs),
     /// Make a master's data directory from a backup, after those of all masters are lost
@@ -255,6 +257,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Locks { path } => wait(mounts::locks(&common, &path)),
         Command::Stats { dir } => mounts::stats(&common, &dir),
         Command::Clone { source, target } => trees::clone(&common, &source, &target),
+        Command::Import(args) => crate::import::run(&common.locator(), common.json, &args),
         Command::Undo(args) => trees::undo(&common, &args),
         Command::History(args) => wait(snapshot::history(&common, args)),
         Command::Quota(args) => wait(usage::quota(&common, args)),
@@ -290,7 +293,7 @@ async fn ui(common: &Common, port: u16) -> Result<(), Fail> {
 }
 
 /// Runs a command that sends requests to masters.
-fn wait<T>(work: impl Future<Output = Result<T, Fail>>) -> Result<T, Fail> {
+pub(crate) fn wait<T>(work: impl Future<Output = Result<T, Fail>>) -> Result<T, Fail> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(Fail::runtime)?.block_on(work)
 }

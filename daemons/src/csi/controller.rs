@@ -70,7 +70,7 @@ fn configure(new: &mut masters::NewVolume, name: &str, value: &str) -> Result<()
 }
 
 /// The volume that the masters must make for a claim.
-fn wanted(claims: &Claims, request: &NewVolume) -> Result<masters::NewVolume> {
+async fn wanted(claims: &Claims<'_>, request: &NewVolume) -> Result<masters::NewVolume> {
     let mut new = match &request.source {
         Some(Source { snapshot: Some(Id { id }), .. }) => {
             let parts = id.rsplit_once(SNAPSHOTS).filter(|(_, name)| !name.is_empty());
@@ -82,7 +82,10 @@ fn wanted(claims: &Claims, request: &NewVolume) -> Result<masters::NewVolume> {
             }
         }
         Some(Source { volume, .. }) => {
-            claims.at(volume.as_ref().map_or("", |it| &it.id))?.as_source("")
+            let id = volume.clone().unwrap_or_default().id;
+            let (id, snapshot) =
+                claims.find(&id).await?.as_ref().and_then(viewed).unwrap_or((id, String::new()));
+            claims.at(&id)?.as_source(&snapshot)
         }
         None => masters::NewVolume::default(),
     };
@@ -106,8 +109,9 @@ impl Controller {
         vet_uses(&request.uses)?;
         let claims = self.0.claims().await?;
         let target = claims.at(&id)?;
-        let made =
-            target.existing_volume(Some(Kind::Create(wanted(&claims, &request)?)), WAIT_MS).await?;
+        let made = target
+            .existing_volume(Some(Kind::Create(wanted(&claims, &request).await?)), WAIT_MS)
+            .await?;
         let (bytes, stage, Details { problem, used_inodes, .. }) =
             (size(&made), stage(&made), made.into());
         if let Some(why) = problem {

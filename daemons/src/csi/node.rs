@@ -182,10 +182,12 @@ impl Node {
             None => fs::create_dir_all(&dir).map_err(failed(&dir))?,
         }
         let mut options = Vec::from_iter(mount.options.iter().flat_map(|it| split_options(it)));
-        if let Some(own) = options
-            .iter()
-            .find(|it| matches!(it.split('=').next(), Some("credential" | "export" | "remount" | "cache_dir" | "metrics")))
-        {
+        if let Some(own) = options.iter().find(|it| {
+            matches!(
+                it.split('=').next(),
+                Some("credential" | "export" | "remount" | "cache_dir" | "metrics")
+            )
+        }) {
             return Err(Status::invalid_argument(format!(
                 "the mount option {own} is not for claims: remove it"
             )));
@@ -289,7 +291,11 @@ fn publish(staged: &MountEntry, request: &Publication) -> Result<()> {
     // A remount does not propagate from this container to the node, but a new mount takes its flags along.
     let protect = || {
         rustix::mount::mount_remount(&dir, flags | MountFlags::BIND | MountFlags::RDONLY, "")?;
-        let copy = rustix::mount::open_tree(CWD, &dir, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)?;
+        let copy = rustix::mount::open_tree(
+            CWD,
+            &dir,
+            OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC,
+        )?;
         rustix::mount::unmount(&dir, UnmountFlags::DETACH)?;
         rustix::mount::move_mount(copy, "", CWD, &dir, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
     };

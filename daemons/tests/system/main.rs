@@ -16,6 +16,7 @@ mod csi;
 mod dev;
 mod faults;
 mod generated;
+mod import;
 mod kernel;
 mod leases;
 mod listings;

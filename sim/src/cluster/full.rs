@@ -539,7 +539,10 @@ impl Cluster {
     /// O10 on every master that runs.
     pub fn check_tables(&self, world: &World) {
         for name in world.names(Role::Master) {
-            let Some(master) = self.get(&name) else { continue };
+            // The disk of a process that has just ended answers no read.
+            let Some(master) = self.get(&name).filter(|_| world.runs(&name)) else {
+                continue;
+            };
             if let Err(broken) = namespace::check(&master.view()) {
                 violation("O10", format!("{name}: {broken}"));
             }

@@ -482,8 +482,12 @@ impl Revoke for Files {
                 let _open = Until(&files, ino, |file: &mut FileState| {
                     file.notices = file.notices.saturating_sub(1);
                 });
-                files.confirm(ino, Duration::ZERO, SIZE_WITHIN).await;
-                files.refresh(ino, true).await;
+                let is_sure = files.confirm(ino, Duration::ZERO, SIZE_WITHIN).await;
+                // A successor may get a notice again that its predecessor has carried out.
+                let is_done = is_sure
+                    && files.is(ino, |it| it.is_taken_over && !it.is_outdated(&files.present(ino)));
+                crate::maybe!(is_done, "successor gets a notice again");
+                files.refresh(ino, !is_done).await;
             }
         });
         let refreshes: Vec<_> = refreshes.collect();

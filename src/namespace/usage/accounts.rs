@@ -131,10 +131,10 @@ impl State<'_> {
         Ok(self.ledger.accounts.get_mut(&volume).and_then(Option::as_mut))
     }
 
-    /// EROFS for a new name in a volume that is being removed, where the leader would take it away at once (rule Y6).
+    /// EROFS if the volume is being removed, so that the leader would take each new name away at once (rule Y6).
     pub(in crate::namespace) fn vet_stage(&mut self, volume: u64) -> Outcome<()> {
         Ok(refuse_if(
-            volume != 0 && !self.early && self.account(volume)?.is_some_and(|it| it.is_removed),
+            volume != 0 && self.account(volume)?.is_some_and(|it| it.is_removed),
             Errno::EROFS,
         )?)
     }

@@ -78,6 +78,12 @@ fn stat(found: Metadata) -> Stat {
     }
 }
 
+impl From<Metadata> for Stat {
+    fn from(found: Metadata) -> Stat {
+        stat(found)
+    }
+}
+
 impl OpenFile for File {
     fn stat(&self) -> io::Result<Stat> {
         self.metadata().map(stat)

@@ -142,7 +142,9 @@ fn a_snapshot_outlives_its_claim_and_becomes_others() {
         driver.ask("DeleteSnapshot", snapshot.clone()).unwrap_err().code(),
         Code::FailedPrecondition
     );
-    for (name, mode) in [("clone", 5), ("restored", 5), ("view", 3)] {
+    let of_view = Some(Source { volume: Some(id("view")), snapshot: None });
+    driver.ask("CreateVolume", NewVolume { source: of_view, ..claim("second", 1 << 30) }).unwrap();
+    for (name, mode) in [("clone", 5), ("second", 5), ("restored", 5), ("view", 3)] {
         let pod = driver.pod(name, name, usage(mode));
         assert_eq!(state(&pod.target.dir), before, "{name}");
         assert_eq!(fs::write(pod.target.path("g"), name).is_ok(), mode == 5);

@@ -47,8 +47,16 @@ pub(super) async fn run(claims: Arc<Claims>, context: NodeContext, config: Clien
 /// A pod reads each volume.
 pub(super) async fn audit(claims: Arc<Claims>, context: NodeContext, config: ClientConfig) {
     let driver = Driver::new(claims, context, config);
-    for claim in driver.claims.all().iter().filter(|it| it.row.stage() == VolumeStage::Ready) {
-        while driver.run_pod(claim, None).await.is_none() {
+    // A late call of a driver may still remove one.
+    let is_ready = |volume| {
+        driver
+            .claims
+            .all()
+            .iter()
+            .any(|it| it.volume == volume && it.row.stage() == VolumeStage::Ready)
+    };
+    for claim in driver.claims.all() {
+        while is_ready(claim.volume) && driver.run_pod(&claim, None).await.is_none() {
             tokio::time::sleep(DEADLINE).await;
         }
     }

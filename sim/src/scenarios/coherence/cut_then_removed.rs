@@ -31,7 +31,7 @@ async fn run(seed: u64) {
 async fn work(machine: Machine) {
     let (user, remover, mut rng) =
         (machine.mount().await, machine.mount().await, machine.rng("pauses"));
-    for _ in 0..20 {
+    for _ in 0..40 {
         let (attr, handle) = calm(
             user.create(ROOT, b"file", NewFile { flags: READ_WRITE, ..NewFile::default() }).await,
         );
@@ -45,7 +45,7 @@ async fn work(machine: Machine) {
                 .setattr(InodeId(attr.inode), SetAttr { size: Some(0), ..SetAttr::default() })
                 .await,
         );
-        sleep(Duration::from_millis(rng.below(100))).await;
+        sleep(Duration::from_millis(rng.below(400))).await;
         calm(remover.unlink(ROOT, b"file").await);
         calm(
             user.setattr(InodeId(attr.inode), SetAttr { mode: Some(0o600), ..SetAttr::default() })

@@ -1,0 +1,86 @@
+#!/usr/bin/env bash
+# Tries `mooseng import` on MooseFS. The arguments name the cases; PATH chooses the version of MooseFS.
+#   whole   a tree with all kinds of files, classes, quotas and exports; twenty kills, and a writer until the last pass
+#   speed   FILES (50000) small files beside rsync and 16 readers, RUNS (3) times
+#   move    empties a source that fills 80 % of disks which both systems share, through kills
+#   memory  FILES (2000000) empty files from a tmpfs
+# Needs root, and Debian's acl, attr, iproute2, moosefs-chunkserver, moosefs-client, moosefs-master, python3, rsync and time.
+. "$(dirname "$0")/common.sh"
+export MOOSENG_CLUSTER__MASTERS=$host XDG_STATE_HOME=$WORK/state
+tree=$BENCHES/../daemons/tests/system/import/tree.py
+mkdir -p disks && mount -t tmpfs -o size=${DISK_MB:=3072}M none disks
+for n in $([[ $* != move ]] || seq 3); do mkdir -p disks/{ours,theirs}$n mfs/$n && ln -s "$WORK/disks/ours$n" server$n && ln -s "$WORK/disks/theirs$n" mfs/$n/disk; done
+local_cluster 3
+mounts ours witness
+moosefs theirs writer &> moosefs.log &
+wait $! || { cat moosefs.log >&2; exit 1; }
+
+# killed SECONDS ARGUMENT...: an import that is killed within so many seconds.
+killed() { timeout --foreground --signal KILL $((RANDOM % $1)).$((RANDOM % 9 + 1)) mooseng import "${@:2}" &>> killed.log || true; }
+has() { "${@:2}" | tee out | grep -q -- "$1" || { echo "${*:2} lacks $1:" && cat out && false; } >&2; }
+
+whole() (
+    cd theirs
+    mfsscadmin create -K '3*' triple && mfsscadmin create -K '3*' -A '2*' -d 1 aging
+    # Only MooseFS 4 can take the age from the mtime, by which a file of this script can be old.
+    mfsscadmin modify -o m aging &> /dev/null && old=mfs-aging-archive
+    mkdir home work old && mfssetsclass triple work && mfssetsclass aging old && mfssettrashtime 0 work
+    for dir in home work old; do python3 "$tree" make $dir/tree 600; done
+    head -c 70M /dev/urandom > home/large && mfsmakesnapshot home/large home/snapshot && echo more >> home/large
+    ln work/tree/first home/across && mfssetsclass triple home/tree/first && mfssetquota -I 5000 -L 10G -i 4000 home
+    printf '# ours\r\n10.0.0.0/8\t/home\trw,password=x\r\n127.0.0.1 /work ro,maproot=0 # why\r\n*\t.\trw\r\n' > ../exports
+    cd ..
+    mooseng import theirs ours/new --exports exports --dry-run
+    python3 "$tree" change writer/work/tree &
+    for _ in {1..20}; do killed 3 theirs ours/new --exports exports --delete --limit 20M --threads 4; done
+    mooseng import theirs ours/new --exports exports --delete 2> changed.log || [ -z "$(grep ^failed changed.log | tee /dev/stderr)" ]
+    kill $! && sleep 2
+    mooseng import theirs ours/new --delete
+    for dir in home work old; do diff <(python3 "$tree" list writer/$dir) <(python3 "$tree" list witness/new/$dir); done
+    mooseng import theirs ours/new --verify
+    has ' 0 copied' mooseng import theirs ours/new
+    has mfs-triple mooseng class get witness/new/work/tree/first
+    has mfs-triple mooseng class get witness/new/home/tree/first
+    has "${old:-mfs-aging}" mooseng class get witness/new/old/tree/setuid
+    has '9.3 GiB.* 5001' mooseng quota /new/home
+    has '"off"' mooseng --json history /new/work
+    has /new/work mooseng export list && test -s mfs-home-*.credential
+    diff <(mooseng file info witness/new/home/large | sed -n 4p | xargs) <(mooseng file info witness/new/home/snapshot | sed -n 4p | xargs)
+    [ "$(stat -c %b witness/new/home/tree/sparse)" -lt 1000 ]
+    echo "the tree has arrived"
+)
+
+speed() {
+    timed() { cold && sleep 1 && /usr/bin/time --append --output "seconds.$1" --format %e "${@:2}" > out; }
+    mkdir writer/small && seq 100 | xargs -P 16 -I @ python3 "$tree" small writer/small/@ $((${FILES:-50000} / 100))
+    for turn in $(seq "${RUNS:-3}"); do
+        timed "16 readers" sh -c 'ls -d theirs/small/* | xargs -P 16 -I @ sh -c "cat @/* > /dev/null"'
+        for pass in first again; do
+            timed "import, $pass" mooseng import theirs/small ours/import$turn
+            timed "rsync, $pass" rsync -aHAX theirs/small/ ours/rsync$turn
+        done
+        tail -qn 1 seconds.* | xargs
+    done
+    for file in seconds.*; do echo "${file#*.}: $(median < "$file") s"; done
+}
+
+move() {
+    python3 "$tree" make theirs/tree 200 && mfssettrashtime -r 0 theirs > out && mooseng history / off > out
+    used() { df --output=pcent disks | tr -dc 0-9; }
+    while [ "$(used)" -lt 80 ]; do head -c 3M /dev/urandom > "$(mktemp -p theirs)"; done
+    python3 "$tree" list writer > before
+    echo "$(used) % of the disks are used"
+    for _ in {1..20}; do killed 2 theirs ours/moved --move --threads 4 --limit "${LIMIT:-20M}"; done
+    mooseng import theirs ours/moved --move --threads 4 --limit "${LIMIT:-20M}"
+    [ -z "$(find theirs ! -type d)" ]
+    python3 "$tree" list witness/moved | diff before -
+    echo "all files have moved within $SECONDS s"
+}
+
+memory() {
+    mkdir many && mount -t tmpfs -o nr_inodes=0 none many
+    for dir in many/{1..200}; do mkdir $dir && (cd $dir && seq $((${FILES:-2000000} / 200)) | xargs touch); done
+    /usr/bin/time --format '%e s, at most %M kB' mooseng import many ours/many
+}
+
+for case in "${@:-whole}"; do $case; done

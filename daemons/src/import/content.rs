@@ -1,0 +1,183 @@
+//! Copies and compares the bytes of files. Zeros become holes, and chunks that MooseFS shares become clones.
+
+use super::ledger::{Key, Record};
+use super::moosefs::CHUNK_BYTES;
+use super::pass::Pass;
+use super::tally::changed;
+use super::walk::Entry;
+use mooseng::seam::paths::{OpenFile, Stat, system};
+use rustix::fs::{Advice, Mode, OFlags};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::{ffi::OsStrExt, fs::FileExt};
+use std::path::Path;
+
+/// So many bytes are read at a time.
+const PIECE: u64 = 1 << 20;
+/// Shorter holes would cost the masters more than they save.
+static HOLE: [u8; 64 << 10] = [0; _];
+
+/// Reads without a change of the atime, where the caller may.
+pub fn open(path: &Path) -> io::Result<File> {
+    let with = |more| {
+        rustix::fs::open(
+            path,
+            OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC | more,
+            Mode::empty(),
+        )
+    };
+    Ok(with(OFlags::NOATIME).or_else(|_| with(OFlags::empty()))?.into())
+}
+
+/// The next piece from `at` on that may have other bytes than zeros in the source.
+fn next_data((file, entry): (&File, &Entry), mut at: u64) -> io::Result<u64> {
+    while entry.chunks.get((at / CHUNK_BYTES) as usize) == Some(&0) {
+        at = (at + 1).next_multiple_of(CHUNK_BYTES);
+    }
+    let Stat { size, blocks, .. } = entry.found;
+    let is_sparse = size > PIECE && blocks.saturating_mul(512) < size;
+    Ok(if is_sparse {
+        file.next_data(at)?.map_or(size, |next| next / PIECE * PIECE).max(at)
+    } else {
+        at
+    }
+    .min(size))
+}
+
+impl Pass<'_> {
+    fn read(&self, file: &File, at: u64, end: u64) -> io::Result<Vec<u8>> {
+        self.rate.wait_for(PIECE.min(end - at));
+        if self.tally.has_stopped() {
+            Err(io::Error::other("the import has stopped"))
+        } else {
+            OpenFile::read(file, at, PIECE.min(end - at) as usize)
+        }
+    }
+
+    /// Gives an empty file the source's bytes.
+    pub fn fill(&self, (from, entry): (&File, &Entry), to: &File) -> io::Result<()> {
+        let (size, mut at, mut written_to) = (entry.found.size, 0, 0);
+        while at < size {
+            let before = at;
+            at = next_data((from, entry), at)?;
+            let chunk = at..size.min(at + CHUNK_BYTES);
+            if at.is_multiple_of(CHUNK_BYTES)
+                && let Some((donor, mut offset)) = self.donor((from, entry), chunk.clone())
+            {
+                while at < chunk.end {
+                    let len = (chunk.end - at) as usize;
+                    if rustix::fs::copy_file_range(
+                        &donor,
+                        Some(&mut offset),
+                        to,
+                        Some(&mut at),
+                        len,
+                    )? == 0
+                    {
+                        return Err(changed());
+                    }
+                }
+                self.tally.counts.lock().cloned_bytes += at - chunk.start;
+            } else {
+                let piece = self.read(from, at, size)?;
+                let zeros = Vec::from_iter(
+                    piece
+                        .chunks(HOLE.len())
+                        .map(|it| size > HOLE.len() as u64 && *it == HOLE[..it.len()]),
+                );
+                let mut rest = &piece[..];
+                for run in zeros.chunk_by(bool::eq) {
+                    let bytes = rest
+                        .split_off(..rest.len().min(run.len() * HOLE.len()))
+                        .unwrap_or_default();
+                    if !run[0] {
+                        to.write_all_at(bytes, at)?;
+                        written_to = at + bytes.len() as u64;
+                        self.tally.counts.lock().bytes += bytes.len() as u64;
+                    }
+                    at += bytes.len() as u64;
+                }
+            }
+            self.tally.bar.inc(at - before);
+        }
+        if written_to < size { to.set_len(size) } else { Ok(()) }
+    }
+
+    /// An earlier copy that has the bytes of this chunk, and where they begin there.
+    fn donor(&self, source: (&File, &Entry), chunk: Range<u64>) -> Option<(File, u64)> {
+        let known = self
+            .ledger
+            .get(Key::Chunk(*source.1.chunks.get((chunk.start / CHUNK_BYTES) as usize)?))?;
+        let path = Path::new(OsStr::from_bytes(&known.data));
+        let donor = open(&self.target.reach(path).ok()?.1).ok()?;
+        let is = donor.stat().ok().filter(|it| {
+            it.ino == known.copy && it.size >= known.offset + chunk.end - chunk.start
+        })?;
+        // MooseFS writes a chunk in place while only one file has it, so its number alone proves nothing.
+        let first = self.source.reach(path).and_then(|(_dir, at)| system().stat(&at));
+        let is_same = first.is_ok_and(|it| {
+            (it.ino, it.ctime_ns) == (known.source, known.ctime_ns) && self.is_recorded(&it, &is)
+        }) || self.has_bytes(source, chunk, (&donor, known.offset)).ok()?;
+        is_same.then_some((donor, known.offset))
+    }
+
+    /// Makes this copy the donor of its chunks.
+    pub fn offer(&self, entry: &Entry, path: &Path, copy: u64) {
+        for (nth, id) in (0..).zip(&entry.chunks).filter(|it| *it.1 != 0 && self.plan.has_snapshots)
+        {
+            let (source, ctime_ns, data) =
+                (entry.found.ino, entry.found.ctime_ns, path.as_os_str().as_bytes().to_vec());
+            self.ledger.put(
+                Key::Chunk(*id),
+                Record {
+                    source,
+                    ctime_ns,
+                    data,
+                    copy,
+                    offset: nth * CHUNK_BYTES,
+                    ..Record::default()
+                },
+            );
+        }
+    }
+
+    /// Whether the other file has this range of the source from an offset on. Holes that both have are not read.
+    fn has_bytes(
+        &self,
+        source: (&File, &Entry),
+        range: Range<u64>,
+        (other, offset): (&File, u64),
+    ) -> io::Result<bool> {
+        let mut at = range.start;
+        while at < range.end {
+            let next = next_data(source, at)?.min(range.end);
+            if next > at {
+                at = other
+                    .next_data(offset + at - range.start)?
+                    .map_or(next, |there| next.min(there - offset + range.start));
+            }
+            let piece = self.read(source.0, at, range.end)?;
+            if OpenFile::read(other, offset + at - range.start, piece.len())? != piece {
+                return Ok(false);
+            }
+            at += PIECE;
+        }
+        Ok(true)
+    }
+
+    /// For two inodes of one kind and size: whether they have the same bytes or lead to the same path.
+    pub fn has_content(&self, (source, entry): (&Path, &Entry), target: &Path) -> io::Result<bool> {
+        if !entry.found.is_file() {
+            return Ok(!entry.found.is_symlink()
+                || source.read_link()?.into_os_string() == target.read_link()?.into_os_string());
+        }
+        let (from, to) = (open(source)?, open(target)?);
+        // The kernel would answer from the pages that the copy has left.
+        [&from, &to]
+            .iter()
+            .try_for_each(|file| rustix::fs::fadvise(file, 0, None, Advice::DontNeed))?;
+        self.has_bytes((&from, entry), 0..entry.found.size, (&to, 0))
+    }
+}

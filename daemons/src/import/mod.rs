@@ -1,0 +1,367 @@
+//! `mooseng import`: copies a tree of any mounted filesystem into a mount, in passes that can be killed and repeated.
+//!
+//! **Invariant:** a name of the target has a whole copy of one state of its source, and a source goes only after its copy is durable.
+
+mod attributes;
+mod content;
+mod ledger;
+mod moosefs;
+mod names;
+mod pace;
+mod pass;
+mod plan;
+mod survey;
+mod tally;
+mod walk;
+
+use crate::api::Locator;
+use crate::cli::out::{self, say};
+use crate::cli::wait;
+use crate::fail::Fail;
+use ledger::{Key, Ledger, Record};
+use mooseng::seam::paths::{Stat, system};
+use mooseng::seam::{Mutex, wall_ns};
+use mooseng::trust::{fingerprint, hex};
+use pace::{Clock, Rate};
+use pass::Pass;
+use plan::Plan;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use tally::{Counts, Tally};
+use walk::{Entry, Opened};
+
+/// After a kill, the next pass compares the copies of about this time with their sources.
+const RECORDED_EVERY: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// A directory of any mounted filesystem
+    source: PathBuf,
+    /// A directory on a MooseNG mount that gets the source's entries; made if it is missing
+    target: PathBuf,
+    /// Only print the plan
+    #[arg(long, short = 'n')]
+    dry_run: bool,
+    /// The mfsexports.cfg of the source's master
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["plain", "verify"])]
+    exports: Option<PathBuf>,
+    /// Ask no tool of MooseFS, and make no class, volume, quota or export
+    #[arg(long)]
+    plain: bool,
+    /// Remove from the target what the source lacks
+    #[arg(long, group = "manner")]
+    delete: bool,
+    /// Remove each file from the source when its copy is durable and compared
+    #[arg(long, group = "manner", conflicts_with = "part")]
+    r#move: bool,
+    /// Change nothing, but compare all bytes and attributes of both sides
+    #[arg(long, group = "manner")]
+    verify: bool,
+    /// Do one of several parts, such as 2/3; other machines do the others
+    #[arg(long, value_name = "K/N", default_value = "1/1", value_parser = part)]
+    part: (u32, u32),
+    /// Most bytes that are read from the source in a second, such as 100M
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| crate::units::bytes(text).filter(|it| *it > 0).ok_or("give a rate such as 100M"))]
+    limit: Option<u64>,
+    /// How many files are copied at once
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
+    threads: u16,
+    /// Directory for the record of what is done [default: ~/.local/state/mooseng]
+    #[arg(long, value_name = "DIR")]
+    state: Option<PathBuf>,
+}
+
+fn part(text: &str) -> Result<(u32, u32), &'static str> {
+    let both = text
+        .split_once('/')
+        .and_then(|(nth, of)| nth.trim().parse().ok().zip(of.trim().parse().ok()));
+    both.filter(|(nth, of)| (1..=*of).contains(nth) && *of <= 1000)
+        .ok_or("give a part from 1/N to N/N, with N up to 1000")
+}
+
+struct Source {
+    real: PathBuf,
+    top: Opened,
+    found: Stat,
+    /// As the mount table names it.
+    filesystem: String,
+    /// Its path from MooseFS's root on, if that is to be asked.
+    in_moosefs: Option<PathBuf>,
+}
+
+impl Source {
+    fn at(args: &Args) -> io::Result<Source> {
+        let real = args.source.canonicalize()?;
+        let (top, mount) = (
+            Opened::at(&real)?,
+            mooseng_fuse::mountinfo::containing(&real)?.ok_or(io::ErrorKind::NotFound)?,
+        );
+        let is_asked =
+            (mount.source.starts_with("mfs#") || mount.kind == "fuse.mfs") && !args.plain;
+        let mounted = Path::new(mount.source.split_once('/').map_or("", |it| it.1));
+        let in_moosefs =
+            is_asked.then(|| mounted.join(real.strip_prefix(&mount.point).unwrap_or(&real)));
+        if args.exports.is_some() && !(is_asked && mount.is_whole) {
+            return Err(io::Error::other("--exports needs a source on a mount of mfsmount"));
+        } else if top.path.read_dir()?.next().transpose()?.is_none() && !args.r#move {
+            return Err(io::Error::other("the source is empty: mount it"));
+        }
+        Ok(Source {
+            found: system().stat(&top.path)?,
+            filesystem: format!("{} {}", mount.kind, mount.source),
+            real,
+            top,
+            in_moosefs,
+        })
+    }
+}
+
+/// The target's real path, and whether `--move` has worked on it or above it.
+fn vet_target(args: &Args, source: &Source) -> io::Result<(PathBuf, bool)> {
+    let real = args.target.canonicalize().unwrap_or_else(|_| system().real(&args.target));
+    let dirs = Vec::from_iter(
+        real.ancestors()
+            .skip((!real.exists() && !args.verify).into())
+            .take_while(|it| mooseng::trees::is_on_mount(it)),
+    );
+    let is_moved =
+        dirs.iter().try_fold(false, |any, dir| attributes::is_moved(dir).map(|is| is || any))?;
+    let why = match dirs.first() {
+        None => "name a directory on a MooseNG mount, or a new one in such a directory",
+        Some(dir)
+            if real.starts_with(&source.real)
+                || source.real.starts_with(&real)
+                || cluster_of(dir).ok() == cluster_of(&source.real).ok() =>
+        {
+            "the source lies around it, in it or in its cluster: choose another target, or use `mooseng clone`"
+        }
+        _ if is_moved && args.delete => {
+            "--move has moved files there, which the source lacks now: leave out --delete"
+        }
+        _ => return Ok((real, is_moved)),
+    };
+    Err(io::Error::other(why))
+}
+
+fn cluster_of(dir: &Path) -> io::Result<String> {
+    let about: serde_json::Value =
+        serde_json::from_slice(&system().xattr(dir, mooseng_fuse::MOUNT.as_bytes())?)?;
+    Ok(about["cluster"].to_string())
+}
+
+/// Each pair of source and target has a ledger for each part.
+fn open_ledger(args: &Args, source: &Source, target: &Path) -> Result<Ledger, Fail> {
+    let usual = || {
+        Some(
+            std::env::var_os("XDG_STATE_HOME")
+                .map(PathBuf::from)
+                .or(Some(std::env::home_dir()?.join(".local/state")))?
+                .join("mooseng"),
+        )
+    };
+    let dir = args
+        .state
+        .clone()
+        .or_else(usual)
+        .ok_or_else(|| Fail::usage("this user has no home: name a directory with --state"))?;
+    let id = || {
+        io::Result::Ok(format!(
+            "{:?}",
+            (&source.real, cluster_of(target)?, system().stat(target)?.ino, args.part)
+        ))
+    };
+    let file = dir.join(format!(
+        "import-{}",
+        hex(&fingerprint(id().map_err(|e| Fail::at(target, e))?.as_bytes())[..8])
+    ));
+    Ledger::open(Some(&*file).filter(|it| it.exists() || !args.verify)).map_err(|error| match error
+    {
+        redb::Error::DatabaseAlreadyOpen => {
+            Fail::at(target, "the same import is running: wait for its end")
+        }
+        other => Fail::at(&file, format!("{other}; remove this file, or choose another --state")),
+    })
+}
+
+async fn about_cluster(
+    locator: &Locator,
+    source: &Source,
+    target: &Path,
+) -> Result<survey::Cluster, Fail> {
+    let dir = target.ancestors().find(|it| it.exists()).unwrap_or(target);
+    let (place, room) =
+        (locator.resolve_directory(dir)?, rustix::fs::statvfs(dir).map_err(|e| Fail::at(dir, e))?);
+    let layout @ (data, parity) =
+        place.class().await.map(|it| (it.class.data.max(1), it.class.parity))?;
+    let free_bytes = room.f_bavail * room.f_frsize / u64::from(data) * u64::from(data + parity);
+    let mut found = survey::Cluster { layout, free_bytes, servers: 0, classes: Default::default() };
+    if source.in_moosefs.is_some() {
+        let status = place.masters.status().await?;
+        (found.servers, found.free_bytes) =
+            (status.servers.iter().filter(|it| it.alive).count() as u32, status.free_bytes);
+        found.classes.extend(
+            place
+                .masters
+                .list_classes()
+                .await?
+                .into_iter()
+                .map(|it| (it.name, (it.data, it.parity))),
+        );
+    }
+    Ok(found)
+}
+
+/// The plan of an earlier pass.
+fn known_plan(args: &Args, source: &Source, ledger: &Ledger) -> Result<Option<Plan>, Fail> {
+    match ledger.get(Key::Plan).and_then(|it| serde_json::from_slice::<Plan>(&it.data).ok()) {
+        Some(old) if old.filesystem != source.filesystem => {
+            let (now, before) = (&source.filesystem, old.filesystem);
+            Err(Fail::at(
+                &args.source,
+                format!(
+                    "it lies on {now}, but earlier passes have read {before}: mount that, or choose another --state"
+                ),
+            ))
+        }
+        old => Ok(old.filter(|it| {
+            it.classes.is_empty() == source.in_moosefs.is_none()
+                && (args.exports.is_none() || !it.exports.is_empty())
+        })),
+    }
+}
+
+pub(crate) fn run(locator: &Locator, json: bool, args: &Args) -> Result<(), Fail> {
+    let (of_source, of_target) = (|e| Fail::at(&args.source, e), |e| Fail::at(&args.target, e));
+    let (source, clock) = (Source::at(args).map_err(of_source)?, Clock::new());
+    let (target, is_moved) = vet_target(args, &source).map_err(of_target)?;
+    let ledger = (target.exists() && !args.dry_run)
+        .then(|| open_ledger(args, &source, &target))
+        .transpose()?;
+    let known = ledger
+        .as_ref()
+        .map(|it| known_plan(args, &source, it))
+        .transpose()?
+        .flatten()
+        .or_else(|| (args.verify && !args.dry_run).then(Plan::default));
+    let is_new = known.is_none();
+    let mut plan = known.map_or_else(
+        || {
+            survey::run(args, &source, &wait(about_cluster(locator, &source, &target))?, &clock)
+                .map_err(Fail::new)
+        },
+        Ok,
+    )?;
+    let warning = survey::trash_warning(args, &source).map_err(of_source)?;
+    match is_new {
+        true => plan.warnings.extend(warning),
+        false => warning.iter().for_each(|line| eprintln!("warning: {line}")),
+    }
+    (is_new && !json).then(|| plan.print(&args.target));
+    if args.dry_run {
+        json.then(|| out::json(&serde_json::json!({ "plan": plan })));
+        return Ok(());
+    }
+    std::fs::create_dir_all(&target).map_err(of_target)?;
+    let ledger = ledger.map_or_else(|| open_ledger(args, &source, &target), Ok)?;
+    let save = |plan: &Plan| {
+        ledger.put(Key::Plan, Record { data: serde_json::to_vec(plan)?, ..Record::default() });
+        ledger.commit(&target)
+    };
+    if is_new {
+        wait(plan.prepare(locator, &target))?;
+        save(&plan).map_err(of_target)?;
+    }
+    let pass = Pass {
+        args,
+        plan: &plan,
+        ledger: &ledger,
+        clock: &clock,
+        source: &source.top,
+        target: Opened::at(&target).map_err(of_target)?,
+        tally: Tally::new(&args.source, plan.names, plan.bytes),
+        rate: Rate(args.limit, Mutex::new(Instant::now())),
+        turns: Default::default(),
+        moving: Default::default(),
+        unfinished: format!("{}{}-", pass::UNFINISHED, args.part.0),
+        next_name: wall_ns().into(),
+    };
+    let counts = pass.run(is_moved).map_err(of_target)?;
+    if !(plan.is_carried_out || args.verify) && counts.stopped.is_none() && args.part.0 == 1 {
+        wait(plan.conclude(locator, &target))?;
+        plan.is_carried_out = true;
+        save(&plan).map_err(of_target)?;
+    }
+    if json {
+        out::json(&serde_json::json!({ "plan": plan, "pass": counts }))
+    } else {
+        print(args, &counts)
+    }
+    verdict(args, &counts)
+}
+
+impl Pass<'_> {
+    fn run(self, is_moved: bool) -> io::Result<Counts> {
+        let (source, target) = (&self.source.path, &self.target.path);
+        if self.args.r#move {
+            system().set_xattr(target, attributes::MOVED.as_bytes(), Some(b"1"))?;
+        }
+        let mut top = Entry::new(".".into(), system().stat(source)?);
+        if !self.is_recorded(&top.found, &system().stat(target)?) {
+            std::thread::sleep(self.clock.saw(top.found.ctime_ns));
+            top.class =
+                (self.plan.classes.len() > 1).then(|| moosefs::class_of(source)).transpose()?;
+        }
+        let top = pass::Copy {
+            is_moved: is_moved || self.args.r#move,
+            ..self.enter(top, target, false, None)?
+        };
+        self.clean((Path::new(""), source), &top)?;
+        std::thread::scope(|scope| {
+            let ((_running, ended), pass) = (std::sync::mpsc::channel::<()>(), &self);
+            scope.spawn(move || {
+                while ended.recv_timeout(RECORDED_EVERY)
+                    == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+                    && pass.commit().is_ok()
+                {
+                    pass.tally.show_rate();
+                }
+            });
+            walk::run(pass, source, top, self.args.threads.into())
+        })?;
+        // The counts have the error.
+        let _ = self.tally.has_stopped() || self.commit().is_ok();
+        self.tally.bar.finish_and_clear();
+        Ok(std::mem::take(&mut *self.tally.counts.lock()))
+    }
+}
+
+fn print(args: &Args, it: &Counts) {
+    let [bytes, cloned] = [it.bytes, it.cloned_bytes].map(out::size);
+    match args.verify {
+        true => say!("{} names compared", it.names),
+        false => say!(
+            "{} names: {} copied with {bytes} written and {cloned} cloned, {} deleted, {} moved",
+            it.names,
+            it.copied,
+            it.deleted,
+            it.moved
+        ),
+    }
+}
+
+fn verdict(args: &Args, Counts { failed, changed, stopped, .. }: &Counts) -> Result<(), Fail> {
+    Err(Fail::new(match stopped {
+        Some(why) => {
+            format!("the import has stopped: {why}; the same command goes on when that is mended")
+        }
+        None if failed + changed == 0 => return Ok(()),
+        None if args.verify => format!(
+            "{} names differ or cannot be read: remove their copies, and import again",
+            failed + changed
+        ),
+        None => format!(
+            "{failed} names have failed, and {changed} have changed meanwhile: the same command tries them again"
+        ),
+    }))
+}

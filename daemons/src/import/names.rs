@@ -1,0 +1,236 @@
+//! Brings one name up to date that is no directory. A copy gets its name by a rename, which the masters apply only after its bytes.
+
+use super::attributes::{self, differs, looks_alike, shape, vet_unchanged};
+use super::content;
+use super::ledger::{Key, Record};
+use super::pass::{Pass, Place};
+use super::walk::Entry;
+use mooseng::client::kernel::xattrs::{CLASS, CONVERT};
+use mooseng::seam::paths::{OpenFile, Stat, system};
+use mooseng::trees::present;
+use std::ffi::OsStr;
+use std::io::{self, ErrorKind};
+use std::os::unix::{ffi::OsStrExt, fs::OpenOptionsExt};
+use std::path::Path;
+use std::{fs, sync::atomic::Ordering::Relaxed};
+
+impl Pass<'_> {
+    /// Whether the ledger says that the target's inode is a copy of the source's, as that is now.
+    pub fn is_recorded(&self, found: &Stat, is: &Stat) -> bool {
+        looks_alike(found, is)
+            && self
+                .ledger
+                .get(Key::Copy(is.ino))
+                .is_some_and(|it| (it.source, it.ctime_ns) == (found.ino, found.ctime_ns))
+    }
+
+    fn record(&self, found: &Stat, copy: u64, is_moved: bool) {
+        self.ledger.put(
+            Key::Copy(copy),
+            Record { source: found.ino, ctime_ns: found.ctime_ns, is_moved, ..Record::default() },
+        );
+    }
+
+    /// Whether an inode of the target has the source's content. If so, it gets the source's attributes.
+    fn adopt(&self, dir: &Place, entry: &Entry, (target, is): (&Path, &Stat)) -> io::Result<bool> {
+        let (source, found) = (dir.source.path.join(&entry.name), &entry.found);
+        if self.is_recorded(found, is) {
+            return Ok(true);
+        }
+        let known = self.ledger.get(Key::Copy(is.ino));
+        let is_own = is.nlink == 1
+            || known
+                .as_ref()
+                .map_or(found.nlink > 1 || dir.own.is_moved, |it| it.source == found.ino);
+        if !is_own || shape(found) != shape(is) || !self.has_content((&source, entry), target)? {
+            return Ok(false);
+        }
+        attributes::copy((&source, found), (target, is), false)?;
+        self.classify(dir, entry, target, CONVERT)?;
+        vet_unchanged(&source, found)?;
+        self.record(found, is.ino, known.map_or(dir.own.is_moved, |it| it.is_moved));
+        Ok(true)
+    }
+
+    /// Gives a file its class by this attribute, unless it has that of its directory.
+    fn classify(&self, dir: &Place, entry: &Entry, target: &Path, how: &str) -> io::Result<()> {
+        let own = entry.class.as_ref().unwrap_or(&dir.own.class);
+        match self.plan.class_of(own, &entry.found).filter(|it| {
+            entry.found.is_file()
+                && Some(it) != self.plan.class_of(&dir.own.class, &dir.own.found).as_ref()
+        }) {
+            Some(class) => system().set_xattr(target, how.as_bytes(), Some(class.as_bytes())),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns how many of the file's bytes have moved the bar.
+    pub fn update(&self, dir: &Place, entry: &Entry) -> io::Result<u64> {
+        // The last name that is left to move may belong to a copy with several.
+        let linked =
+            (entry.found.nlink > 1 || dir.own.is_moved).then_some(Key::Linked(entry.found.ino, 0));
+        let chunks = entry.chunks.iter().filter(|id| **id != 0).map(|id| Key::Chunk(*id));
+        self.turns.with(&Vec::from_iter(chunks.chain(linked)), || {
+            self.update_in_turn(dir, entry, linked.is_some())
+        })
+    }
+
+    fn update_in_turn(&self, dir: &Place, entry: &Entry, is_linked: bool) -> io::Result<u64> {
+        let (target, path) = (dir.own.target.path.join(&entry.name), dir.path.join(&entry.name));
+        let old = if dir.own.is_new { None } else { self.of_same_kind(dir, entry)? };
+        let is_right =
+            old.as_ref().map_or(Ok(false), |old| self.adopt(dir, entry, (&target, old)))?;
+        if old.as_ref().is_some_and(|old| {
+            !is_right
+                && dir.own.is_moved
+                && self.ledger.get(Key::Copy(old.ino)).is_none_or(|it| it.is_moved)
+        }) {
+            return Err(io::Error::other(
+                "it would replace a file that --move may have moved: rename or remove one of the two",
+            ));
+        }
+        let mut slot = None;
+        for key in (0..).map(|nth| Key::Linked(entry.found.ino, nth)).take_while(|_| is_linked) {
+            let Some(first) = self.ledger.get(key) else {
+                slot.get_or_insert(key);
+                break;
+            };
+            match self.link(dir, entry, Path::new(OsStr::from_bytes(&first.data)), old.as_ref()) {
+                Ok(true) => return Ok(0),
+                Ok(false) => _ = slot.get_or_insert(key),
+                Err(error) if error.kind() != ErrorKind::CrossesDevices => return Err(error),
+                Err(_) if is_right => {}
+                Err(_) => self.tally.list(
+                    "note",
+                    &path,
+                    "it is no longer a hard link of its names in another volume",
+                ),
+            }
+        }
+        let copy = old.filter(|_| is_right).map_or_else(
+            || self.put(dir, entry, |new| self.make(dir, entry, new)),
+            |it| Ok(it.ino),
+        )?;
+        self.offer(entry, &path, copy);
+        if let Some(key) = slot.filter(|_| entry.found.nlink > 1) {
+            self.ledger.put(
+                key,
+                Record { data: path.into_os_string().into_encoded_bytes(), ..Record::default() },
+            );
+        }
+        Ok(if is_right { 0 } else { entry.found.size })
+    }
+
+    /// Makes the name a link of an earlier copy, if that is still right.
+    fn link(
+        &self,
+        dir: &Place,
+        entry: &Entry,
+        first: &Path,
+        old: Option<&Stat>,
+    ) -> io::Result<bool> {
+        let Ok((_dir, first)) = self.target.reach(first) else { return Ok(false) };
+        let is_of_it = |is: &Stat| {
+            self.ledger.get(Key::Copy(is.ino)).is_some_and(|it| it.source == entry.found.ino)
+        };
+        let Some(is) = present(&first)?.filter(is_of_it) else { return Ok(false) };
+        let is_right = self.adopt(dir, entry, (&first, &is))?;
+        if is_right && old.is_none_or(|old| old.ino != is.ino) {
+            self.put(dir, entry, |new| fs::hard_link(&first, new))?;
+        }
+        Ok(is_right)
+    }
+
+    /// Gives the entry's name to what `make` has made under another one.
+    fn put<T>(
+        &self,
+        dir: &Place,
+        entry: &Entry,
+        make: impl FnOnce(&Path) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let new = dir.own.target.path.join(format!(
+            "{}{:x}",
+            self.unfinished,
+            self.next_name.fetch_add(1, Relaxed)
+        ));
+        let made = make(&new)
+            .and_then(|it| fs::rename(&new, dir.own.target.path.join(&entry.name)).map(|()| it));
+        made.inspect(|_| self.tally.counts.lock().copied += 1)
+            .inspect_err(|_| drop(fs::remove_file(&new)))
+    }
+
+    /// Returns the inode of the new copy.
+    fn make(&self, dir: &Place, entry: &Entry, new: &Path) -> io::Result<u64> {
+        let (source, found) = (dir.source.path.join(&entry.name), &entry.found);
+        let is = if found.is_file() {
+            let (from, to) = (
+                content::open(&source)?,
+                fs::File::options().write(true).create_new(true).mode(0o600).open(new)?,
+            );
+            let is = to.stat()?;
+            self.classify(dir, entry, new, CLASS)?;
+            self.fill((&from, entry), &to)?;
+            Box::new(to).close().map(|()| is)?
+        } else {
+            if found.is_symlink() {
+                system().symlink(&source.read_link()?, new)
+            } else {
+                system().mknod(new, found)
+            }?;
+            system().stat(new)?
+        };
+        attributes::copy((&source, found), (new, &is), !dir.own.passes_acl_on)?;
+        vet_unchanged(&source, found)?;
+        self.record(found, is.ino, false);
+        Ok(is.ino)
+    }
+
+    /// Fails unless the target equals the source in all but the atime. Returns the target's attributes.
+    pub fn compare(&self, (source, entry): (&Path, &Entry), target: &Path) -> io::Result<Stat> {
+        let (found, is) =
+            (&entry.found, present(target)?.ok_or_else(|| differs("the target lacks it"))?);
+        let firsts = Vec::from_iter(
+            (0..)
+                .take_while(|_| found.nlink > 1 && !found.is_dir())
+                .map_while(|nth| self.ledger.get(Key::Linked(found.ino, nth))),
+        );
+        let is_first = |it: &Record| {
+            self.target
+                .reach(Path::new(OsStr::from_bytes(&it.data)))
+                .is_ok_and(|at| system().stat(&at.1).is_ok_and(|it| it.ino == is.ino))
+        };
+        Err(differs(if !looks_alike(found, &is) {
+            "the target has another kind, size, mtime, owner or mode"
+        } else if attributes::xattrs(source, found)? != attributes::xattrs(target, &is)? {
+            "the target has other ACLs or extended attributes"
+        } else if !self.has_content((source, entry), target)? {
+            "the target has another content"
+        } else if !(firsts.is_empty() || is.nlink == found.nlink || firsts.iter().any(is_first)) {
+            "the target is no hard link of its other names"
+        } else {
+            return Ok(is);
+        }))
+    }
+
+    /// Removes these entries from the source, each only when its copy is durable, and after that has compared equal.
+    pub fn move_out(&self, dir: &Place, entries: &[Entry]) -> io::Result<()> {
+        for entry in entries {
+            self.record(
+                &entry.found,
+                system().stat(&dir.own.target.path.join(&entry.name))?.ino,
+                true,
+            );
+        }
+        self.commit()?;
+        for entry in entries {
+            let source = dir.source.path.join(&entry.name);
+            let remove = || {
+                self.compare((&source, entry), &dir.own.target.path.join(&entry.name))?;
+                vet_unchanged(&source, &entry.found)?;
+                fs::remove_file(&source).map(|()| self.tally.counts.lock().moved += 1)
+            };
+            remove().unwrap_or_else(|error| self.tally.failed(&dir.path.join(&entry.name), error));
+        }
+        Ok(())
+    }
+}
