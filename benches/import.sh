@@ -17,7 +17,7 @@ wait $! || { cat moosefs.log >&2; exit 1; }
 
 # killed SECONDS ARGUMENT...: an import that is killed within so many seconds.
 killed() { timeout --foreground --signal KILL $((RANDOM % $1)).$((RANDOM % 9 + 1)) mooseng import "${@:2}" &>> killed.log || true; }
-has() { "${@:2}" | tee out | grep -q -- "$1" || { echo "${*:2} lacks $1:" && cat out && false; } >&2; }
+has() { "${@:2}" > out && grep -q -- "$1" out || { echo "${*:2} lacks $1:" && cat out && false; } >&2; }
 
 whole() (
     cd theirs
@@ -32,7 +32,7 @@ whole() (
     cd ..
     mooseng import theirs ours/new --exports exports --dry-run
     python3 "$tree" change writer/work/tree &
-    for _ in {1..20}; do killed 3 theirs ours/new --exports exports --delete --limit 20M --threads 4; done
+    for _ in {1..20}; do killed 2 theirs ours/new --exports exports --delete --threads 2; done
     mooseng import theirs ours/new --exports exports --delete 2> changed.log || [ -z "$(grep ^failed changed.log | tee /dev/stderr)" ]
     kill $! && sleep 2
     mooseng import theirs ours/new --delete
@@ -47,6 +47,9 @@ whole() (
     has /new/work mooseng export list && test -s mfs-home-*.credential
     diff <(mooseng file info witness/new/home/large | sed -n 4p | xargs) <(mooseng file info witness/new/home/snapshot | sed -n 4p | xargs)
     [ "$(stat -c %b witness/new/home/tree/sparse)" -lt 1000 ]
+    for byte in a b c; do echo $byte 1<> writer/old/tree/c/1 && mooseng import theirs ours/new --delete && cmp {writer,witness/new}/old/tree/c/1 || exit; done
+    mkdir sub && mfsmount sub -H 10.0.0.1 -P 8421 -S /home &> out
+    has '^export.*mfs-home' mooseng import sub ours/sub --exports exports --dry-run
     echo "the tree has arrived"
 )
 

@@ -68,7 +68,6 @@ impl State<'_> {
                 for export in self.db.range::<Exports>(&Vec::new(), None) {
                     let is_writer =
                         export?.1.grant.is_some_and(|it| it.volume == cmd.volume && !it.read_only);
-                    crate::maybe!(is_writer, "export overtakes a removal");
                     refuse_if(is_writer, Errno::EBUSY)?;
                 }
                 self.end_stage(id)?;

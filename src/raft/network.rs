@@ -387,14 +387,10 @@ impl Link {
                 Err(error) if retries == SNAPSHOT_RETRIES && !is_worth() => return Err(error),
                 Err(_) => retries = SNAPSHOT_RETRIES.min(retries + 1),
             }
-            if crate::guard!(REPEATED_PIECES_BLOCK_EACH_OTHER, true) {
-                repeating = Some(confirmed.subscribe());
-            }
+            let confirmed = repeating.insert(confirmed.subscribe());
             tokio::time::sleep(self.peers.limits.heartbeat).await;
             // At the follower this piece would wait in the memory that the missing one needs.
-            if let Some(confirmed) = &mut repeating {
-                let _ = confirmed.wait_for(|bytes| *bytes >= request.offset).await;
-            }
+            let _ = confirmed.wait_for(|bytes| *bytes >= request.offset).await;
         }
     }
 

@@ -97,9 +97,20 @@ impl Source {
             Opened::at(&real)?,
             mooseng_fuse::mountinfo::containing(&real)?.ok_or(io::ErrorKind::NotFound)?,
         );
-        let is_asked =
-            (mount.source.starts_with("mfs#") || mount.kind == "fuse.mfs") && !args.plain;
-        let mounted = Path::new(mount.source.split_once('/').map_or("", |it| it.1));
+        let is_moosefs = mount.source.starts_with("mfs#") || mount.kind == "fuse.mfs";
+        let is_asked = is_moosefs && !args.plain;
+        // The mount table does not show which directory of MooseFS is mounted.
+        let settings = is_moosefs
+            .then(|| std::fs::read_to_string(mount.point.join(".params")).ok())
+            .flatten()
+            .unwrap_or_default();
+        let mounted = Path::new(
+            settings
+                .lines()
+                .find_map(|it| it.strip_prefix("mfssubfolder: "))
+                .unwrap_or("")
+                .trim_matches('/'),
+        );
         let in_moosefs =
             is_asked.then(|| mounted.join(real.strip_prefix(&mount.point).unwrap_or(&real)));
         if args.exports.is_some() && !(is_asked && mount.is_whole) {
@@ -109,7 +120,9 @@ impl Source {
         }
         Ok(Source {
             found: system().stat(&top.path)?,
-            filesystem: format!("{} {}", mount.kind, mount.source),
+            filesystem: format!("{} {} {}", mount.kind, mount.source, mounted.display())
+                .trim()
+                .to_owned(),
             real,
             top,
             in_moosefs,

@@ -107,10 +107,19 @@ impl Pass<'_> {
                 ),
             }
         }
-        let copy = old.filter(|_| is_right).map_or_else(
-            || self.put(dir, entry, |new| self.make(dir, entry, new)),
-            |it| Ok(it.ino),
-        )?;
+        let put = || self.put(dir, entry, |new| self.make(dir, entry, new));
+        let copy = match old.as_ref().filter(|_| is_right).map_or_else(put, |it| Ok(it.ino)) {
+            // The source's quota has room for only one of the two versions.
+            Err(error)
+                if error.kind() == ErrorKind::QuotaExceeded
+                    && old
+                        .as_ref()
+                        .is_some_and(|it| self.ledger.get(Key::Copy(it.ino)).is_some()) =>
+            {
+                fs::remove_file(&target).and_then(|()| put())?
+            }
+            copy => copy?,
+        };
         self.offer(entry, &path, copy);
         if let Some(key) = slot.filter(|_| entry.found.nlink > 1) {
             self.ledger.put(
@@ -214,19 +223,23 @@ impl Pass<'_> {
 
     /// Removes these entries from the source, each only when its copy is durable, and after that has compared equal.
     pub fn move_out(&self, dir: &Place, entries: &[Entry]) -> io::Result<()> {
+        let mut before = Vec::new();
         for entry in entries {
-            self.record(
-                &entry.found,
-                system().stat(&dir.own.target.path.join(&entry.name))?.ino,
-                true,
-            );
+            let copy = system().stat(&dir.own.target.path.join(&entry.name))?.ino;
+            before.push((copy, self.ledger.get(Key::Copy(copy)).is_none_or(|it| it.is_moved)));
+            self.record(&entry.found, copy, true);
         }
         self.commit()?;
-        for entry in entries {
+        for (entry, (copy, was_moved)) in entries.iter().zip(before) {
             let source = dir.source.path.join(&entry.name);
             let remove = || {
-                self.compare((&source, entry), &dir.own.target.path.join(&entry.name))?;
-                vet_unchanged(&source, &entry.found)?;
+                let compared = self
+                    .compare((&source, entry), &dir.own.target.path.join(&entry.name))
+                    .and_then(|_| vet_unchanged(&source, &entry.found));
+                // The next pass must neither trust this copy nor take it for the only one.
+                compared.inspect_err(|_| {
+                    self.record(&Stat { ctime_ns: 0, ..entry.found }, copy, was_moved)
+                })?;
                 fs::remove_file(&source).map(|()| self.tally.counts.lock().moved += 1)
             };
             remove().unwrap_or_else(|error| self.tally.failed(&dir.path.join(&entry.name), error));

@@ -171,11 +171,20 @@ impl Pass<'_> {
                 true if self.args.verify => Err(differs("only the target has it")),
                 true if is_half => fs::remove_file(target),
                 // A source that has vanished lacks every name.
-                true => self.vet_source().and_then(|()| self.delete(&target, device)),
+                true => self
+                    .vet_source()
+                    .and_then(|()| self.delete(&target, device))
+                    .map(|()| self.miss_volumes(&path.join(&name))),
             };
             done.unwrap_or_else(|error| self.failed(&path.join(&name), error));
         }
         Ok(())
+    }
+
+    fn miss_volumes(&self, deleted: &Path) {
+        for path in self.plan.volumes.keys().map(Path::new).filter(|it| it.starts_with(deleted)) {
+            self.tally.list("note", path, "its volume is deleted; if it was renamed, the new directory has no quota and no export");
+        }
     }
 
     fn vet_source(&self) -> io::Result<()> {
@@ -326,6 +335,10 @@ impl Visitor for Pass<'_> {
 
     fn failed(&self, path: &Path, error: io::Error) {
         self.tally.failed(path, error);
+    }
+
+    fn is_exact(&self) -> bool {
+        self.args.delete || self.args.r#move || self.args.verify
     }
 
     fn has_stopped(&self) -> bool {

@@ -2,7 +2,7 @@
 //! are read in batches, so memory and descriptors grow only with the tree's depth.
 
 use mooseng::seam::paths::{Stat, system};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, statx};
 use std::ffi::OsString;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -71,6 +71,10 @@ pub trait Visitor: Sync {
     fn finish(&self, dir: &Dir<Self::Own>) -> io::Result<()>;
     fn failed(&self, path: &Path, error: io::Error);
     fn has_stopped(&self) -> bool;
+    /// Whether attributes must come from the source's server, and not from the cache of its mount.
+    fn is_exact(&self) -> bool {
+        false
+    }
 }
 
 enum Step {
@@ -164,6 +168,14 @@ impl<V: Visitor> Walk<'_, V> {
         }
         // The entries keep the listing open, from which MooseFS answers.
         let look = |it: &fs::DirEntry| {
+            self.visitor.is_exact().then(|| {
+                statx(
+                    CWD,
+                    it.path(),
+                    AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_FORCE_SYNC,
+                    StatxFlags::BASIC_STATS,
+                )
+            });
             let found = it
                 .metadata()
                 .map_err(|error| self.visitor.failed(&dir.path.join(it.file_name()), error));

@@ -102,3 +102,22 @@ fn squashed_root_clones_only_what_it_may_read_and_write() {
         });
     assert_eq!(errnos, [libc::EACCES, libc::EACCES, libc::EACCES, 0]);
 }
+
+#[test]
+fn of_a_removal_and_an_export_of_one_volume_only_the_first_succeeds() {
+    for first in 0..2 {
+        let mut rig = Rig::production().upgraded(crate::limits::RULES);
+        let volume = rig.mkdir(ROOT, "v");
+        rig.op(Op::MakeVolume(pb::MakeVolumeOp { inode: volume, ..Default::default() })).unwrap();
+        let grant = Some(pb::Grant { volume, ..Default::default() });
+        let export = Some(pb::ExportRow { name: "v".into(), grant, ..Default::default() });
+        let kind = Some(pb::access_cmd::Kind::PutExport(pb::PutExportCmd { export, old: None }));
+        let stage = pb::VolumeStage::Removing.into();
+        let mut both = [
+            Kind::Access(pb::AccessCmd { kind }),
+            Kind::Stage(pb::StageCmd { volume, stage, filling: None }),
+        ];
+        both.swap(0, first);
+        assert_eq!(both.map(|it| rig.ask(it).errno == 0), [true, false]);
+    }
+}

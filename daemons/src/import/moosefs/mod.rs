@@ -40,6 +40,8 @@ fn run(dir: &Path, line: &str, names: &[&OsStr]) -> io::Result<Vec<u8>> {
 
 /// The text about each name. A name may have any bytes, so it is expected, and not searched for.
 fn sections(mut rest: &[u8], names: &[&OsStr]) -> Vec<String> {
+    // MooseFS 4 begins with a line about a deprecated tool.
+    rest = &rest[rest.windows(2).position(|it| it == b"./").unwrap_or(0)..];
     let next = |name: &&OsStr| {
         let Some(own) = rest.strip_prefix(&[b"./", name.as_bytes(), b":"].concat()[..]) else {
             return String::new();

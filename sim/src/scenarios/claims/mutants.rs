@@ -11,6 +11,4 @@ pub(super) const ALL: &[Planted] = planted! {
         "the removal of a volume deletes the snapshots that an administrator has taken";
     MANAGER_CLONES_ANY_VOLUME in [claims 20]:
         "a manager can clone a volume outside of its own";
-    REPEATED_PIECES_BLOCK_EACH_OTHER in [claims 100]:
-        "the repeated pieces of a Raft snapshot fill the follower's memory, and keep the missing one out";
 };
