@@ -86,6 +86,11 @@ tables!(
     ChunkTotals,
     Digests,
     AccessKeys,
+    Unready,
+    Loans,
+    Owners,
+    OwnerAllowances,
+    Uncounted,
 );
 
 /// The input has a byte that chooses the table, a byte with the length of the key, the key, and the row.

@@ -25,6 +25,8 @@ struct Quota {
     is_late: bool,
 }
 
+type UserAndGroup = (u32, u32);
+
 /// What the files alone do not tell about the use of volumes.
 #[derive(Clone, Debug, Default)]
 pub struct Accounts {
@@ -34,7 +36,7 @@ pub struct Accounts {
     /// By inode, the most bytes that truncations have left to the purge. They count until then.
     pub(super) cut: BTreeMap<u64, u64>,
     /// The most that each session may have been allowed in each volume, perhaps for one user and group.
-    pub(super) allowances: BTreeMap<(u64, u64, Option<(u32, u32)>), Use>,
+    pub(super) allowances: BTreeMap<(u64, u64, Option<UserAndGroup>), Use>,
 }
 
 impl Accounts {
