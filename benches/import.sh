@@ -15,8 +15,15 @@ mounts ours witness
 moosefs theirs writer &> moosefs.log &
 wait $! || { cat moosefs.log >&2; exit 1; }
 
-# killed SECONDS ARGUMENT...: an import that is killed within so many seconds.
-killed() { timeout --foreground --signal KILL $((RANDOM % $1)).$((RANDOM % 9 + 1)) mooseng import "${@:2}" &>> killed.log || true; }
+# killed DIR ARGUMENT...: an import into that directory, which is killed as soon as it has made a few more names there.
+killed() {
+    count() { find "$1" 2> /dev/null | wc -l || true; }
+    local wanted=$(($(count $1) + 1 + RANDOM % 10))
+    mooseng import theirs "$@" &>> killed.log &
+    while [ -e /proc/$! ] && [ "$(count $1)" -lt $wanted ]; do sleep 0.02; done
+    kill -KILL $! 2> /dev/null && echo -n "killed at $(count $1) names; " || true
+    wait $! 2> /dev/null || true
+}
 has() { "${@:2}" > out && grep -q -- "$1" out || { echo "${*:2} lacks $1:" && cat out && false; } >&2; }
 
 whole() (
@@ -32,9 +39,10 @@ whole() (
     cd ..
     mooseng import theirs ours/new --exports exports --dry-run
     python3 "$tree" change writer/work/tree &
-    for _ in {1..20}; do killed 2 theirs ours/new --exports exports --delete --threads 2; done
+    writing=$!
+    for _ in {1..20}; do killed ours/new --exports exports --delete --limit 5M; done
     mooseng import theirs ours/new --exports exports --delete 2> changed.log || [ -z "$(grep ^failed changed.log | tee /dev/stderr)" ]
-    kill $! && sleep 2
+    kill $writing && sleep 2
     mooseng import theirs ours/new --delete
     for dir in home work old; do diff <(python3 "$tree" list writer/$dir) <(python3 "$tree" list witness/new/$dir); done
     mooseng import theirs ours/new --verify
@@ -47,7 +55,7 @@ whole() (
     has /new/work mooseng export list && test -s mfs-home-*.credential
     diff <(mooseng file info witness/new/home/large | sed -n 4p | xargs) <(mooseng file info witness/new/home/snapshot | sed -n 4p | xargs)
     [ "$(stat -c %b witness/new/home/tree/sparse)" -lt 1000 ]
-    for byte in a b c; do echo $byte 1<> writer/old/tree/c/1 && mooseng import theirs ours/new --delete && cmp {writer,witness/new}/old/tree/c/1 || exit; done
+    for byte in a b c; do echo $byte | dd of=writer/old/tree/c/1 conv=notrunc,fsync status=none && mooseng import theirs ours/new --delete && cmp {writer,witness/new}/old/tree/c/1 || exit; done
     mkdir sub && mfsmount sub -H 10.0.0.1 -P 8421 -S /home &> out
     has '^export.*mfs-home' mooseng import sub ours/sub --exports exports --dry-run
     echo "the tree has arrived"
@@ -68,12 +76,12 @@ speed() {
 }
 
 move() {
-    python3 "$tree" make theirs/tree 200 && mfssettrashtime -r 0 theirs > out && mooseng history / off > out
+    python3 "$tree" make theirs/tree 900 && mfssettrashtime -r 0 theirs > out && mooseng history / off > out
     used() { df --output=pcent disks | tr -dc 0-9; }
     while [ "$(used)" -lt 80 ]; do head -c 3M /dev/urandom > "$(mktemp -p theirs)"; done
     python3 "$tree" list writer > before
     echo "$(used) % of the disks are used"
-    for _ in {1..20}; do killed 2 theirs ours/moved --move --threads 4 --limit "${LIMIT:-20M}"; done
+    for _ in {1..20}; do killed ours/moved --move --threads 4 --limit "${LIMIT:-20M}"; done
     mooseng import theirs ours/moved --move --threads 4 --limit "${LIMIT:-20M}"
     [ -z "$(find theirs ! -type d)" ]
     python3 "$tree" list witness/moved | diff before -

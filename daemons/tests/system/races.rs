@@ -156,17 +156,26 @@ fn program(top: &Path, seed: u64, time: Duration) -> Outcomes {
 /// Runs programs that use one directory, which has all these paths. Returns the errors that ext4 would not have
 /// returned.
 fn strange_errors(tops: &[PathBuf], time: Duration) -> BTreeSet<String> {
-    let outcomes: Vec<Outcomes> = thread::scope(|scope| {
-        let programs: Vec<_> = (0..PROGRAMS * tops.len() as u64)
-            .map(|seed| {
-                let top = &tops[seed as usize % tops.len()];
-                scope.spawn(move || program(top, seed, time))
-            })
-            .collect();
-        programs.into_iter().map(|program| program.join().expect("no panic")).collect()
-    });
     let mut all = Outcomes::new();
-    outcomes.into_iter().flatten().for_each(|(what, count)| *all.entry(what).or_default() += count);
+    // A busy machine makes too few calls in one round for each kind to succeed.
+    for round in 0..5 {
+        let count = PROGRAMS * tops.len() as u64;
+        let outcomes: Vec<Outcomes> = thread::scope(|scope| {
+            let programs: Vec<_> = (round * count..(round + 1) * count)
+                .map(|seed| {
+                    let top = &tops[seed as usize % tops.len()];
+                    scope.spawn(move || program(top, seed, time))
+                })
+                .collect();
+            programs.into_iter().map(|program| program.join().expect("no panic")).collect()
+        });
+        for (what, count) in outcomes.into_iter().flatten() {
+            *all.entry(what).or_default() += count;
+        }
+        if CALLS.iter().all(|(call, ..)| all.contains_key(&(*call, 0))) {
+            break;
+        }
+    }
     println!("{} calls", all.values().sum::<u64>());
     for (call, ..) in CALLS {
         assert!(all.contains_key(&(call, 0)), "{call} never succeeded: {all:?}");
