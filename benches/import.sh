@@ -41,7 +41,7 @@ whole() (
     python3 "$tree" change writer/work/tree &
     writing=$!
     for _ in {1..20}; do killed ours/new --exports exports --delete --limit 5M; done
-    mooseng import theirs ours/new --exports exports --delete 2> changed.log || [ -z "$(grep ^failed changed.log | tee /dev/stderr)" ]
+    mooseng import theirs ours/new --exports exports --delete 2> changed.log || [ "$(grep -c ^failed changed.log)" = 0 ] || { cat changed.log && false; }
     kill $writing && sleep 2
     mooseng import theirs ours/new --delete
     for dir in home work old; do diff <(python3 "$tree" list writer/$dir) <(python3 "$tree" list witness/new/$dir); done
@@ -49,6 +49,8 @@ whole() (
     has ' 0 copied' mooseng import theirs ours/new
     has mfs-triple mooseng class get witness/new/work/tree/first
     has mfs-triple mooseng class get witness/new/home/tree/first
+    mfssetsclass triple writer/home/tree/setuid && sleep 2 && has ' 0 copied' mooseng import theirs ours/new --delete
+    has mfs-triple mooseng class get witness/new/home/tree/setuid
     has "${old:-mfs-aging}" mooseng class get witness/new/old/tree/setuid
     has '9.3 GiB.* 5001' mooseng quota /new/home
     has '"off"' mooseng --json history /new/work

@@ -31,7 +31,7 @@ pub(crate) mod volumes;
 pub(crate) mod warm;
 
 pub(crate) use connect::{Locator, Masters};
-pub(crate) use target::{Target, stats_of_mount};
+pub(crate) use target::{Target, class_number, stats_of_mount};
 
 /// A request that names this user and machine, for the cluster's events.
 fn with_user<T>(message: T) -> tonic::Request<T> {

@@ -155,6 +155,19 @@ fn ask_mount(path: &Path, name: &str) -> Result<Answer, Fail> {
     decode(path, read_xattr(path, name))
 }
 
+/// Asks the path's mount for the number of a storage class. Fails if the cluster has no such class.
+pub(crate) fn class_number(path: &Path, name: &str) -> Result<u32, Fail> {
+    let class = match ask_mount(path, mooseng_fuse::CLASSES)? {
+        Answer::Classes(all) => {
+            all.classes.into_iter().chain(all.default_class).find(|it| it.name == name)
+        }
+        _ => None,
+    };
+    class
+        .map(|it| it.id)
+        .ok_or_else(|| Fail::new(format!("the class {name} does not exist: create it")))
+}
+
 fn decode(path: &Path, read: Result<Vec<u8>, Errno>) -> Result<Answer, Fail> {
     let bytes = read.map_err(|error| Fail::at(path, error))?;
     let answer = pb::AdminAnswer::decode(&bytes[..]).map_err(|error| Fail::at(path, error))?;

@@ -46,22 +46,22 @@ impl Pass<'_> {
             return Ok(false);
         }
         attributes::copy((&source, found), (target, is), false)?;
-        self.classify(dir, entry, target, CONVERT)?;
+        if let Some(class) = self.own_class(dir, entry) {
+            let number = crate::api::class_number(target, &class).map_err(io::Error::other)?;
+            system().set_xattr(target, CONVERT.as_bytes(), Some(number.to_string().as_bytes()))?;
+        }
         vet_unchanged(&source, found)?;
         self.record(found, is.ino, known.map_or(dir.own.is_moved, |it| it.is_moved));
         Ok(true)
     }
 
-    /// Gives a file its class by this attribute, unless it has that of its directory.
-    fn classify(&self, dir: &Place, entry: &Entry, target: &Path, how: &str) -> io::Result<()> {
+    /// A file's class, unless it has that of its directory.
+    fn own_class(&self, dir: &Place, entry: &Entry) -> Option<String> {
         let own = entry.class.as_ref().unwrap_or(&dir.own.class);
-        match self.plan.class_of(own, &entry.found).filter(|it| {
+        self.plan.class_of(own, &entry.found).filter(|it| {
             entry.found.is_file()
                 && Some(it) != self.plan.class_of(&dir.own.class, &dir.own.found).as_ref()
-        }) {
-            Some(class) => system().set_xattr(target, how.as_bytes(), Some(class.as_bytes())),
-            None => Ok(()),
-        }
+        })
     }
 
     /// Returns how many of the file's bytes have moved the bar.
@@ -177,7 +177,9 @@ impl Pass<'_> {
                 fs::File::options().write(true).create_new(true).mode(0o600).open(new)?,
             );
             let is = to.stat()?;
-            self.classify(dir, entry, new, CLASS)?;
+            if let Some(class) = self.own_class(dir, entry) {
+                system().set_xattr(new, CLASS.as_bytes(), Some(class.as_bytes()))?;
+            }
             self.fill((&from, entry), &to)?;
             Box::new(to).close().map(|()| is)?
         } else {
