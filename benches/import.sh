@@ -57,7 +57,8 @@ whole() (
     has /new/work mooseng export list && test -s mfs-home-*.credential
     diff <(mooseng file info witness/new/home/large | sed -n 4p | xargs) <(mooseng file info witness/new/home/snapshot | sed -n 4p | xargs)
     [ "$(stat -c %b witness/new/home/tree/sparse)" -lt 1000 ]
-    for byte in a b c; do echo $byte | dd of=writer/old/tree/c/1 conv=notrunc,fsync status=none && mooseng import theirs ours/new --delete && cmp {writer,witness/new}/old/tree/c/1 || exit; done
+    # MooseFS shows the times of a write in place up to a second after its fsync.
+    for byte in a b c; do echo $byte | dd of=writer/old/tree/c/1 conv=notrunc,fsync status=none && sleep 2 && mooseng import theirs ours/new --delete && cmp {writer,witness/new}/old/tree/c/1 || exit; done
     mkdir sub && mfsmount sub -H 10.0.0.1 -P 8421 -S /home &> out
     has '^export.*mfs-home' mooseng import sub ours/sub --exports exports --dry-run
     echo "the tree has arrived"
