@@ -31,30 +31,30 @@ whole() (
     mfsscadmin create -K '3*' triple && mfsscadmin create -K '3*' -A '2*' -d 1 aging
     # Only MooseFS 4 can take the age from the mtime, by which a file of this script can be old.
     mfsscadmin modify -o m aging &> /dev/null && old=mfs-aging-archive
-    mkdir home work old && mfssetsclass triple work && mfssetsclass aging old && mfssettrashtime 0 work
-    for dir in home work old; do python3 "$tree" make $dir/tree 600; done
+    mkdir home jobs old && mfssetsclass triple jobs && mfssetsclass aging old && mfssettrashtime 0 jobs
+    for dir in home jobs old; do python3 "$tree" make $dir/tree 600; done
     head -c 70M /dev/urandom > home/large && mfsmakesnapshot home/large home/snapshot && echo more >> home/large
-    ln work/tree/first home/across && mfssetsclass triple home/tree/first && mfssetquota -I 5000 -L 10G -i 4000 home
-    printf '# ours\r\n10.0.0.0/8\t/home\trw,password=x\r\n127.0.0.1 /work ro,maproot=0 # why\r\n*\t.\trw\r\n' > ../exports
+    ln jobs/tree/first home/across && mfssetsclass triple home/tree/first && mfssetquota -I 5000 -L 10G -i 4000 home
+    printf '# ours\r\n10.0.0.0/8\t/home\trw,password=x\r\n127.0.0.1 /jobs ro,maproot=0 # why\r\n*\t.\trw\r\n' > ../exports
     cd ..
     mooseng import theirs ours/new --exports exports --dry-run
-    python3 "$tree" change writer/work/tree &
+    python3 "$tree" change writer/jobs/tree &
     writing=$!
     for _ in {1..20}; do killed ours/new --exports exports --delete --limit 5M; done
     mooseng import theirs ours/new --exports exports --delete 2> changed.log || [ "$(grep -c ^failed changed.log)" = 0 ] || { cat changed.log && false; }
     kill $writing && sleep 2
     mooseng import theirs ours/new --delete
-    for dir in home work old; do diff <(python3 "$tree" list writer/$dir) <(python3 "$tree" list witness/new/$dir); done
+    for dir in home jobs old; do diff <(python3 "$tree" list writer/$dir) <(python3 "$tree" list witness/new/$dir); done
     mooseng import theirs ours/new --verify
     has ' 0 copied' mooseng import theirs ours/new
-    has mfs-triple mooseng class get witness/new/work/tree/first
+    has mfs-triple mooseng class get witness/new/jobs/tree/first
     has mfs-triple mooseng class get witness/new/home/tree/first
     mfssetsclass triple writer/home/tree/setuid && sleep 2 && has ' 0 copied' mooseng import theirs ours/new --delete
     has mfs-triple mooseng class get witness/new/home/tree/setuid
     has "${old:-mfs-aging}" mooseng class get witness/new/old/tree/setuid
     has '9.3 GiB.* 5001' mooseng quota /new/home
-    has '"off"' mooseng --json history /new/work
-    has /new/work mooseng export list && test -s mfs-home-*.credential
+    has '"off"' mooseng --json history /new/jobs
+    has /new/jobs mooseng export list && test -s mfs-home-*.credential
     diff <(mooseng file info witness/new/home/large | sed -n 4p | xargs) <(mooseng file info witness/new/home/snapshot | sed -n 4p | xargs)
     [ "$(stat -c %b witness/new/home/tree/sparse)" -lt 1000 ]
     # MooseFS shows the times of a write in place up to a second after its fsync.
