@@ -127,6 +127,7 @@ impl Frontend {
         self.check_lock(call, &set)?;
         self.check_path(call)?;
         let _locked = self.revoker.lock(call.ino, true);
+        self.files.has_counted(call.ino);
         // A refresh goes on as soon as it sees this request wait, and forgets the kernel's former sizes.
         let mut kept = self.kept_size(call, &set);
         if kept.is_none() && set.size.is_some() && self.files.regain_share(call.ino).await {
@@ -234,6 +235,7 @@ impl Frontend {
     pub async fn link(&self, call: Call, parent: InodeId, name: &[u8]) -> Result<Cacheable, Errno> {
         let _locked = self.revoker.lock(parent, true);
         self.listings.drop_listing(parent).await;
+        self.files.has_counted(call.ino);
         let mut made = self.client.link(call.ino, parent, name).await;
         self.files.make_way(made.as_mut().ok()).await;
         self.entry(call, (parent, name), made)
@@ -243,6 +245,7 @@ impl Frontend {
     pub async fn unlink(&self, call: Call, name: &[u8]) -> Result<(), Errno> {
         let _locked = self.revoker.lock(call.ino, true);
         self.listings.drop_listing(call.ino).await;
+        let _unlinking = self.files.unlinking(call.ino, name);
         self.settle(call, self.client.unlink(call.ino, name).await)
     }
 
@@ -273,6 +276,7 @@ impl Frontend {
         {
             self.listings.drop_listing(dir).await;
         }
+        let _unlinking = self.files.unlinking(new.0, &new.1);
         let renamed =
             self.client.rename_leaving(whiteout, (call.ino, &name), (new.0, &new.1), flags).await;
         if renamed.is_ok() {

@@ -3,6 +3,8 @@
 //! A refresh comes before the mount acknowledges a notice, and before an open, a lock or attributes show another mount's
 //! change. A check every [`CHECKED_EVERY`] finds the changes for which no notice comes. The times here only bound waits.
 
+mod unlinking;
+
 use super::KernelCache;
 use super::file::{FileState, Fills, PAGE_BYTES, Present, Version, Wait};
 use super::view::KernelView;
@@ -13,7 +15,7 @@ use crate::client::{Client, Handle};
 use crate::errno::Errno;
 use crate::ids::InodeId;
 use crate::pb::{Attr, FileKind};
-use crate::seam::now;
+use crate::seam::{Mutex, now};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::FuturesUnordered;
@@ -52,6 +54,7 @@ pub(super) struct Files {
     changed: Notify,
     /// Each step that may wait for a request of the kernel has a reference.
     expecting: Arc<()>,
+    uncounted: Mutex<unlinking::Uncounted>,
 }
 
 /// Changes the record of a file when it is dropped, so that a task which is cancelled leaves no mark behind.
@@ -70,8 +73,9 @@ impl Files {
         cache: Arc<dyn KernelCache>,
         view: Arc<KernelView>,
     ) -> Arc<Files> {
-        let (direct_io, changed, expecting) = Default::default();
-        let files = Arc::new(Files { client, cache, view, direct_io, changed, expecting });
+        let (direct_io, changed, expecting, uncounted) = Default::default();
+        let files =
+            Arc::new(Files { client, cache, view, direct_io, changed, expecting, uncounted });
         files.client.cache.shares.add_above(Arc::<Files>::downgrade(&files));
         files.client.runtime.spawn(check_regularly(Arc::downgrade(&files)));
         files
@@ -182,8 +186,13 @@ impl Files {
         self.is(ino, |file| file.is_behind(&self.present(ino)))
     }
 
-    /// Whether the kernel must drop pages before it gets these attributes.
+    /// Whether these attributes must wait for [`Files::make_way`].
     pub fn is_too_early(&self, attr: &Attr) -> bool {
+        self.outdates_pages(attr) || self.uncounted_in(attr).is_some()
+    }
+
+    /// Whether the kernel must drop pages before it gets these attributes.
+    fn outdates_pages(&self, attr: &Attr) -> bool {
         let ino = InodeId(attr.inode);
         self.is(ino, |file| {
             let opens = self.opens(ino);
@@ -198,7 +207,12 @@ impl Files {
 
     /// Must be called before the kernel gets attributes. If this waits, they become the newest.
     pub async fn make_way(&self, attr: Option<&mut Attr>) {
-        if let Some(attr) = attr.filter(|attr| self.is_too_early(attr)) {
+        let Some(attr) = attr else { return };
+        if self.uncounted_in(attr).is_some() {
+            // The box keeps the futures of all requests small.
+            Box::pin(self.await_count(attr)).await;
+        }
+        if self.outdates_pages(attr) {
             self.refresh_for(attr, attr.allocated == 0).await;
         }
     }
@@ -207,7 +221,8 @@ impl Files {
     pub async fn refresh_for(&self, attr: &mut Attr, must_drop: bool) {
         let ino = InodeId(attr.inode);
         *attr = self.refresh(ino, must_drop).await.unwrap_or(*attr);
-        *attr = self.client.known_attr(ino).filter(|new| !self.is_too_early(new)).unwrap_or(*attr);
+        *attr =
+            self.client.known_attr(ino).filter(|new| !self.outdates_pages(new)).unwrap_or(*attr);
     }
 
     /// Refreshes an open file if another mount has changed it, or if the client cannot tell.

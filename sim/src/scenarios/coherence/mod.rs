@@ -9,6 +9,7 @@ mod descriptors;
 mod exact_caches;
 mod holder_cut_off;
 mod leases;
+mod linked_after_unlink;
 mod listed_while_renamed;
 mod locks;
 mod mutants;
@@ -49,6 +50,7 @@ pub(super) static SUBJECT: Subject = Subject {
         leases::SPREAD,
         takeovers::SCENARIO,
         cut_then_removed::SCENARIO,
+        linked_after_unlink::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

@@ -223,4 +223,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "the kernel keeps names for which only the old process of a mount would get notices";
     PURGE_OF_CUTS_ENDS_LINGERING in [cut_then_removed 10]:
         "the purge of a truncation frees a file that has just been removed, under a mount that has just opened it";
+    REMOVAL_COUNTS_TWICE in [linked_after_unlink 5]:
+        "the kernel takes a file that has lost one of two names for one without a name";
 };

@@ -1,0 +1,63 @@
+//! Keeps the kernel from counting the removal of a name twice. It lowers a file's link count by itself when the removing thread
+//! gets its answer. If other answers had lowered that count before, link(2) would take a file with one name for one with none.
+
+use super::Files;
+use crate::client::cache::truncated_tail::APPLIED_AFTER;
+use crate::ids::InodeId;
+use crate::pb::{Attr, FileKind};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The files of which the kernel has yet to count a removal, each with its former link count. Answers wait for the sender's end.
+pub(super) type Uncounted = BTreeMap<InodeId, (u32, watch::Sender<()>)>;
+
+/// A removal whose answer is sent after this is dropped.
+pub struct Unlinking(Arc<Files>, InodeId, watch::Receiver<()>);
+
+impl Drop for Unlinking {
+    fn drop(&mut self) {
+        let (files, ino, own) = (self.0.clone(), self.1, self.2.clone());
+        self.0.client.runtime.spawn(async move {
+            // The kernel keeps the file locked until it has counted.
+            files.cache.drop_names(ino, Vec::new()).await;
+            let mut all = files.uncounted.lock();
+            own.has_changed().is_ok().then(|| all.remove(&ino));
+        });
+    }
+}
+
+impl Files {
+    /// Must be called before this name is removed or replaced.
+    pub fn unlinking(self: &Arc<Self>, dir: InodeId, name: &[u8]) -> Option<Unlinking> {
+        let attr = self.client.cache.hint(dir, name)?.lock().attr?;
+        let has_others = attr.nlink > 1 && attr.kind() != FileKind::Directory;
+        crate::guard!(REMOVAL_COUNTS_TWICE, has_others).then(|| {
+            let (sender, own) = watch::channel(());
+            self.uncounted.lock().insert(InodeId(attr.inode), (attr.nlink, sender));
+            Unlinking(self.clone(), InodeId(attr.inode), own)
+        })
+    }
+
+    /// A request has come for which the kernel has locked the file, so it has counted earlier removals.
+    pub fn has_counted(&self, ino: InodeId) {
+        self.uncounted.lock().remove(&ino);
+    }
+
+    /// The removal that these attributes show, and that the kernel has yet to count.
+    pub(super) fn uncounted_in(&self, attr: &Attr) -> Option<watch::Receiver<()>> {
+        let all = self.uncounted.lock();
+        all.get(&InodeId(attr.inode)).filter(|it| attr.nlink < it.0).map(|it| it.1.subscribe())
+    }
+
+    /// Waits for that count, and then takes the newest attributes. The wait is short, because its request may hold the file's lock.
+    pub(super) async fn await_count(&self, attr: &mut Attr) {
+        let counted = async {
+            while let Some(mut removal) = self.uncounted_in(attr) {
+                let _ = removal.changed().await;
+                *attr = self.client.known_attr(InodeId(attr.inode)).unwrap_or(*attr);
+            }
+        };
+        let _ = tokio::time::timeout(APPLIED_AFTER, counted).await;
+    }
+}
