@@ -84,7 +84,10 @@ impl Allowances {
     /// Records whether a quota concerns the mount, and whether that may be one of a user or group.
     pub fn set_needed(&self, needed: bool, by_owner: bool) {
         self.are_by_owner.fetch_or(by_owner, Ordering::Release);
-        self.are_needed.store(needed, Ordering::Release);
+        if self.are_needed.swap(needed, Ordering::AcqRel) != needed {
+            // Without a quota the client counts nothing, but the masters may go on drawing on its allowances.
+            self.payers.lock().values_mut().for_each(|it| it.left = Amount::ZERO);
+        }
     }
 
     /// Whether a quota concerns the mount.

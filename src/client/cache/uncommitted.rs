@@ -4,6 +4,7 @@ mod floating;
 
 pub use floating::Placing;
 
+use super::allowances::Payer;
 use super::dirty_map::PieceMap;
 use super::pending::WaitingRename;
 use crate::erasure::Layout;
@@ -91,6 +92,8 @@ pub struct Uncommitted {
     session: NthSession,
     /// So many of the oldest bytes were promised to fit the quota (rule Q2).
     promised: u64,
+    /// The payer whose allowance all of these were taken from, if there is one.
+    payer: Option<Payer>,
     /// Number of the latest flight.
     last_flight: u64,
     /// Number of the latest write. Writes of a file are numbered from 1.
@@ -247,9 +250,15 @@ impl Uncommitted {
         self.promised.min(self.dirty_bytes() as u64)
     }
 
-    /// See [`Uncommitted::promised`].
-    pub fn set_promised(&mut self, bytes: u64) {
-        self.promised = bytes;
+    /// Promises all uncommitted bytes. The new ones were taken from the allowance of `payer`.
+    pub fn promise(&mut self, payer: Option<Payer>) {
+        self.payer = payer.filter(|_| self.promised() == 0 || self.payer == payer);
+        self.promised = self.dirty_bytes() as u64;
+    }
+
+    /// Whether bytes were promised that the allowance of `payer` has not paid for.
+    pub fn is_unpaid_by(&self, payer: Payer) -> bool {
+        self.promised() > 0 && self.payer != Some(payer)
     }
 
     /// Records one write of these bytes, which it copies.

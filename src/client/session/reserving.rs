@@ -36,12 +36,13 @@ impl Session {
         let Some(file) = &mut state.file else { return true };
         let (bytes, promised) =
             (file.uncommitted.dirty_bytes() as u64, file.uncommitted.promised());
+        let payer = lease.allowances.are_needed().then(|| lease.allowances.payer(&attr));
         // The commit of a flight may be on its way without the promise.
-        let is_late = lease.allowances.are_needed() && !file.uncommitted.flights().is_empty();
+        let is_late = payer.is_some() && !file.uncommitted.flights().is_empty();
         let may = bytes == promised
             || (!is_late && self.may_add(&lease, &attr, Amount::new(bytes - promised, 0)));
         if may {
-            file.uncommitted.set_promised(bytes);
+            file.uncommitted.promise(payer);
         }
         may
     }
@@ -68,20 +69,27 @@ impl Session {
         returns: bool,
     ) -> (pb::ReserveOp, bool) {
         let _alone = lease.allowances.requesting.lock().await;
-        let (mut keep, want) = lease.allowances.trim(payer, returns);
+        let ((mut keep, want), mut owes) = (lease.allowances.trim(payer, returns), false);
         for inode in self.cache.dirty.all() {
             let state = inode.lock();
+            let Some(file) = &state.file else { continue };
             if state.attr.is_none_or(|attr| payer.pays_for(&attr)) {
-                keep.bytes += state.file.as_ref().map_or(0, |file| file.uncommitted.promised());
+                keep.bytes += file.uncommitted.promised();
             }
+            owes |= state.attr.is_some_and(|attr| {
+                attr.volume == payer.volume
+                    && file.uncommitted.is_unpaid_by(lease.allowances.payer(&attr))
+            });
         }
+        // The masters would take bytes that were promised before the quota from the new allowance, unnoticed here (rule Q3).
+        let waits = crate::guard!(OLD_PROMISE_TAKES_NEW_ALLOWANCE, owes);
         // An inode that is kept without need would be missing from the quota until the mount is idle.
         keep.inodes += lease.allowances.creating();
         let op = pb::ReserveOp {
             volume: payer.volume,
             owner: payer.owner(),
             keep: Some(keep),
-            want: Some(want),
+            want: Some(if waits { Amount::ZERO } else { want }),
         };
         let asked = self.attempt(Operation::of(lease.session, Op::Reserve(op)));
         let result = self.masters.pool.clock().timeout(self.limits.operation_deadline, asked).await;

@@ -47,6 +47,7 @@ pub(super) static SUBJECT: Subject = Subject {
         history_gives_way::SCENARIO,
         quotas::SCENARIO,
         owner_quotas::SCENARIO,
+        owner_quotas::LOWERED,
         allowances::SCENARIO,
     ],
     planted: mutants::ALL,

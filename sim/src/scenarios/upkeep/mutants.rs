@@ -74,4 +74,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a file still counts for its former owner";
     CHOWN_OVERTAKES_PROMISED_BYTES in [owner_quotas 60]:
         "the quota of a file's new owner refuses bytes whose close has succeeded";
+    OLD_PROMISE_TAKES_NEW_ALLOWANCE in [quota_lowered 20]:
+        "bytes from before a quota use up an allowance that the mount then promises again";
 };

@@ -14,6 +14,7 @@ use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{READ_WRITE, calm};
 use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
+use crate::world::Role;
 use futures_util::future::join_all;
 use mooseng::client::{NewFile, SetAttr};
 use mooseng::ids::{InodeId, ROOT};
@@ -30,6 +31,16 @@ pub const SCENARIO: Scenario = Scenario {
     limit: Duration::from_secs(600),
     must_count: &[OWNERS_REFUSED, "files below a quota read"],
     run: |seed| Box::pin(run(seed)),
+};
+
+/// A quota comes while closed files wait for their write-back, and is then lowered, so that only the allowance is left.
+pub const LOWERED: Scenario = Scenario {
+    name: "quota_lowered",
+    about: "a quota is set and lowered under a mount that closes files early",
+    seeds: 3,
+    must_count: &["files below a quota read"],
+    run: |seed| Box::pin(lower(seed)),
+    ..SCENARIO
 };
 
 const BEGUN: u8 = 1;
@@ -73,6 +84,36 @@ async fn run(seed: u64) {
     day.steps.reach(STOP);
     program.ends(PATIENCE, "the writers do not end").await;
     day.cluster.check_tables(&day.world);
+}
+
+async fn lower(seed: u64) {
+    let day = CalmDay::new(seed).clocks_off_ms(50).patience(PATIENCE).begin().await;
+    masters_know_rules(&day).await;
+    let set = async |bytes, by_owner: bool| {
+        let owner =
+            by_owner.then_some(pb::OwnerLimit { who: Who::ANY_USER.0, bytes, inodes: None });
+        let bytes = bytes.filter(|_| !by_owner);
+        insist(&day, Call::Quota(pb::QuotaRequest { owner, bytes, ..Default::default() })).await;
+    };
+    let program = day.program(1, async |machine: Machine| {
+        let (mut writer, mut rng) = (Writer::new(&machine, 0).await, machine.rng("bytes"));
+        writer.owner.uid = 1;
+        machine.steps.reach(BEGUN);
+        while writer.store(&rng.below(u64::MAX).to_string(), load::bytes(&mut rng, 5_000)).await {
+            sleep(Duration::from_millis(1)).await;
+        }
+        calm(writer.client.sync_all().await.map_err(|lost| lost.errno));
+        writer.verify(&machine.mount().await).await;
+    });
+    day.steps.wait_for(BEGUN).await;
+    // A request for an allowance then overtakes the commits of closed files.
+    day.world.names(Role::Chunkserver).iter().for_each(|it| day.world.slow_link("c1", it, 15));
+    for (bytes, by_owner) in [(4 << 20, seed % 3 == 1), (4 << 20, seed % 3 > 0), (1, seed % 3 > 0)]
+    {
+        sleep(Duration::from_millis(200)).await;
+        set(Some(bytes), by_owner).await;
+    }
+    program.ends(PATIENCE, "the writer does not end").await;
 }
 
 async fn writers(machine: Machine, gives_away: bool) {
