@@ -108,8 +108,8 @@ async fn lower(seed: u64) {
     day.steps.wait_for(BEGUN).await;
     // A request for an allowance then overtakes the commits of closed files.
     day.world.names(Role::Chunkserver).iter().for_each(|it| day.world.slow_link("c1", it, 15));
-    for (bytes, by_owner) in [(4 << 20, seed % 3 == 1), (4 << 20, seed % 3 > 0), (1, seed % 3 > 0)]
-    {
+    let by_owner = !seed.is_multiple_of(3);
+    for (bytes, by_owner) in [(4 << 20, seed % 3 == 1), (4 << 20, by_owner), (1, by_owner)] {
         sleep(Duration::from_millis(200)).await;
         set(Some(bytes), by_owner).await;
     }
