@@ -69,7 +69,7 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
     }
     // comfy-table pads the first and the last column too.
     for line in table.lines() {
-        say!("{}", line.trim());
+        say!("{}", line.strip_prefix(' ').unwrap_or(&line).trim_end());
     }
 }
 

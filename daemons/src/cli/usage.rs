@@ -38,7 +38,10 @@ fn limit(
 ) -> Result<Option<u64>, Fail> {
     let limit = |word: &str| match word.to_lowercase().as_str() {
         "none" | "off" | "unlimited" => Ok(if is_user { u64::MAX } else { 0 }),
-        "default" => Ok(0),
+        "default" if is_user => Ok(0),
+        "default" => Err(Fail::usage(format!(
+            "--{flag} default works only with --user: give a limit, or `none`"
+        ))),
         _ => read(word).filter(|most| (1..1 << 63).contains(most)).ok_or_else(|| {
             Fail::usage(format!(
                 "--{flag} {} is no limit: give one above 0, such as {example}, or `none`",

@@ -53,7 +53,11 @@ fn failure(errno: Errno) -> S3Error {
         Errno::EROFS => {
             custom(403, "AccessDenied", "snapshots and read-only exports cannot be changed")
         }
-        Errno::EDQUOT => custom(403, "QuotaExceeded", "the quota of the volume is used up"),
+        Errno::EDQUOT => custom(
+            403,
+            "QuotaExceeded",
+            "the quota of the volume, or of the key's user or group, is used up",
+        ),
         Errno::ENOSPC => {
             custom(507, "InsufficientStorage", "the cluster is full, or has too few chunkservers")
         }
