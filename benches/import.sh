@@ -1,15 +1,17 @@
 #!/usr/bin/env bash
 # Tries `mooseng import` on MooseFS. The arguments name the cases; PATH chooses the version of MooseFS.
 #   whole   a tree with all kinds of files, classes, quotas and exports; twenty kills, and a writer until the last pass
-#   speed   FILES (50000) small files beside rsync and 16 readers, RUNS (3) times
-#   move    empties a source that fills 80 % of disks which both systems share, through kills
+#   speed   FILES (50000) small files beside rsync, 16 readers of the source and 16 writers of the target, RUNS (3) times
+#   move    empties a source that fills 80 % of three disks of DISK_MB (1536) which both systems share, through kills of import and mount
 #   memory  FILES (2000000) empty files from a tmpfs
-# Needs root, and Debian's acl, attr, iproute2, moosefs-chunkserver, moosefs-client, moosefs-master, python3, rsync and time.
+# Needs root, and Debian's acl, attr, iproute2, moosefs-chunkserver, moosefs-client, moosefs-master, procps, python3, rsync and time.
 . "$(dirname "$0")/common.sh"
 export MOOSENG_CLUSTER__MASTERS=$host XDG_STATE_HOME=$WORK/state
 tree=$BENCHES/../daemons/tests/system/import/tree.py
-mkdir -p disks && mount -t tmpfs -o size=${DISK_MB:=3072}M none disks
-for n in $([[ $* != move ]] || seq 3); do mkdir -p disks/{ours,theirs}$n mfs/$n && ln -s "$WORK/disks/ours$n" server$n && ln -s "$WORK/disks/theirs$n" mfs/$n/disk; done
+for n in $([[ $* != move ]] || seq 3); do
+    mkdir -p disk$n && mount -t tmpfs -o size=${DISK_MB:-1536}M none disk$n
+    mkdir -p disk$n/{ours,theirs} mfs/$n && ln -s "$WORK/disk$n/ours" server$n && ln -s "$WORK/disk$n/theirs" mfs/$n/disk
+done
 local_cluster 3
 mounts ours witness
 moosefs theirs writer &> moosefs.log &
@@ -59,13 +61,21 @@ whole() (
     [ "$(stat -c %b witness/new/home/tree/sparse)" -lt 1000 ]
     # MooseFS shows the times of a write in place up to a second after its fsync.
     for byte in a b c; do echo $byte | dd of=writer/old/tree/c/1 conv=notrunc,fsync status=none && sleep 2 && mooseng import theirs ours/new --delete && cmp {writer,witness/new}/old/tree/c/1 || exit; done
+    mkdir -p writer/slow/dir && head -c 900K /dev/urandom > writer/slow/dir/file && sleep 2
+    (soon 'ls ours/slow/dir/.mooseng-import-*' && echo more >> writer/slow/dir/file) &
+    has '^changed: .*file' sh -c '! mooseng import theirs/slow ours/slow --limit 150K 2>&1'
     mkdir sub && mfsmount sub -H 10.0.0.1 -P 8421 -S /home &> out
     has '^export.*mfs-home' mooseng import sub ours/sub --exports exports --dry-run
     echo "the tree has arrived"
 )
 
 speed() {
-    timed() { cold && sleep 1 && /usr/bin/time --append --output "seconds.$1" --format %e "${@:2}" > out; }
+    busy() { cat /proc/[0-9]*/stat 2> /dev/null | awk '$2 ~ /^\(mfs/ { ticks += $14 + $15 } END { print int(ticks / 100) }' || true; }
+    timed() {
+        cold && sleep 1 && local before=$(busy)
+        /usr/bin/time --append --output "seconds.$1" --format %e "${@:2}" > out
+        echo $(($(busy) - before)) >> "busy.$1"
+    }
     mkdir writer/small && seq 100 | xargs -P 16 -I @ python3 "$tree" small writer/small/@ $((${FILES:-50000} / 100))
     for turn in $(seq "${RUNS:-3}"); do
         timed "16 readers" sh -c 'ls -d theirs/small/* | xargs -P 16 -I @ sh -c "cat @/* > /dev/null"'
@@ -73,19 +83,28 @@ speed() {
             timed "import, $pass" mooseng import theirs/small ours/import$turn
             timed "rsync, $pass" rsync -aHAX theirs/small/ ours/rsync$turn
         done
+        [ -e /run/small ] || cp -r ours/import1 /run/small
+        timed "16 writers" sh -c "mkdir ours/cp$turn && ls -d /run/small/* | xargs -P 16 -n 1 cp -rt ours/cp$turn"
         tail -qn 1 seconds.* | xargs
     done
-    for file in seconds.*; do echo "${file#*.}: $(median < "$file") s"; done
+    for file in seconds.*; do echo "${file#*.}: $(median < "$file") s, with $(median < "busy.${file#*.}") s of processor time in MooseFS"; done
 }
 
 move() {
     python3 "$tree" make theirs/tree 900 && mfssettrashtime -r 0 theirs > out && mooseng history / off > out
-    used() { df --output=pcent disks | tr -dc 0-9; }
+    used() { df --total --output=pcent disk? | tail -n 1 | tr -dc 0-9; }
     while [ "$(used)" -lt 80 ]; do head -c 3M /dev/urandom > "$(mktemp -p theirs)"; done
     python3 "$tree" list writer > before
     echo "$(used) % of the disks are used"
-    for _ in {1..20}; do killed ours/moved --move --threads 4 --limit "${LIMIT:-20M}"; done
-    mooseng import theirs ours/moved --move --threads 4 --limit "${LIMIT:-20M}"
+    echo CHUNKS_LOOP_MIN_TIME=60 >> mfs/master.cfg && mfsmaster -c mfs/master.cfg reload 2> out
+    for _ in {1..5}; do
+        mooseng import theirs ours/moved --move --limit 30M &>> killed.log &
+        sleep $((1 + RANDOM % 3)).$RANDOM && pkill -KILL -f "mooseng-mount $host ours" && echo -n "mount killed with $(find theirs | wc -l) names left; "
+        wait $! || true
+        umount ours && mooseng-mount $host ours
+    done
+    for _ in {1..20}; do killed ours/moved --move --limit 20M; done
+    mooseng import theirs ours/moved --move
     [ -z "$(find theirs ! -type d)" ]
     python3 "$tree" list witness/moved | diff before -
     echo "all files have moved within $SECONDS s"

@@ -16,7 +16,7 @@ pub mod dev;
 pub mod fail;
 mod files;
 mod http;
-mod import;
+pub mod import;
 pub mod logging;
 pub mod master;
 mod memory;

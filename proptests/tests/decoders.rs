@@ -178,7 +178,9 @@ fn the_corpus_of_the_fuzzer_is_decoded() {
 
 #[test]
 fn each_decoder_is_a_target_of_the_fuzzer() {
-    let wanted = |ending: &str| ALL.iter().map(|d| format!("{}{ending}", d.name)).collect();
+    // The parsers of the import lie in the crate of the daemons, whose tests run their corpus.
+    let names = || ALL.iter().map(|d| d.name).chain(["moosefs"]);
+    let wanted = |ending: &str| names().map(|name| format!("{name}{ending}")).collect();
     assert_eq!(names_in(&fuzz_dir("fuzz_targets")), wanted(".rs"));
     assert_eq!(names_in(&fuzz_dir("corpus")), wanted(""));
 }

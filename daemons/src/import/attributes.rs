@@ -4,13 +4,16 @@ use super::tally::changed;
 use mooseng::posix::acl;
 use mooseng::seam::paths::{Stat, system};
 use mooseng::trees::{self, Xattrs};
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use rustix::fs::{AtFlags, CWD, StatxFlags, fgetxattr, flistxattr, statx};
 use rustix::io::Errno;
+use std::fs::File;
 use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 
 /// On the top of a target into which files were moved.
 pub const MOVED: &str = "user.mooseng.moved";
+const CAPABILITIES: &[u8] = b"security.capability";
 
 /// The error of a comparison.
 pub fn differs(what: &str) -> io::Error {
@@ -27,6 +30,14 @@ pub fn is_kept(name: &[u8]) -> bool {
         || !["system.", "security.selinux", "ceph.", "lustre.", "btrfs.", MOVED]
             .iter()
             .any(|it| name.starts_with(it.as_bytes()))
+}
+
+/// Whether an open file is known to have neither an extended attribute nor an ACL. That is usual, and quicker to learn than by a path,
+/// for which a mount asks its server about the name again.
+pub fn has_no_xattrs(file: &File) -> bool {
+    // No name fits into one byte, so any gives ERANGE. For an empty buffer rustix would always report 0 bytes.
+    flistxattr(file, &mut [0]) == Ok(0)
+        && matches!(fgetxattr(file, acl::ACCESS, &mut [0]), Err(Errno::NODATA | Errno::OPNOTSUPP))
 }
 
 pub fn xattrs(path: &Path, found: &Stat) -> io::Result<Xattrs> {
@@ -72,37 +83,45 @@ pub fn looks_alike(one: &Stat, other: &Stat) -> bool {
         && (one.mode == other.mode || one.is_symlink())
 }
 
-/// Gives the target, whose attributes are `is`, those of the source. `is_bare` says that it has no extended attribute.
-pub fn copy(
-    (source, found): (&Path, &Stat),
-    (target, is): (&Path, &Stat),
-    is_bare: bool,
+/// Gives the target, whose attributes are `is`, those of the source.
+pub fn copy((source, found): (&Path, &Stat), (target, is): (&Path, &Stat)) -> io::Result<()> {
+    set(target, (is, &xattrs(target, is)?), (found, &xattrs(source, found)?))
+}
+
+/// Changes the target's attributes from the first pair to the second.
+pub fn set(
+    target: &Path,
+    (is, present): (&Stat, &Xattrs),
+    (found, wanted): (&Stat, &Xattrs),
 ) -> io::Result<()> {
-    // A new owner clears setuid and capabilities.
-    if (is.uid, is.gid) != (found.uid, found.gid) {
-        let remedy = |error| {
-            io::Error::other(format!(
-                "cannot keep its owner: {error}; import as root, through an export with --root"
-            ))
-        };
-        system().chown(target, Some(found.uid), Some(found.gid)).map_err(remedy)?;
-    }
-    let (wanted, present) =
-        (xattrs(source, found)?, if is_bare { Xattrs::new() } else { xattrs(target, is)? });
-    for name in present.keys().filter(|name| !wanted.contains_key(*name)).chain(wanted.keys().rev())
-    {
-        if wanted.get(name) != present.get(name) {
-            let named = |error| {
-                io::Error::other(format!(
-                    "cannot keep {}, one of {} attributes: {error}",
-                    String::from_utf8_lossy(name),
-                    wanted.len()
-                ))
-            };
-            system().set_xattr(target, name, wanted.get(name).map(Vec::as_slice)).map_err(named)?;
+    let is_given = (is.uid, is.gid) != (found.uid, found.gid);
+    // A new owner clears capabilities, and ACLs are meant for that owner. Other attributes come first, because its quota may be full.
+    let comes_first = |name: &[u8]| !acl::is_acl(name) && name != CAPABILITIES;
+    let names =
+        || present.keys().filter(|name| !wanted.contains_key(*name)).chain(wanted.keys().rev());
+    let change = |name: &Vec<u8>| {
+        let old = present.get(name).filter(|_| !(is_given && name == CAPABILITIES));
+        if wanted.get(name) == old {
+            return Ok(());
         }
+        system().set_xattr(target, name, wanted.get(name).map(Vec::as_slice)).map_err(|error| {
+            let (name, count) = (String::from_utf8_lossy(name), wanted.len());
+            io::Error::other(format!("cannot keep {name}, one of {count} attributes: {error}"))
+        })
+    };
+    names().filter(|name| comes_first(name)).try_for_each(change)?;
+    if is_given {
+        system().chown(target, Some(found.uid), Some(found.gid)).map_err(|error| {
+            let remedy = match error.kind() {
+                io::ErrorKind::QuotaExceeded => format!("raise the quota of group {}", found.gid),
+                _ => "import as root, through an export with --root".to_owned(),
+            };
+            io::Error::other(format!("cannot keep its owner: {error}; {remedy}"))
+        })?;
     }
-    if !found.is_symlink() {
+    names().filter(|name| !comes_first(name)).try_for_each(change)?;
+    let has_mode = is.mode == found.mode && found.mode & 0o6000 == 0 && wanted == present;
+    if !found.is_symlink() && !has_mode {
         system().chmod(target, found.mode)?;
     }
     system().set_times(target, found)
@@ -110,12 +129,17 @@ pub fn copy(
 
 /// Fails unless the source's own server still shows these attributes.
 pub fn vet_unchanged(source: &Path, found: &Stat) -> io::Result<()> {
-    let now = statx(
-        CWD,
-        source,
-        AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_FORCE_SYNC,
-        StatxFlags::BASIC_STATS,
-    )?;
+    vet_at(CWD, source, found)
+}
+
+/// The same for an open file.
+pub fn vet_open(source: &File, found: &Stat) -> io::Result<()> {
+    vet_at(source.as_fd(), Path::new(""), found)
+}
+
+fn vet_at(start: BorrowedFd, path: &Path, found: &Stat) -> io::Result<()> {
+    let how = AtFlags::SYMLINK_NOFOLLOW | AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC;
+    let now = statx(start, path, how, StatxFlags::BASIC_STATS)?;
     let [ctime_ns, mtime_ns] = [now.stx_ctime, now.stx_mtime]
         .map(|it| it.tv_sec.saturating_mul(1_000_000_000).saturating_add(it.tv_nsec.into()));
     let is_same = (now.stx_ino, ctime_ns, mtime_ns) == (found.ino, found.ctime_ns, found.mtime_ns)

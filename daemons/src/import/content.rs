@@ -56,6 +56,16 @@ impl Pass<'_> {
         }
     }
 
+    fn write(&self, file: &File, at: u64, bytes: &[u8]) -> io::Result<()> {
+        if self.args.r#move {
+            let why = "the target is nearly full, so the import waits up to 30 minutes at a time for the source to free space";
+            self.room.wait_for(bytes.len() as u64, &self.target.path, || {
+                self.tally.list("note", Path::new(""), why)
+            })?;
+        }
+        file.write_all_at(bytes, at).map(|()| self.tally.counts.lock().bytes += bytes.len() as u64)
+    }
+
     /// Gives an empty file the source's bytes.
     pub fn fill(&self, (from, entry): (&File, &Entry), to: &File) -> io::Result<()> {
         let (size, mut at, mut written_to) = (entry.found.size, 0, 0);
@@ -93,9 +103,8 @@ impl Pass<'_> {
                         .split_off(..rest.len().min(run.len() * HOLE.len()))
                         .unwrap_or_default();
                     if !run[0] {
-                        to.write_all_at(bytes, at)?;
+                        self.write(to, at, bytes)?;
                         written_to = at + bytes.len() as u64;
-                        self.tally.counts.lock().bytes += bytes.len() as u64;
                     }
                     at += bytes.len() as u64;
                 }

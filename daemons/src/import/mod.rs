@@ -14,6 +14,8 @@ mod survey;
 mod tally;
 mod walk;
 
+pub use moosefs::parse_as_all;
+
 use crate::api::Locator;
 use crate::cli::out::{self, say};
 use crate::cli::wait;
@@ -294,6 +296,7 @@ pub(crate) fn run(locator: &Locator, json: bool, args: &Args) -> Result<(), Fail
         target: Opened::at(&target).map_err(of_target)?,
         tally: Tally::new(&args.source, plan.names, plan.bytes),
         rate: Rate(args.limit, Mutex::new(Instant::now())),
+        room: Default::default(),
         turns: Default::default(),
         moving: Default::default(),
         unfinished: format!("{}{}-", pass::UNFINISHED, args.part.0),

@@ -7,7 +7,7 @@ use super::pass::{Pass, Place};
 use super::walk::Entry;
 use mooseng::client::kernel::xattrs::{CLASS, CONVERT};
 use mooseng::seam::paths::{OpenFile, Stat, system};
-use mooseng::trees::present;
+use mooseng::trees::{Xattrs, present};
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::os::unix::{ffi::OsStrExt, fs::OpenOptionsExt};
@@ -45,7 +45,7 @@ impl Pass<'_> {
         if !is_own || shape(found) != shape(is) || !self.has_content((&source, entry), target)? {
             return Ok(false);
         }
-        attributes::copy((&source, found), (target, is), false)?;
+        attributes::copy((&source, found), (target, is))?;
         if let Some(class) = self.own_class(dir, entry) {
             let number = crate::api::class_number(target, &class).map_err(io::Error::other)?;
             system().set_xattr(target, CONVERT.as_bytes(), Some(number.to_string().as_bytes()))?;
@@ -171,16 +171,17 @@ impl Pass<'_> {
     /// Returns the inode of the new copy.
     fn make(&self, dir: &Place, entry: &Entry, new: &Path) -> io::Result<u64> {
         let (source, found) = (dir.source.path.join(&entry.name), &entry.found);
-        let is = if found.is_file() {
-            let (from, to) = (
-                content::open(&source)?,
-                fs::File::options().write(true).create_new(true).mode(0o600).open(new)?,
-            );
+        let from = found.is_file().then(|| content::open(&source)).transpose()?;
+        let is = if let Some(from) = &from {
+            // No other user can enter a new directory before it is finished, so the final mode shows no bytes too early.
+            let mode = 0o600
+                | if dir.own.is_new && !dir.own.passes_acl_on { found.mode & 0o777 } else { 0 };
+            let to = fs::File::options().write(true).create_new(true).mode(mode).open(new)?;
             let is = to.stat()?;
             if let Some(class) = self.own_class(dir, entry) {
                 system().set_xattr(new, CLASS.as_bytes(), Some(class.as_bytes()))?;
             }
-            self.fill((&from, entry), &to)?;
+            self.fill((from, entry), &to)?;
             Box::new(to).close().map(|()| is)?
         } else {
             if found.is_symlink() {
@@ -190,8 +191,15 @@ impl Pass<'_> {
             }?;
             system().stat(new)?
         };
-        attributes::copy((&source, found), (new, &is), !dir.own.passes_acl_on)?;
-        vet_unchanged(&source, found)?;
+        let is_bare = from.as_ref().is_some_and(attributes::has_no_xattrs);
+        let wanted = if is_bare { Xattrs::new() } else { attributes::xattrs(&source, found)? };
+        let inherited =
+            if dir.own.passes_acl_on { attributes::xattrs(new, &is)? } else { Xattrs::new() };
+        attributes::set(new, (&is, &inherited), (found, &wanted))?;
+        from.map_or_else(
+            || vet_unchanged(&source, found),
+            |from| attributes::vet_open(&from, found),
+        )?;
         self.record(found, is.ino, false);
         Ok(is.ino)
     }

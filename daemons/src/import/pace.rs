@@ -1,10 +1,12 @@
-//! What the threads of a pass wait for: the source's clock, the limit of the rate, and each other.
+//! What the threads of a pass wait for: the source's clock, the limit of the rate, room on the target, and each other.
 
 use super::ledger::Key;
 use mooseng::seam::{Mutex, wall_ns};
 use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
-use std::sync::{Condvar, PoisonError};
+use std::sync::{Condvar, OnceLock, PoisonError};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -47,6 +49,37 @@ impl Rate {
         let time = *paid - now;
         drop(paid);
         sleep(time);
+    }
+}
+
+/// MooseFS deletes the chunks of removed files in rounds, which take five minutes or more by default.
+const ROOM_AWAITED: Duration = Duration::from_secs(30 * 60);
+/// The target's free space shows a write about this late.
+const ROOM_SHOWN_AFTER: Duration = Duration::from_secs(1);
+
+/// Keeps `--move` from filling disks faster than the source frees them: the bytes that it may still write, and when it has last looked.
+#[derive(Default)]
+pub struct Room(Mutex<(u64, Option<Instant>)>, OnceLock<()>);
+
+impl Room {
+    /// Waits until the target has room for these bytes, and calls `waits` when it first has none. After [`ROOM_AWAITED`] all writes take their
+    /// chance.
+    pub fn wait_for(&self, bytes: u64, target: &Path, waits: impl Fn()) -> io::Result<()> {
+        let (mut all, began) = (self.0.lock(), Instant::now());
+        let (left, looked) = &mut *all;
+        while *left < bytes {
+            looked.inspect(|at| sleep(ROOM_SHOWN_AFTER.saturating_sub(at.elapsed())));
+            let room = rustix::fs::statvfs(target)?;
+            // The rest is for writes that do not show yet, and for classes with more copies than the default one.
+            (*left, *looked) = (room.f_bavail * room.f_frsize / 8, Some(Instant::now()));
+            if began.elapsed() > ROOM_AWAITED {
+                *left = u64::MAX;
+            } else if *left < bytes {
+                self.1.get_or_init(&waits);
+            }
+        }
+        *left -= bytes;
+        Ok(())
     }
 }
 

@@ -4,7 +4,7 @@ use super::Args;
 use super::attributes::{self, differs, is_moved, vet_unchanged};
 use super::ledger::{Key, Ledger, Record};
 use super::moosefs::{self, CHUNK_BYTES};
-use super::pace::{Clock, Rate, Turns};
+use super::pace::{Clock, Rate, Room, Turns};
 use super::plan::Plan;
 use super::tally::Tally;
 use super::walk::{Dir, Entry, Opened, Visitor};
@@ -35,6 +35,7 @@ pub struct Pass<'a> {
     pub target: Opened,
     pub tally: Tally,
     pub rate: Rate,
+    pub room: Room,
     pub turns: Turns,
     /// Turns of whole moves.
     pub moving: Turns,
@@ -323,7 +324,7 @@ impl Visitor for Pass<'_> {
                 .compare((source, &Entry::new(Default::default(), found.clone())), target)
                 .map(drop);
         } else if !self.is_recorded(found, &is) {
-            attributes::copy((source, found), (target, &is), false)?;
+            attributes::copy((source, found), (target, &is))?;
             let old = self.ledger.get(Key::Copy(is.ino)).unwrap_or_default();
             self.ledger.put(
                 Key::Copy(is.ino),

@@ -78,6 +78,7 @@ pub trait Visitor: Sync {
 }
 
 enum Step {
+    /// The rest of a listing.
     List(fs::ReadDir),
     Single(Entry),
 }
@@ -91,10 +92,19 @@ struct Walk<'a, V: Visitor> {
     changed: Condvar,
 }
 
+/// Does the work in a thread that has listed nothing. MooseFS answers the thread that has opened a listing from that listing, even
+/// for AT_STATX_FORCE_SYNC. That makes the first look at its entries quick, but would hide all later changes.
+fn afresh<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| scope.spawn(work).join())
+        .unwrap_or_else(|it| std::panic::resume_unwind(it))
+}
+
 /// Visits all below `top`.
 pub fn run<V: Visitor>(visitor: &V, top: &Path, own: V::Own, threads: usize) -> io::Result<()> {
     let walk = Walk { visitor, left: Mutex::default(), changed: Condvar::new() };
-    walk.enter(Dir { path: PathBuf::new(), source: Opened::at(top)?, own, parent: None })?;
+    let top = Arc::new(Dir { path: PathBuf::new(), source: Opened::at(top)?, own, parent: None });
+    let names = top.source.path.read_dir()?;
+    walk.add(top, Step::List(names));
     std::thread::scope(|scope| {
         (0..threads.min(system().threads() / 4).max(1))
             .for_each(|_| drop(scope.spawn(|| walk.work())))
@@ -109,7 +119,22 @@ impl<V: Visitor> Walk<'_, V> {
     }
 
     fn enter(&self, dir: Dir<V::Own>) -> io::Result<()> {
-        dir.source.path.read_dir().map(|names| self.add(Arc::new(dir), Step::List(names)))
+        let (names, dir) = (dir.source.path.read_dir()?, Arc::new(dir));
+        let listed = self.list(&dir, names);
+        self.leave(dir);
+        listed
+    }
+
+    /// Finishes the directory and those above it, as far as no other work is left in them.
+    fn leave(&self, dir: Arc<Dir<V::Own>>) {
+        let mut next = Some(dir);
+        while let Some(done) = next.and_then(Arc::into_inner) {
+            if !self.visitor.has_stopped() {
+                afresh(|| self.visitor.finish(&done))
+                    .unwrap_or_else(|error| self.visitor.failed(&done.path, error));
+            }
+            next = done.parent;
+        }
     }
 
     fn work(&self) {
@@ -125,15 +150,7 @@ impl<V: Visitor> Walk<'_, V> {
             if !self.visitor.has_stopped() {
                 self.take(&dir, step);
             }
-            let mut next = Some(dir);
-            while let Some(done) = next.and_then(Arc::into_inner) {
-                if !self.visitor.has_stopped() {
-                    self.visitor
-                        .finish(&done)
-                        .unwrap_or_else(|error| self.visitor.failed(&done.path, error));
-                }
-                next = done.parent;
-            }
+            self.leave(dir);
             left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
             left.1 -= 1;
         }
@@ -154,18 +171,34 @@ impl<V: Visitor> Walk<'_, V> {
                 };
                 (
                     path.clone(),
-                    self.visitor.single(dir, entry).and_then(|own| own.map_or(Ok(()), enter)),
+                    afresh(|| self.visitor.single(dir, entry))
+                        .and_then(|own| own.map_or(Ok(()), enter)),
                 )
             }
         };
         done.unwrap_or_else(|error| self.visitor.failed(&path, error));
     }
 
-    fn list(&self, dir: &Arc<Dir<V::Own>>, mut names: fs::ReadDir) -> io::Result<()> {
-        let listed = names.by_ref().take(BATCH).collect::<io::Result<Vec<_>>>()?;
-        if listed.len() == BATCH {
-            self.add(dir.clone(), Step::List(names));
+    /// Threads in one directory wait for its locks, so they share a listing only if they have no other work.
+    fn list(&self, dir: &Arc<Dir<V::Own>>, names: fs::ReadDir) -> io::Result<()> {
+        let mut rest = Some(names);
+        while let Some(mut names) = rest.take().filter(|_| !self.visitor.has_stopped()) {
+            let listed = names.by_ref().take(BATCH).collect::<io::Result<Vec<_>>>()?;
+            rest = (listed.len() == BATCH).then_some(names);
+            let mut share = || rest.take().map(|names| self.add(dir.clone(), Step::List(names)));
+            if self.left.lock().unwrap_or_else(PoisonError::into_inner).0.is_empty() {
+                share();
+            }
+            for entry in self.visit(dir, &listed)?.into_iter().rev() {
+                // The listing goes on after these entries, which bounds their number.
+                share();
+                self.add(dir.clone(), Step::Single(entry));
+            }
         }
+        Ok(())
+    }
+
+    fn visit(&self, dir: &Dir<V::Own>, listed: &[fs::DirEntry]) -> io::Result<Vec<Entry>> {
         // The entries keep the listing open, from which MooseFS answers.
         let look = |it: &fs::DirEntry| {
             self.visitor.is_exact().then(|| {
@@ -181,8 +214,7 @@ impl<V: Visitor> Walk<'_, V> {
                 .map_err(|error| self.visitor.failed(&dir.path.join(it.file_name()), error));
             Some(Entry::new(it.file_name(), found.ok()?.into()))
         };
-        let singles = self.visitor.batch(dir, listed.iter().filter_map(look).collect())?;
-        singles.into_iter().rev().for_each(|entry| self.add(dir.clone(), Step::Single(entry)));
-        Ok(())
+        let entries = listed.iter().filter_map(look).collect();
+        afresh(|| self.visitor.batch(dir, entries))
     }
 }

@@ -189,6 +189,12 @@ pub fn real_bytes(dir: &Path) -> io::Result<u64> {
     })
 }
 
+/// For the fuzzer: gives these bytes to each parser of MooseFS's files and tools. No input may make it panic.
+pub fn parse_as_all(bytes: &[u8]) {
+    let text = &String::from_utf8_lossy(bytes);
+    let _ = (quota(text), census(text), chunks(text), classes::parse(text), exports::parse(bytes));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -220,6 +226,16 @@ mod tests {
         );
     }
 
+    #[test]
+    fn the_corpus_of_the_fuzzer_is_parsed() {
+        let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proptests/fuzz/corpus/moosefs");
+        let inputs = Vec::from_iter(
+            corpus.read_dir().unwrap().map(|it| std::fs::read(it.unwrap().path()).unwrap()),
+        );
+        assert!(!inputs.is_empty());
+        inputs.iter().for_each(|input| parse_as_all(input));
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
         #[test]
@@ -231,7 +247,7 @@ mod tests {
 
         #[test]
         fn no_text_makes_a_parser_panic(text in "( with |goal|\tchunk |inodes|name: |keep_labels: |10.0.0.1|maproot=|[-0-9@+*/,;:|é \n]){0,30}") {
-            let _ = (quota(&text), census(&text), chunks(&text), classes::parse(&text), exports::parse(text.as_bytes()));
+            parse_as_all(text.as_bytes());
         }
     }
 }

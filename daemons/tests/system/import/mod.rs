@@ -76,6 +76,8 @@ fails 'failed: source/large: Disk quota' source ours/new --threads 1
 test -z "$(find witness/new -name large -o -name '.mooseng-import*')"
 "$MOOSENG" quota ours/new --user 0 --bytes default > out; import source ours/new; diff <(list source) <(list witness/new)
 "$MOOSENG" quota ours/new --bytes 9M > out; echo more >> source/large; import source ours/new
+"$MOOSENG" quota ours/new --bytes default 2> out || true; grep -q 'only with --user' out
+"$MOOSENG" quota ours/new --user 1234 --bytes 1K > out; touch source/setuid; import source ours/new
 "$MOOSENG" quota ours/new --each-user --inodes 3 > out; chmod 777 ours/new; cp "$MOOSENG" copy
 as_user() { setpriv --reuid 1234 --regid 4321 --clear-groups "$@" &> out; }
 as_user touch witness/new/more || true; grep -q 'quota exceeded' out

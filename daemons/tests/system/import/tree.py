@@ -23,9 +23,9 @@ def make(top, count):
     os.link("first", "a/second"), os.link("first", "c/third"), os.symlink(b"../\xff//", "link"), os.symlink("a", "to a")
     os.mkfifo("pipe"), os.mknod("device", stat.S_IFCHR | 0o640, os.makedev(1, 3)), socket.socket(socket.AF_UNIX).bind("socket")
     entries = [(1, 7, -1), (2, 5, 1234), (4, 4, -1), (16, 5, -1), (32, 0, -1)]
-    for name, acl in [("first", 0), ("a", 0), ("a", 1)]:
+    for name, acl in [("first", 0), ("-r", 0), ("a", 0), ("a", 1)]:
         os.setxattr(name, ACLS[acl], struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *it) for it in entries))
-    os.setxattr("first", "user.note", b"\0\1"), os.setxattr("c", "trusted.empty", b"")
+    os.setxattr("first", "user.note", b"\0\1"), os.setxattr("c", "trusted.empty", b""), os.setxattr("setuid", "user.alone", b"1")
     for name in ["setuid", "link", "c"]:
         os.lchown(name, 1234, 4321), os.utime(name, (10**9, 10**9), follow_symlinks=False)
     os.chmod("setuid", 0o6711), os.chmod("c", 0o2550)
