@@ -21,7 +21,7 @@ wait $! || { cat moosefs.log >&2; exit 1; }
 killed() {
     count() { find "$1" 2> /dev/null | wc -l || true; }
     local wanted=$(($(count $1) + 1 + RANDOM % 10))
-    mooseng import theirs "$@" &>> killed.log &
+    mooseng import ${from:-theirs} "$@" &>> killed.log &
     while [ -e /proc/$! ] && [ "$(count $1)" -lt $wanted ]; do sleep 0.02; done
     kill -KILL $! 2> /dev/null && echo -n "killed at $(count $1) names; " || true
     wait $! 2> /dev/null || true
@@ -91,21 +91,25 @@ speed() {
 }
 
 move() {
-    python3 "$tree" make theirs/tree 900 && mfssettrashtime -r 0 theirs > out && mooseng history / off > out
+    local from=theirs/source
+    python3 "$tree" make $from/tree 900 && mfssettrashtime -r 0 $from > out && mooseng history / off > out
     used() { df --total --output=pcent disk? | tail -n 1 | tr -dc 0-9; }
-    while [ "$(used)" -lt 80 ]; do head -c 3M /dev/urandom > "$(mktemp -p theirs)"; done
-    python3 "$tree" list writer > before
+    while [ "$(used)" -lt 80 ]; do head -c 3M /dev/urandom > "$(mktemp -p $from)"; done
+    python3 "$tree" list $from > before
+    # mfsmount keeps its last 5,000 files for ten minutes, also removed ones. These files displace them, as a larger source would.
+    mkdir theirs/others && touch theirs/others/{0..5100}
+    while sleep 30; do cat theirs/others/*; done &
     echo "$(used) % of the disks are used"
     echo CHUNKS_LOOP_MIN_TIME=60 >> mfs/master.cfg && mfsmaster -c mfs/master.cfg reload 2> out
     for _ in {1..5}; do
-        mooseng import theirs ours/moved --move --limit 30M &>> killed.log &
-        sleep $((1 + RANDOM % 3)).$RANDOM && pkill -KILL -f "mooseng-mount $host ours" && echo -n "mount killed with $(find theirs | wc -l) names left; "
+        mooseng import $from ours/moved --move --limit 30M &>> killed.log &
+        sleep $((1 + RANDOM % 3)).$RANDOM && pkill -KILL -f "mooseng-mount $host ours" && echo -n "mount killed with $(find $from | wc -l) names left; "
         wait $! || true
         umount ours && mooseng-mount $host ours
     done
     for _ in {1..20}; do killed ours/moved --move --limit 20M; done
-    mooseng import theirs ours/moved --move
-    [ -z "$(find theirs ! -type d)" ]
+    mooseng import $from ours/moved --move
+    [ -z "$(find $from ! -type d)" ]
     python3 "$tree" list witness/moved | diff before -
     echo "all files have moved within $SECONDS s"
 }

@@ -52,7 +52,7 @@ impl Rate {
     }
 }
 
-/// MooseFS deletes the chunks of removed files in rounds, which take five minutes or more by default.
+/// By default MooseFS frees the space of a removed file within twenty minutes.
 const ROOM_AWAITED: Duration = Duration::from_secs(30 * 60);
 /// The target's free space shows a write about this late.
 const ROOM_SHOWN_AFTER: Duration = Duration::from_secs(1);

@@ -189,7 +189,8 @@ impl<V: Visitor> Walk<'_, V> {
             if self.left.lock().unwrap_or_else(PoisonError::into_inner).0.is_empty() {
                 share();
             }
-            for entry in self.visit(dir, &listed)?.into_iter().rev() {
+            let singles = self.visit(dir, &listed).map_err(|it| self.visitor.failed(&dir.path, it));
+            for entry in singles.unwrap_or_default().into_iter().rev() {
                 // The listing goes on after these entries, which bounds their number.
                 share();
                 self.add(dir.clone(), Step::Single(entry));

@@ -63,7 +63,11 @@ import source ours/top/new --move; test -z "$(find source ! -type d)"
 fails 'leave out --delete' source ours/top/new --delete
 fails 'files of --move' source ours/top --delete
 echo later > source/first; fails 'may have moved' source ours/top/new --move
-list witness/top/new | diff before -"#;
+list witness/top/new | diff before -
+"$MOOSENG" volume create ours/tight > out; "$MOOSENG" quota ours/tight --bytes 1M > out
+head -c 2M /dev/urandom | tee kept > source/large; import source ours/tight --move &
+until grep -q 'import waits' out; do kill -0 $!; sleep 0.1; done
+"$MOOSENG" quota ours/tight --bytes none > lifted; wait $!; cmp kept witness/tight/large"#;
     run("move", lines);
 }
 
