@@ -12,12 +12,10 @@ use crate::pb::{
     RewriteOp, SetattrOp, extent::Source,
 };
 use crate::posix::rewrites::{LOGGED_FACTOR, REWRITTEN_MAX, fingerprint};
-use crate::posix::{Feature, clip, effects};
+use crate::posix::{CAPABILITY, Feature, clip, effects};
 use crate::tables::Read;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-
-const CAPABILITY: &[u8] = b"security.capability";
 
 /// Most extents that one operation may replace, as a multiple of those that one purge may free (rule A9). A file that
 /// was written in small pieces has so many extents that replacing all of them at once would hold up other operations.

@@ -1,7 +1,7 @@
 //! The one description of each operation: which inodes it touches, and what it needs. The match has no `_` arm, so a new
 //! operation does not compile until it is described in every respect.
 
-use super::Feature;
+use super::{CAPABILITY, Feature};
 use crate::ids::InodeId;
 use crate::pb::op::Op;
 use crate::pb::{
@@ -121,7 +121,7 @@ pub fn describe(op: &Op) -> Description<'_> {
         }
         Op::Removexattr(op) => {
             // The kernel removes the capabilities of a file before each user's write.
-            let privilege = root_if(is_reserved(&op.name) && op.name != "security.capability");
+            let privilege = root_if(is_reserved(&op.name) && op.name != CAPABILITY);
             (one(op.inode, Touch::Attributes), Keeps, privilege, ALWAYS)
         }
         Op::SetAcl(op) => (

@@ -26,6 +26,8 @@ pub const OPEN_CHUNKS_MAX: usize = 32;
 pub const TIME_AHEAD_NS_MAX: i64 = 5_000_000_000;
 /// A clock that is further behind a time than this was set back, nanoseconds. Nearer times never run backwards (rule B3).
 pub const SET_BACK_NS: i64 = 120_000_000_000;
+/// The extended attribute with a file's capabilities. Every change of the content or the owner removes it.
+pub const CAPABILITY: &[u8] = b"security.capability";
 /// The name under which a directory shows its snapshots.
 pub const SNAPSHOTS_DIR: &str = ".snapshots";
 /// A second name of the same, which a real entry [`SNAPSHOTS_DIR`] does not hide. Only here can the trash be purged.

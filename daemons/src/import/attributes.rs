@@ -1,7 +1,7 @@
 //! Copies and compares all of an inode but its bytes. Unlike `clone`, an import fails where it cannot keep an attribute.
 
 use super::tally::changed;
-use mooseng::posix::acl;
+use mooseng::posix::{CAPABILITY, acl};
 use mooseng::seam::paths::{Stat, system};
 use mooseng::trees::{self, Xattrs};
 use rustix::fs::{AtFlags, CWD, StatxFlags, fgetxattr, flistxattr, statx};
@@ -13,7 +13,6 @@ use std::path::Path;
 
 /// On the top of a target into which files were moved.
 pub const MOVED: &str = "user.mooseng.moved";
-const CAPABILITIES: &[u8] = b"security.capability";
 
 /// The error of a comparison.
 pub fn differs(what: &str) -> io::Error {
@@ -96,11 +95,11 @@ pub fn set(
 ) -> io::Result<()> {
     let is_given = (is.uid, is.gid) != (found.uid, found.gid);
     // A new owner clears capabilities, and ACLs are meant for that owner. Other attributes come first, because its quota may be full.
-    let comes_first = |name: &[u8]| !acl::is_acl(name) && name != CAPABILITIES;
+    let comes_first = |name: &[u8]| !acl::is_acl(name) && name != CAPABILITY;
     let names =
         || present.keys().filter(|name| !wanted.contains_key(*name)).chain(wanted.keys().rev());
     let change = |name: &Vec<u8>| {
-        let old = present.get(name).filter(|_| !(is_given && name == CAPABILITIES));
+        let old = present.get(name).filter(|_| !(is_given && name == CAPABILITY));
         if wanted.get(name) == old {
             return Ok(());
         }

@@ -2,11 +2,10 @@
 //! too, because the kernel asks for file capabilities before each write, and `ls -l` for the label of each file.
 
 use super::inode::InodeState;
+use crate::posix::CAPABILITY;
 use crate::seam;
 use bytes::Bytes;
 
-/// File capabilities. Every change of the content removes them.
-pub const CAPABILITY: &[u8] = b"security.capability";
 /// Most names that are cached for one inode.
 const NAMES_MAX: usize = 8;
 /// Longer values are not cached.

@@ -3,7 +3,6 @@
 use super::attributes::data;
 use crate::client::Client;
 use crate::client::cache::inode::Inode;
-use crate::client::cache::xattrs::CAPABILITY;
 use crate::errno::{Errno, refuse_if};
 use crate::ids::InodeId;
 use crate::limits::XATTR_NAME_BYTES_MAX;
@@ -11,6 +10,7 @@ use crate::pb;
 use crate::pb::op::Op;
 use crate::pb::query::Query;
 use crate::pb::query_result::Result as Found;
+use crate::posix::CAPABILITY;
 use crate::posix::acl::is_acl;
 use bytes::Bytes;
 
