@@ -182,10 +182,6 @@ fn build() -> Result<PathBuf, String> {
         profile,
     ]);
     cargo.current_dir(&copy).env("CARGO_TARGET_DIR", &target);
-    // The wrapper's copy is not executable, and the patches need not pass clippy.
-    cargo
-        .env("RUSTC_WRAPPER", root().join(".cargo/rustc-wrapper"))
-        .env("RUSTC_WORKSPACE_WRAPPER", "");
     let done = cargo.status().map_err(|error| format!("cargo does not start: {error}"))?;
     if !done.success() {
         return Err(format!("the sources with all patches do not build: {done}"));
