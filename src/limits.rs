@@ -56,7 +56,7 @@ pub const NOTICE_WAIT_MAX: Duration = Duration::from_millis(2500);
 
 /// Number of the newest apply rules that this program knows (rule V1). docs/internals/rules.md lists what each number
 /// changed. Version 0.1.0 of the program has no such number and counts as 0.
-pub const RULES: u32 = 15;
+pub const RULES: u32 = 16;
 /// A gateway uses the secret of a key for so long after it has asked for it (rule W4).
 pub const SECRET_RELIED_ON: Duration = Duration::from_secs(1);
 /// How fast bytes move for balance, compaction and conversion for each chunkserver, unless an administrator says.

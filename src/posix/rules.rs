@@ -9,8 +9,10 @@ pub const RULES_0_2: u32 = 3;
 pub const RULES_0_3: u32 = 14;
 /// The rules of version 0.4.0.
 pub const RULES_0_4: u32 = 15;
+/// The rules of version 0.5.0.
+pub const RULES_0_5: u32 = 16;
 /// The rules of all releases, oldest first. Each release takes one number.
-const RELEASED: [u32; 4] = [0, RULES_0_2, RULES_0_3, RULES_0_4];
+const RELEASED: [u32; 5] = [0, RULES_0_2, RULES_0_3, RULES_0_4, RULES_0_5];
 
 const _: () = assert!(RELEASED[RELEASED.len() - 1] == RULES);
 
