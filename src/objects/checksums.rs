@@ -4,7 +4,7 @@ use crate::pb::{Checksum, Part};
 use bytes::Bytes;
 use crc_fast::CrcAlgorithm;
 use md5::Digest;
-use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA512};
+use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA512};
 use xxhash_rust::{xxh3::Xxh3, xxh64::Xxh64};
 
 /// A checksum under way.

@@ -19,8 +19,6 @@ mod handshakes;
 mod hello;
 pub mod hook;
 #[cfg(not(feature = "sim"))]
-mod key_exchange;
-#[cfg(not(feature = "sim"))]
 mod local;
 mod memory;
 mod others;

@@ -6,7 +6,7 @@
 use crate::pb::Credential;
 use crate::trust::{Proof, keys};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::time_provider::TimeProvider;
@@ -41,15 +41,11 @@ const WRITE_BYTES: usize = 256 << 10;
 /// The first byte of every TLS connection.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
-/// The ciphers and key exchanges of all connections.
+/// The ciphers and key exchanges of all connections. The first key exchange is X25519MLKEM768,
+/// which resists quantum computers.
 pub static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-    #[expect(
-        deprecated,
-        reason = "ring has no post-quantum key exchange, and the next line adds one"
-    )]
-    let mut provider = ring::default_provider();
-    provider.kx_groups.insert(0, &super::key_exchange::Hybrid);
-    let fastest = ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
+    let mut provider = aws_lc_rs::default_provider();
+    let fastest = aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.retain(|suite| suite.suite() != fastest.suite());
     provider.cipher_suites.insert(0, fastest);
     Arc::new(provider)
